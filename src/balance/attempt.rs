@@ -13,7 +13,8 @@
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
 //! 3. the choice: the backend the client sticks to, else the pick of the policy. Both pass over
-//!    backends that were tried, are unavailable or are full;
+//!    backends that were tried, are unavailable or are full. A backend that has failed is tried
+//!    again only if the group has no other;
 //! 4. if the backend is ejected: a half-open permit, or panic mode;
 //! 5. permits for the request and, without an idle connection, for a new one;
 //! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
@@ -33,8 +34,9 @@ use super::availability::{
 use super::failure::FailedRequests;
 use super::limit::{LimitReached, Permit};
 use super::policy::{
-    AttemptedBackends, NoPick, PickRequest, PickState, ShadowState, pick, sticky_pick,
+    AttemptedBackends, NoPick, PickRequest, PickState, ShadowState, TRIED_MAX, pick, sticky_pick,
 };
+use super::restart::may_accept;
 use super::retry::RetryBudget;
 use super::sticky::Sticky;
 use super::table::{Backend, Group};
@@ -243,7 +245,9 @@ impl Attempts {
         if u32::from(self.retries()) >= request.retries_max {
             return Err(fault);
         }
-        self.exclude_last();
+        if !self.may_retry_same(request.group) {
+            self.exclude_last();
+        }
         let attempt = self
             .find(request, local, Kind::Retry, pick)
             .map_err(|why| self.fault(why, fault))?;
@@ -324,6 +328,41 @@ impl Attempts {
         }
     }
 
+    /// Returns whether the last attempt has failed because its backend refuses connections.
+    #[must_use]
+    pub fn was_refused(&self, group: &Group) -> bool {
+        self.failure().is_some_and(|(backend, fault)| {
+            let standing = &group.backends[backend.index()].standing;
+            fault == Fault::ConnectFailed && standing.refusing_since().is_some()
+        })
+    }
+
+    /// Forgets which backends were tried, so that the next attempt is like a first one. The retries
+    /// made so far still count.
+    pub fn start_over(&mut self) {
+        self.last = None;
+        if let Some(more) = &mut self.more {
+            **more = FurtherAttempts {
+                retries: more.retries,
+                ..FurtherAttempts::default()
+            };
+        }
+    }
+
+    /// Passes over the backends that refuse connections, if another one may accept them.
+    pub fn avoid_refusing(&mut self, group: &Group) {
+        if !group.backends.iter().any(may_accept) {
+            return;
+        }
+        let tried = &mut self.more.get_or_insert_default().tried;
+        let backends = (0..).map(BackendIndex).zip(&group.backends);
+        let refusing = backends.filter(|(_, it)| it.is_in_rotation() && !may_accept(it));
+        // A full set would permit no attempt.
+        for (index, _) in refusing.take(TRIED_MAX - 1) {
+            tried.insert(index);
+        }
+    }
+
     /// Returns whether the next attempt is a retry.
     #[inline]
     #[must_use]
@@ -398,6 +437,18 @@ impl Attempts {
             stats.of(local.worker).retries_refused.inc();
         }
         permitted
+    }
+
+    /// Returns whether a retry may go to the backend that has just failed. One that could not be
+    /// connected to would fail in the same way.
+    fn may_retry_same(&self, group: &Group) -> bool {
+        let Some((failed, fault)) = self.failure() else {
+            return false;
+        };
+        let mut backends = group.backends.iter().enumerate();
+        group.retry.same_backend
+            && !matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout)
+            && !backends.any(|(at, backend)| at != failed.index() && may_accept(backend))
     }
 
     fn exclude_last(&mut self) {

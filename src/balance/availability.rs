@@ -30,7 +30,7 @@ pub use half_open::HalfOpenProbe;
 
 use super::table::BackendState;
 
-/// Number of backend slots in a chunk, which has 2 KiB of words and 34 KiB of accounts.
+/// Number of backend slots in a chunk, which has 2 KiB of words and 36 KiB of accounts.
 const CHUNK_SLOTS: usize = 256;
 
 /// The ramp, in percent, of a backend that gets its full share.
@@ -332,6 +332,7 @@ impl AvailabilityBoard {
         let cells = Arc::clone(&self.chunks[chunk]);
         cells.words.0[at].store(0, Relaxed);
         cells.accounts[at].forget();
+        cells.accounts[at].refusing_since.store(0, Relaxed);
         BackendAvailability { cells, at }
     }
 
@@ -466,6 +467,26 @@ impl BackendAvailability {
             (unanswered, limits.server),
         ];
         rows.into_iter().any(|(row, most)| most > 0 && row >= most)
+    }
+
+    /// Returns when the backend began to refuse connections, in microseconds since 1970.
+    #[inline]
+    #[must_use]
+    pub fn refusing_since(&self) -> Option<u64> {
+        Some(self.account().refusing_since.load(Relaxed)).filter(|since| *since != 0)
+    }
+
+    /// Records that the backend has refused a connection.
+    pub fn begin_refusing(&self, unix_micros: u64) {
+        let since = &self.account().refusing_since;
+        let _ = since.compare_exchange(0, unix_micros.max(1), Relaxed, Relaxed);
+    }
+
+    /// Records that the backend has accepted a connection; returns true if it refused them before.
+    #[inline]
+    #[must_use]
+    pub fn end_refusing(&self) -> bool {
+        self.refusing_since().is_some() && self.account().refusing_since.swap(0, Relaxed) != 0
     }
 
     /// Resets the counts of consecutive failures, because earlier results no longer apply.

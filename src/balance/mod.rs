@@ -30,6 +30,7 @@ mod rate_table;
 pub mod redirect;
 mod remote_load;
 pub mod response_observer;
+pub mod restart;
 pub mod retry;
 pub mod retry_after;
 pub mod rules;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use weir_base::cold::unlikely;
-use weir_base::id::RouteSerial;
+use weir_base::id::{GroupIndex, RouteSerial};
 use weir_base::ticks::Timeout;
-use weir_config::{RouteAction, RouteTimeouts, SiteConfig};
+use weir_config::{MirrorConfig, RouteAction, RouteTimeouts, SiteConfig};
 use weir_telemetry::access_log::SiteLog;
 use weir_telemetry::stats::{PerWorker, StatusCounts};
 
@@ -58,6 +58,9 @@ pub struct Route {
     pub redirect: Option<RedirectTarget>,
     pub rules: Option<Arc<MessageRules>>,
     pub limits: Option<RouteLimits>,
+    pub mirror: Option<Mirror>,
+    /// True if a complete request goes on after its client has left.
+    pub ignores_client_abort: bool,
     /// Maximum size of a request body.
     pub body_bytes_max: u64,
     /// Longest pause in the body of a message, on the side of the client.
@@ -65,6 +68,13 @@ pub struct Route {
     pub access: Option<AccessRules>,
     pub authentication: Option<Arc<AuthRules>>,
     pub account: RouteAccount,
+}
+
+/// The group that gets copies of the requests of a route.
+#[derive(Clone, Copy, Debug)]
+pub struct Mirror {
+    pub group: GroupIndex,
+    pub config: MirrorConfig,
 }
 
 /// The position of a site among those of a listener, and of a route in it.

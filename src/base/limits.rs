@@ -9,6 +9,18 @@ pub const BUFFER_BYTES: usize = 16 * 1024;
 /// decides to pause reading or to change to splice.
 pub const RECEIVE_BYTES_MAX: usize = 4 * BUFFER_BYTES;
 
+/// Maximum number of requests that a worker finishes after the connections of their clients have
+/// failed; further ones are aborted. With HTTP/2, one connection can leave thousands behind.
+pub const ABANDONED_MAX: usize = 1024;
+
+/// Maximum number of unfinished copies for mirrors on one worker; further requests are not copied.
+/// So a mirror that hangs takes 256 descriptors, and with the default `body_bytes` 20 MiB.
+pub const MIRRORED_MAX: usize = 256;
+
+/// Maximum number of bytes that are read of a response that no client gets. Beyond that, a new
+/// connection to the backend is cheaper than reading on.
+pub const DROPPED_RESPONSE_BYTES_MAX: u64 = 1024 * 1024;
+
 /// Maximum number of workers of a node. Counters are allocated for each worker.
 pub const WORKERS_MAX: usize = 256;
 

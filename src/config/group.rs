@@ -65,8 +65,8 @@ section! {
         /// ports run out; an address without a free port is skipped. For backends of the other
         /// address family, and without this key, the kernel chooses the address.
         source: Vec<Network>, as address::source, distinct 256, like ["127.0.0.2", "127.0.1.0/28"];
-        /// Maximum number of retries on other backends, after a failure that [group.retry] covers;
-        /// 0 turns retries off.
+        /// Maximum number of retries after a failure that [group.retry] covers; 0 turns retries
+        /// off. A request that is refused on its last retry goes on to the remaining backends.
         retries: u32 = 2, in 0..=RETRIES_MAX;
         /// If an idempotent request has no response after this time, send a second copy to another
         /// backend and use the first response. The 95th percentile of the response time is a common

@@ -91,7 +91,7 @@ fn check_outlier(outlier: &mut Outlier, keys: &Value<'_>, reader: &mut Reader<'_
 }
 
 section! {
-    /// Retries, each on a backend that has not had the request yet.
+    /// Retries, each on a backend that has not had the request yet, if the group has several.
     pub struct Retry {
         /// "connect-failure": no connection was established. Always applies, even to requests with
         ///     side effects, because nothing was sent.
@@ -101,9 +101,14 @@ section! {
         /// "reset": the connection closed before the response began, or per_try_timeout expired.
         /// "gateway-error": 502, 503, 504. "5xx": 500 to 599, except 508 (Loop Detected). "503":
         ///     only this status; any from 400 to 599 can be written.
+        /// "non-idempotent": these conditions also apply to POST, PATCH and other methods, whose
+        ///     side effects may then happen twice. Without another condition it implies "reset".
         /// If no other backend is left, the client gets the last response.
         on: Vec<RetryOn> = vec![RetryOn::ConnectFailure, RetryOn::Reset],
             like ["connect-failure", "reset"];
+        /// If no other backend of the group can be used, retry on the one that has failed. This
+        /// does not apply to "connect-failure"; for refused connections see [group.queue].
+        same_backend: bool = true;
         /// Response timeout of each attempt. Without it timeouts.response applies, and the client
         /// gets 504 without a retry.
         per_try_timeout: Option<Timeout>;
@@ -114,7 +119,7 @@ section! {
         /// Retries per second that are allowed in addition to budget_percent.
         budget_floor: u32 = 10, in 0..=10_000;
     }
-    then sort_reasons
+    then check_retry
 }
 
 impl Retry {
@@ -124,13 +129,19 @@ impl Retry {
         self.on.contains(&RetryOn::Reset)
     }
 
+    /// Reports whether requests are retried although their method is not idempotent.
+    #[must_use]
+    pub fn retries_non_idempotent(&self) -> bool {
+        self.on.contains(&RetryOn::NonIdempotent)
+    }
+
     /// Reports whether requests are retried after a response with this status.
     #[inline]
     #[must_use]
     pub fn retries_status(&self, status: u16) -> bool {
         status >= 400
             && self.on.iter().any(|on| match on {
-                RetryOn::ConnectFailure | RetryOn::Reset => false,
+                RetryOn::ConnectFailure | RetryOn::NonIdempotent | RetryOn::Reset => false,
                 RetryOn::GatewayError => (502..=504).contains(&status),
                 // A request that runs in a circle would multiply in each round.
                 RetryOn::ServerError => (500..=599).contains(&status) && status != 508,
@@ -154,6 +165,8 @@ pub enum RetryOn {
     ConnectFailure,
     /// 502, 503 or 504.
     GatewayError,
+    /// The other reasons apply to all methods.
+    NonIdempotent,
     /// The connection was reset before the response began, or the attempt timed out.
     Reset,
     /// Any status from 500 to 599.
@@ -162,9 +175,10 @@ pub enum RetryOn {
     Status(u16),
 }
 
-const REASONS: [(&str, RetryOn); 4] = [
+const REASONS: [(&str, RetryOn); 5] = [
     ("connect-failure", RetryOn::ConnectFailure),
     ("gateway-error", RetryOn::GatewayError),
+    ("non-idempotent", RetryOn::NonIdempotent),
     ("reset", RetryOn::Reset),
     ("5xx", RetryOn::ServerError),
 ];
@@ -183,19 +197,31 @@ fn reason(text: &str) -> Result<RetryOn, Refusal> {
     match (known, text.parse()) {
         (Some((_, on)), _) => Ok(*on),
         (None, Ok(status @ 400..=599)) => Ok(RetryOn::Status(status)),
+        _ if text == "non_idempotent" => {
+            refuse("is not a retry condition", "write \"non-idempotent\"")
+        }
         _ => refuse(
             "is not a retry condition",
-            "write \"connect-failure\", \"reset\", \"gateway-error\", \"5xx\" or a status from 400 \
-             to 599, like \"503\"",
+            "write \"connect-failure\", \"reset\", \"gateway-error\", \"5xx\", \
+             \"non-idempotent\" or a status from 400 to 599, like \"503\"",
         ),
     }
 }
 
-fn sort_reasons(retry: &mut Retry, _: &Value<'_>, _: &mut Reader<'_>) {
+fn check_retry(retry: &mut Retry, keys: &Value<'_>, reader: &mut Reader<'_>) {
     // Failed connection attempts are always retried.
     retry.on.push(RetryOn::ConnectFailure);
     retry.on.sort_unstable();
     retry.on.dedup();
+    if retry.on == [RetryOn::ConnectFailure, RetryOn::NonIdempotent] {
+        retry.on.push(RetryOn::Reset);
+    }
+    if let Some(written) = keys.get("on").filter(|_| retry.retries_non_idempotent()) {
+        let what = "with \"non-idempotent\", a backend may process a POST twice";
+        let fix = "keep it only if the application detects repeated requests, such as by an \
+                   Idempotency-Key; requests that were not sent are retried without it";
+        reader.warning(written.place, what, fix);
+    }
 }
 
 section! {

@@ -26,6 +26,7 @@ listener.client_address_header: real_ip_header
 listener.connections_max: max_connections, maxconn
 listener.connections_max_per_client: limit_conn
 listener.forwarded: option forwardfor
+listener.limits.age_max: keepalive_time, max_age, max_connection_age, max_connection_duration
 site.group: backend, cluster, default_backend, pool, proxy_pass, reverse_proxy, service, upstream
 site.error_page: errorfile, handle_errors, http-error, local_reply_config
 site.redirect: redir, redirectregex, redirectscheme
@@ -34,6 +35,10 @@ site.route: handle, handle_path, locations, routes
 site.certificate: cert_resolver, certresolver
 site.tls.min_version: minversion, ssl-min-ver, ssl_protocols
 site.limits.body_bytes: client_max_body_size
+site.ignore_client_abort: option abortonclose, proxy_ignore_client_abort
+site.mirror: mirroring, mirrors, request_mirror_policies, shadow
+site.route.ignore_client_abort: proxy_ignore_client_abort
+site.route.mirror: mirroring, mirrors, request_mirror_policies, shadow
 listener.protocol: mode
 listener.proxy_protocol_from: accept-proxy, expect-proxy, proxy_protocol
 site.route.basic_auth: auth_basic

@@ -135,5 +135,6 @@ impl ObjectIndex {
 pub(super) fn destinations_of(site: &SiteConfig) -> impl Iterator<Item = DestinationRef> {
     let of_routes = site.routes.iter().filter_map(|route| route.action.as_ref());
     let all = site.action.iter().chain(of_routes);
-    all.filter_map(RouteAction::destination)
+    let mirrors = site.mirror_groups().map(DestinationRef::Group);
+    all.filter_map(RouteAction::destination).chain(mirrors)
 }

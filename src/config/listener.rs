@@ -200,7 +200,7 @@ section! {
 }
 
 section! {
-    /// Size limits of requests.
+    /// Limits of requests and of the connections that carry them.
     pub struct ListenerLimits {
         /// Maximum size of a request head; a longer one gets 431.
         head_bytes: Bytes = Bytes(16 * KIB), in HEAD_BYTES;
@@ -210,6 +210,12 @@ section! {
         target_bytes: Bytes = Bytes(8 * KIB).min(head_bytes), in 1..=*HEAD_BYTES.end();
         /// Maximum number of requests on one connection before it is closed, or "none".
         requests_per_connection: Option<u32>, in 1..=u32::MAX - 1;
+        /// Maximum age of a connection, counted from its first request, or "none". The next request
+        /// after that time is served, but asks the client to open another connection (Connection:
+        /// close, or GOAWAY), so that long connections such as gRPC channels spread over new nodes.
+        /// Nothing in progress is cut. Each connection gets up to 10 % less, so that clients do not
+        /// all reconnect at once.
+        age_max: Option<Duration>, in SECOND..=365 * 24 * HOUR, like "1h";
     }
     then check_limits
 }

@@ -27,6 +27,7 @@ mod logs;
 mod macros;
 mod manual;
 mod members;
+mod mirror;
 mod own;
 mod print;
 pub mod problem;
@@ -91,6 +92,7 @@ pub use logs::{
 };
 pub use manual::{manual, reference};
 pub use members::{Clash, Members, MembersForm, load_members};
+pub use mirror::MirrorConfig;
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use print::sections_to_toml;
 pub use problem::{ConfigErrors, Problem};
@@ -122,6 +124,7 @@ pub use tls::{
     CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerTls,
     TlsConfig, TlsVersion, default_certificate_name,
 };
+pub use units::duration_text;
 pub use value::Object;
 
 use declare::Field;

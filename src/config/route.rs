@@ -18,6 +18,7 @@ use super::expression::RegexText;
 use super::group::RETRIES_MAX;
 use super::listener::DestinationRef;
 use super::macros::{one_of, section, texts};
+use super::mirror::{self, MirrorConfig};
 use super::problem::Reader;
 use super::references::{GroupRef, ShardRef, unique};
 use super::replies::{ErrorPage, FixedResponse, Redirect};
@@ -107,6 +108,10 @@ section! {
         timeouts: RouteTimeouts;
         /// Maximum number of retries, instead of that of the group.
         retries: Option<u32>, in 0..=RETRIES_MAX, like 0;
+        /// The mirror, instead of that of the site; false for none.
+        mirror: Option<MirrorConfig>, like { group = "staging" };
+        /// As for a site.
+        ignore_client_abort: Option<bool>, like true;
         /// Use only backends of the group that have these labels, as for shard rules below.
         require: Vec<Arc<str>>, as label, distinct 32, like ["gpu", "zone=eu"];
         request: RequestRules;
@@ -301,6 +306,7 @@ impl RouteConfig {
 
 fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     route.require.sort_unstable();
+    mirror::check_group(keys, reader);
     refuse_empty_conditions(keys, reader);
     authentication::check(
         route.needs_authentication,
@@ -315,7 +321,8 @@ fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     {
         let what = "cannot be combined with redirect or return";
         let fix = "remove it: no backend gets these requests";
-        route.refuse("require retries timeouts", keys, what, fix, reader);
+        let refused = "require retries timeouts mirror ignore_client_abort";
+        route.refuse(refused, keys, what, fix, reader);
     }
     if let (Some(written), Some(_)) = (keys.get("require"), keys.get("shard")) {
         let fix = "move it to the [[shard]] section of the rule";

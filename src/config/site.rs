@@ -19,8 +19,9 @@ use super::fields::{Bytes, SECOND};
 use super::listener::{ListenerConfig, Protocol};
 use super::logs::SiteAccessLog;
 use super::macros::section;
+use super::mirror::{self, MirrorConfig};
 use super::problem::Reader;
-use super::references::ListenerRef;
+use super::references::{GroupRef, ListenerRef};
 use super::replies::ErrorPage;
 use super::route::{self, HostPattern, RouteAction, RouteConfig};
 use super::rules::{RequestRules, ResponseRules};
@@ -59,6 +60,17 @@ section! {
         certificate: Option<SiteCertificate>, like "wildcard";
         /// The requests that match no route. Without it, they get 404.
         action: Option<RouteAction>;
+        /// Send copies of the requests to a second group, and drop its responses. Copies of POST
+        /// have their side effects there, too. A copy is sent when its request is complete, with
+        /// the request rules of site, route and that group. It is not retried, never waits in a
+        /// queue and is not in the access log. Upgrades are not copied, and neither is anything
+        /// while 256 copies of a worker are unfinished or the node is overloaded; see
+        /// weir_mirror_requests_total.
+        mirror: Option<MirrorConfig>, like { group = "staging", percent = 10 };
+        /// With true, a complete request goes on until its backend responds, even if its client has
+        /// left: for webhooks whose senders do not wait. With false, weir closes the connection to
+        /// the backend and logs 499.
+        ignore_client_abort: bool = false;
         /// Addresses or networks of the clients that may use the site; others get 403. Without this
         /// key, all clients may use it.
         allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];
@@ -133,6 +145,19 @@ impl SiteConfig {
     #[must_use]
     pub fn action_of<'s>(&'s self, route: &'s RouteConfig) -> Option<&'s RouteAction> {
         route.action.as_ref().or(self.action.as_ref())
+    }
+
+    /// Returns the mirror for the requests of a route: its own, or that of the site.
+    #[must_use]
+    pub fn mirror_of(&self, route: &RouteConfig) -> Option<MirrorConfig> {
+        route.mirror.or(self.mirror).filter(|it| it.percent > 0)
+    }
+
+    /// Returns the groups that the site and its routes name as mirrors, once for each time.
+    pub fn mirror_groups(&self) -> impl Iterator<Item = GroupRef> {
+        let of_routes = self.routes.iter().filter_map(|route| route.mirror);
+        let mirrors = self.mirror.into_iter().chain(of_routes);
+        mirrors.filter_map(|mirror| mirror.group)
     }
 }
 
@@ -260,6 +285,7 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
             reader.error(list.place, "an empty list matches nothing", fix);
         }
     }
+    mirror::check_group(keys, reader);
     if reader.key().name == SITE_DEFAULTS {
         return route::check_all(site, keys, reader);
     }

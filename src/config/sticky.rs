@@ -106,6 +106,10 @@ section! {
     /// backends are at a limit of requests or connections. A request that waits too long, or finds
     /// the queue full, gets 503 with Retry-After; a TCP connection is reset. A client that ends its
     /// connection while it waits, or only its sending half, leaves the queue.
+    ///
+    /// Requests also wait while all backends refuse connections, so that a restart of the
+    /// application is a pause for its clients. One of them tries a backend every 50ms. When the
+    /// backends have refused connections for the whole timeout, further requests get 503 at once.
     #[derive(Copy)]
     pub struct Queue {
         /// Maximum number of waiting requests, over all workers; 0 turns the queue off.

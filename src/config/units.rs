@@ -60,7 +60,8 @@ pub(super) fn duration(text: &str) -> Result<Duration, Refusal> {
 }
 
 /// Formats a duration in the largest unit that represents it exactly.
-pub(super) fn duration_text(duration: &Duration) -> String {
+#[must_use]
+pub fn duration_text(duration: &Duration) -> String {
     let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     for (unit, factor) in DURATION_UNITS {
         if millis >= factor && millis % factor == 0 {

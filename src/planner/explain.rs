@@ -30,6 +30,7 @@ use weir_tls::ClientCertificate;
 
 mod access;
 mod changes;
+mod handling;
 #[cfg(test)]
 mod tests;
 
@@ -125,6 +126,8 @@ pub struct Explanation {
     pub answer: Option<(u16, Option<String>)>,
     /// What rules change, in the order in which they apply to the request.
     pub changes: Vec<RuleChanges>,
+    /// Sentences about the mirror, retries, clients that leave and the age of connections.
+    pub handling: Vec<String>,
 }
 
 /// The destination of a request.
@@ -293,12 +296,17 @@ pub fn explain(
         choice,
         answer: None,
         changes: Vec::new(),
+        handling: Vec::new(),
     };
     if outcome == RouteOutcome::Local {
         explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
     }
     if listener.config.protocol == Protocol::Http {
         explanation.changes = changes_of(table, listener, &explanation, sketch);
+        if let (Some(at), RouteOutcome::Group(group)) = (route, outcome) {
+            let (route, group) = (listener.route(at), table.group(group));
+            explanation.handling = handling::explain(table, listener, route, group);
+        }
     }
     explanation
 }

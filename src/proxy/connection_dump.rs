@@ -7,6 +7,7 @@ use weir_runtime::driver::Driver;
 
 use crate::client::ClientState;
 use crate::connections::{Connections, Role};
+use crate::mirror::NO_LISTENER;
 use crate::relay::Relays;
 
 /// Lists the connections, as many as fit in a dump.
@@ -38,6 +39,8 @@ fn describe<D: Driver>(
         queued_bytes: conns.queued_bytes(key),
     };
     let state = match conns.role(key)? {
+        // A copy for a mirror shows as the connection to its backend.
+        Role::Client(client) if client.listener == NO_LISTENER => return None,
         Role::Client(client) => {
             info.listener = Some(client.listener);
             info.requests = Some(client.requests);

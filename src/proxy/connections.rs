@@ -400,6 +400,7 @@ impl<D: Driver> Connections<D> {
             }
             Transport::Tls(_) => tls::send(self, key, segment, completion),
             Transport::Stream(_) => streams::send(self, key, segment),
+            Transport::Sink => self.give_back(segment),
         }
     }
 
@@ -426,6 +427,7 @@ impl<D: Driver> Connections<D> {
             Transport::Tls(tls) => self.driver.receive(key, tls.socket.as_raw_fd(), receive),
             // The connection that carries the stream receives its bytes.
             Transport::Stream(_) => streams::receive(self, key),
+            Transport::Sink => conn.ops.receiving = false,
         }
     }
 
@@ -503,7 +505,7 @@ impl<D: Driver> Connections<D> {
                 || match &conn.transport {
                     Transport::Socket(socket) => self.driver.is_connected(socket.as_fd()),
                     Transport::Stream(stream) => carrier::is_connected(self, stream.carrier),
-                    Transport::Tls(_) => false,
+                    Transport::Tls(_) | Transport::Sink => false,
                 }
         })
     }

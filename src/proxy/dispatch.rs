@@ -43,6 +43,7 @@ use crate::exchange::{
     QueuedRequest,
 };
 use crate::parts::Parts;
+use crate::pause;
 use crate::placement::{Placement, SentAttempt};
 use crate::upstreams::{AttemptConnection, private};
 
@@ -71,7 +72,8 @@ impl Dispatcher {
         reason: DispatchReason,
     ) -> Result<(), Fault> {
         let must_wait = reason == DispatchReason::NewRequest
-            && exchange.placement.must_wait(true, parts.worker);
+            && exchange.placement.must_wait(true, parts.worker)
+            && !pause::is_outage(&exchange.placement, parts.conns.clock.now);
         let started = if unlikely(must_wait) {
             Err(Fault::GroupFull)
         } else {
@@ -105,7 +107,9 @@ impl Dispatcher {
                         return Ok(());
                     }
                 }
-                Fallback::None(fault) => return Err(fault),
+                Fallback::None(fault) => {
+                    return pause::begin(parts, exchange, reason, refusal, fault);
+                }
             }
         }
     }
@@ -156,7 +160,7 @@ impl Dispatcher {
     }
 
     /// Handles a notification of free capacity for a waiting request: sends the request if a
-    /// backend can take it now; otherwise the request keeps waiting.
+    /// backend can take it now; otherwise the request keeps waiting. A probe has no `call`.
     ///
     /// # Errors
     /// The fault to answer with if waiting does not help any more.
@@ -164,15 +168,20 @@ impl Dispatcher {
         &mut self,
         parts: &mut Parts<D>,
         exchange: &mut Exchange,
-        call: &Call,
+        call: Option<&Call>,
     ) -> Result<(), Fault> {
         if let Some(latest) = parts.listeners.table(exchange.listener) {
             exchange.placement.renew(latest);
         }
-        match self.start_attempt(parts, exchange, None) {
-            Err(Fault::GroupFull) => {
+        let started = if pause::may_try(parts, exchange) {
+            self.start_attempt(parts, exchange, None)
+        } else {
+            Err(Fault::GroupFull)
+        };
+        match started {
+            Err(fault) if pause::keeps_waiting(parts, exchange, fault) => {
                 exchange.placement.attempts.wait();
-                if let Phase::Queued(waiting) = &exchange.phase {
+                if let (Phase::Queued(waiting), Some(call)) = (&exchange.phase, call) {
                     waiting.ticket.wait_again(call);
                 }
             }
@@ -183,8 +192,15 @@ impl Dispatcher {
                     waited.ticket.served();
                     parts.conns.send_bytes(upstream, &waited.bytes);
                 }
-                request_progress(parts, exchange);
-                resume_client(parts, exchange.client);
+                if exchange.pause.is_none() || exchange.has_request() {
+                    request_progress(parts, exchange);
+                    resume_client(parts, exchange.client);
+                } else {
+                    // The attempt may be refused again. Reading resumes when the backend has taken
+                    // what waits, or else that would grow with each probe.
+                    let timeout = exchange.request_timeout();
+                    parts.conns.set_deadline(exchange.client, timeout);
+                }
             }
         }
         Ok(())
@@ -250,7 +266,11 @@ impl Dispatcher {
             }
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
                 placement.attempts.failed(backend, fault);
-                self.start_attempt(parts, exchange, None)
+                if exchange.pause.is_some() && pause::was_refused(placement) {
+                    Err(fault)
+                } else {
+                    self.start_attempt(parts, exchange, None)
+                }
             }
         };
         let reason = DispatchReason::AttemptFailed(fault);
@@ -324,8 +344,15 @@ impl Dispatcher {
     }
 }
 
-/// Queues an exchange until a backend has capacity.
-fn enqueue<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> Result<(), LimitReached> {
+/// Queues an exchange until a backend has capacity. A copy for a mirror never waits, because it
+/// would take the place of a client's request.
+pub(super) fn enqueue<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+) -> Result<(), LimitReached> {
+    if exchange.is_mirrored() {
+        return Err(LimitReached);
+    }
     let placement = &mut exchange.placement;
     let ticket = parts
         .upstreams
@@ -340,6 +367,7 @@ fn enqueue<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> Result<(
         .conns
         .set_deadline(exchange.client, ticks(timeout.unwrap_or_default()));
     placement.attempt = None;
+    pause::watch(parts, exchange);
     Ok(())
 }
 
@@ -398,6 +426,9 @@ pub(super) fn keep_copy<D: Driver>(
 /// Returns whether a request may use a connection on which another client was served.
 #[inline(always)]
 fn may_reuse<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
+    if unlikely(exchange.pause.is_some_and(|pause| pause.is_probe)) {
+        return false;
+    }
     let group = exchange.placement.group();
     // Requests always share HTTP/2 connections.
     if !unlikely(group.is_some_and(|group| group.reuse == Reuse::Safe && group.http2.is_none())) {

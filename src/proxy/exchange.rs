@@ -21,7 +21,7 @@
 //! gets the response of the first backend, or the reason why there was none. A dead pooled
 //! connection shows nothing about its backend, so its request goes to the same backend over a new
 //! connection. A backend with HTTP/2 can announce that it did not process a request, which is then
-//! sent again whatever its method.
+//! sent again whatever its method. A group can choose to treat all methods as idempotent.
 //!
 //! **Hedging: the first response counts.** A request without a response for a long time is also
 //! sent to a second backend, if it is safe to send twice, is no half-open probe and does not stick
@@ -37,6 +37,7 @@ use std::time::Duration;
 use weir_balance::availability::{BreakerState, ExchangeResult};
 use weir_balance::queue::Ticket;
 use weir_balance::response_observer::ResponseSample;
+use weir_balance::restart;
 use weir_balance::site::{RoutePosition, Site};
 use weir_balance::table::{Group, Listener};
 use weir_base::cold::unlikely;
@@ -54,9 +55,12 @@ use weir_tls::ClientCertificate;
 
 use crate::clock::LoopTime;
 use crate::connections::is_worth_splicing;
+use crate::detached::{Detached, DetachedKind};
 use crate::grpc::GrpcCall;
 use crate::listeners::PinnedTable;
 use crate::message_rules::RequestFacts;
+use crate::mirror::MirrorCopy;
+use crate::pause::Pause;
 use crate::placement::{Placement, SentAttempt};
 use crate::refusals::RefusalCause;
 use crate::upstreams::{FailedAttempt, private};
@@ -114,6 +118,12 @@ pub(super) struct Exchange {
     /// When to send a hedge, in microseconds; 0 for never.
     pub(super) hedge_due: u64,
     pub(super) phase: Phase,
+    /// Set once the request has waited for a backend to accept connections.
+    pub(super) pause: Option<Pause>,
+    /// Its copy for a mirror, until the request is complete.
+    pub(super) mirror: Option<Box<MirrorCopy>>,
+    /// Set if no client reads the response.
+    pub(super) detached: Option<Detached>,
     pub(super) method: Method,
     pub(super) version: Version,
     pub(super) wants_upgrade: bool,
@@ -328,6 +338,9 @@ impl Exchange {
             other: None,
             hedge_due: 0,
             phase: Phase::Awaiting,
+            pause: None,
+            mirror: None,
+            detached: None,
             method: Method::Other,
             version: Version::Http11,
             wants_upgrade: false,
@@ -361,7 +374,9 @@ impl Exchange {
             // A response that has begun is sent to its end. A client that closes earlier counts as
             // gone, as in nginx and Envoy. A client that only half-closes and still waits looks the
             // same, but is rare.
-            Event::ClientEnded { pipelined } if self.has_request() && !self.is_awaiting() => {
+            Event::ClientEnded { pipelined }
+                if self.has_request() && !self.is_awaiting() || self.outlives_client() =>
+            {
                 if !pipelined {
                     self.persistence.end();
                 }
@@ -470,11 +485,11 @@ impl Exchange {
         let is_unprocessed = failed.untouched || failed.refused && self.copy.is_some();
         let backend = self.placement.attempt.as_ref()?.backend;
         let may_reconnect = failed.reused && self.reconnects < RECONNECTS_MAX;
-        if may_reconnect && (is_unprocessed || may_repeat) {
-            return Some(NextAttempt::Reconnect(backend));
-        }
         let is_safe =
             is_unprocessed || may_repeat && self.placement.group()?.retry.retries_after_reset();
+        if may_reconnect && (is_safe || may_repeat && self.method.is_idempotent()) {
+            return Some(NextAttempt::Reconnect(backend));
+        }
         is_safe.then_some(NextAttempt::OtherBackend(backend))
     }
 
@@ -553,7 +568,7 @@ impl Exchange {
                 group.hedge.is_some() || retries > 0 && group.retry.keeps_requests()
             });
         let is_whole = self.has_request() && self.is_awaiting();
-        let may_repeat = is_wanted && self.method.is_idempotent();
+        let may_repeat = is_wanted && self.is_repeatable_method();
         is_whole && self.copy.is_none() && (may_repeat || is_stream)
     }
 
@@ -581,7 +596,30 @@ impl Exchange {
     }
 
     fn may_repeat(&self) -> bool {
-        self.copy.is_some() && !self.is_copy_partial && self.method.is_idempotent()
+        self.copy.is_some() && !self.is_copy_partial && self.is_repeatable_method()
+    }
+
+    /// Whether its method is idempotent, or its group retries the other methods as well.
+    #[inline]
+    fn is_repeatable_method(&self) -> bool {
+        self.method.is_idempotent()
+            || self.placement.group().is_some_and(|group| {
+                group.retry.retries_non_idempotent() && self.placement.retries_max(group) > 0
+            })
+    }
+
+    /// Whether the request goes on if its client leaves now.
+    pub(super) fn outlives_client(&self) -> bool {
+        let route = self.listener().zip(self.route);
+        self.has_request()
+            && !self.wants_upgrade
+            && route.is_some_and(|(listener, at)| listener.route(at).ignores_client_abort)
+    }
+
+    /// Whether it is a copy for a mirror.
+    pub(super) fn is_mirrored(&self) -> bool {
+        let detached = self.detached.as_ref();
+        detached.is_some_and(|it| it.kind == DetachedKind::Mirrored)
     }
 
     /// Decides what follows if no backend takes the request, because of `refusal`. `queue_full` is
@@ -631,8 +669,10 @@ impl Exchange {
         if let Some(attempt) = &mut self.placement.attempt {
             let backend = attempt.backend;
             attempt.connected(now_micros.saturating_sub(attempt.sent_micros));
-            let group = self.placement.group();
-            let _ = group.map(|group| group.succeeded(backend, ExchangeResult::Connected));
+            if let Some(group) = self.placement.group() {
+                group.succeeded(backend, ExchangeResult::Connected);
+                restart::accepted(group, backend);
+            }
         }
     }
 
@@ -759,7 +799,9 @@ impl Exchange {
     /// Whether the remaining body is large enough to splice.
     pub(super) fn should_splice_request(&self) -> bool {
         let passes = self.request.is_verbatim() && !self.discards_request && !self.is_queued();
-        passes && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
+        passes
+            && self.mirror.is_none()
+            && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
     }
 
     /// Whether the remaining response is large enough to splice.

@@ -19,6 +19,7 @@ use crate::exchange::{Action, Event, ExchangeId, Phase, Silence};
 use crate::failures::failure_of;
 use crate::grpc::end_call;
 use crate::parts::Parts;
+use crate::pause;
 use crate::refusals::RefusalCause;
 use crate::request_head::Reply;
 use crate::requests::Http;
@@ -106,6 +107,9 @@ pub(super) fn exchange_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id:
     let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
+    if exchange.is_queued() && exchange.pause.is_some() {
+        return pause::due(http, parts, id);
+    }
     let (client, upstream) = (exchange.client, exchange.placement.upstream());
     let conns = &mut parts.conns;
     let client_takes = conns.has_taken_bytes(client);
@@ -296,6 +300,13 @@ pub(super) fn upstream_lost<D: Driver>(
         return parts.upstreams.close(&mut parts.conns, key);
     };
     exchange.select(key);
+    if let Some(backend) = exchange.placement.backend()
+        && !is_established
+        && pause::is_refusal(error)
+    {
+        let now = parts.conns.clock.now.unix_micros();
+        backend.standing.begin_refusing(now);
+    }
     let now = parts.conns.clock.now.micros;
     if is_established && exchange.grpc.is_some_and(|call| call.has_expired(now)) {
         // Backends know the deadline, too, and may reset the stream when it has passed.

@@ -109,7 +109,7 @@ pub(super) fn end_call<D: Driver>(
 ) -> bool {
     let is_relaying = matches!(exchange.phase, Phase::Relaying) && !exchange.response.is_verbatim();
     let has_failed = is_of_backend(fault) || fault == Fault::DeadlineExceeded;
-    if exchange.grpc.is_none() || !is_relaying || !has_failed {
+    if exchange.grpc.is_none() || !is_relaying || !has_failed || exchange.detached.is_some() {
         return false;
     }
     end_attempts(parts, exchange, fault);

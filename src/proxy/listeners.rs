@@ -24,6 +24,7 @@ use weir_config::{Steering, TcpKeepalive};
 use weir_link::{DrainLimits, ListenSocket, worker_side};
 use weir_runtime::driver::{Driver, SystemCalls};
 
+use crate::detached::DetachedCounts;
 use crate::failures::FailureCounts;
 
 /// Number of ticks until accepting is retried after a failure.
@@ -512,7 +513,7 @@ impl Listeners {
     }
 
     #[inline]
-    pub(super) fn drain_step(&mut self, tick: u64) -> DrainStep {
+    pub(super) fn drain_step(&mut self, tick: u64, detached: &DetachedCounts) -> DrainStep {
         let Some(draining) = unlikely(self.draining.as_mut()) else {
             return DrainStep::Wait;
         };
@@ -521,7 +522,7 @@ impl Listeners {
         }
         let is_late = tick >= draining.deadline_tick;
         let is_accepting = self.sockets.iter().any(|socket| socket.accepting);
-        if is_late || self.connection_count() == 0 && !is_accepting {
+        if is_late || self.connection_count() == 0 && !is_accepting && !detached.has_abandoned() {
             DrainStep::Stop
         } else {
             DrainStep::Wait

@@ -22,13 +22,14 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
-use crate::authentication;
 use crate::client::{
     Client, announce_end_if_due, begin_http2, buffer, check_certificate, close_idle_client,
     keep_partial, keep_rest, request_progress, resume_client, take_body,
 };
+use crate::connection_age::retire_if_old;
 use crate::connections::Role;
 use crate::connections::peer::{Arrival, admit};
+use crate::detached::{DetachedCounts, abandon};
 use crate::dispatch::Dispatcher;
 use crate::exchange::{DispatchReason, Event, Exchange, ExchangeId, Exchanges, Persistence, Phase};
 use crate::exchange_events::{exchange_due, on_event};
@@ -41,6 +42,7 @@ use crate::read_buffer::Input;
 use crate::request_head::{
     Reply, RouteDecision, Routed, TOO_LARGE, assign, parse_head, route_request, write_head,
 };
+use crate::{authentication, mirror};
 
 /// Time for the request of a client that will get 503 because of overload.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
@@ -67,6 +69,7 @@ enum HeadOutcome {
 pub(super) struct Http {
     pub(super) exchanges: Exchanges,
     pub(super) dispatcher: Dispatcher,
+    pub(super) detached: DetachedCounts,
 }
 
 impl Http {
@@ -74,6 +77,7 @@ impl Http {
         Http {
             exchanges: Exchanges::new(),
             dispatcher: Dispatcher::default(),
+            detached: DetachedCounts::default(),
         }
     }
 
@@ -230,7 +234,7 @@ impl Http {
                     head,
                 };
                 match route_request(parts, &request, bytes) {
-                    Some(routed) => self.begin(parts, &request, routed),
+                    Some(routed) => self.begin(parts, &request, routed, bytes),
                     None => HeadOutcome::Partial,
                 }
             }
@@ -245,6 +249,7 @@ impl Http {
         parts: &mut Parts<D>,
         request: &IncomingRequest<'_, '_, '_>,
         routed: Routed,
+        bytes: &[u8],
     ) -> HeadOutcome {
         let (mut decision, matched) = (routed.decision, routed.matched);
         let received = request.head.head_len();
@@ -299,11 +304,11 @@ impl Http {
         let head = write_head(request, exchange, trace, || {
             parts.conns.remember_address(client)
         });
-        HeadOutcome::Dispatched {
-            id,
-            head: with_proxy_header(parts, exchange, head),
-            received,
+        let head = with_proxy_header(parts, exchange, head);
+        if let Some(to) = unlikely(matched.route.and_then(|at| listener.route(at).mirror)) {
+            mirror::begin(self, parts, id, request, to, trace, &bytes[received..]);
         }
+        HeadOutcome::Dispatched { id, head, received }
     }
 
     /// Sends the head for the backend with the body bytes that follow the received head in `input`,
@@ -350,6 +355,9 @@ impl Http {
         id: ExchangeId,
         mut segment: Segment,
     ) {
+        if unlikely(self.exchanges.at(id).is_some_and(|it| it.mirror.is_some())) {
+            mirror::copy_body(self, parts, id, segment.bytes());
+        }
         let Some(exchange) = self.exchanges.at(id) else {
             return parts.conns.give_back(segment);
         };
@@ -433,6 +441,7 @@ impl Http {
     #[cold]
     pub(super) fn client_failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
         match parts.conns.client(key).and_then(|client| client.exchange) {
+            Some(id) if abandon(self, parts, id) => {}
             Some(id) => on_event(self, parts, id, Event::ClientFailed),
             None => parts.close_client(key, None),
         }
@@ -510,10 +519,10 @@ impl Http {
             Phase::Queued(waiting) if waiting.ticket.is_called(call) => {}
             _ => return,
         }
-        if parts.conns.has_left(exchange.client) {
+        if parts.conns.has_left(exchange.client) && !exchange.outlives_client() {
             return self.abort(parts, id, Fault::ClientAborted);
         }
-        if let Err(fault) = self.dispatcher.capacity_freed(parts, exchange, call) {
+        if let Err(fault) = self.dispatcher.capacity_freed(parts, exchange, Some(call)) {
             self.respond(parts, id, Reply::from(fault));
         }
     }
@@ -539,9 +548,11 @@ fn begin_exchange<'e, D: Driver>(
     let exchange = exchanges.at(id)?;
     exchange.describe(head, listener.body_bytes_max(route));
     let closes = announce_end_if_due(parts, listener.slot, request.client, head.keeps_alive());
+    let is_old = unlikely(limits.age_max)
+        .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
     if !head.keeps_alive() {
         exchange.persistence = Persistence::ClientCloses;
-    } else if is_last || closes {
+    } else if is_last || closes || is_old {
         exchange.persistence = Persistence::WeirCloses;
     }
     exchange.route = route;

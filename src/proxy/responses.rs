@@ -18,6 +18,7 @@ use crate::client::{
     can_finish_early, end_attempts, is_last_request, linger, request_progress, send_local_reply,
 };
 use crate::connections::{Role, SendQueue};
+use crate::detached::is_too_long;
 use crate::exchange::{Action, Event, Exchange, ExchangeId, Persistence, Phase};
 use crate::exchange_events::{carry_out, on_event};
 use crate::grpc::record_end;
@@ -279,7 +280,11 @@ impl Http {
         parts
             .conns
             .set_deadline(client, exchange.response_timeout());
-        if exchange.should_splice_response() && parts.conns.can_splice(key, client) {
+        if unlikely(exchange.detached.is_some()) {
+            if is_too_long(exchange, parts.conns.clock.now.micros) {
+                self.abort(parts, id, Fault::ClientAborted);
+            }
+        } else if exchange.should_splice_response() && parts.conns.can_splice(key, client) {
             parts.conns.start_transfer(key);
         } else if parts.conns.is_congested(client) {
             parts.conns.pause_reading(key);
@@ -367,7 +372,7 @@ impl Http {
             return;
         };
         exchange.refusal = reply.refusal.or(exchange.refusal);
-        if !exchange.is_awaiting() {
+        if !exchange.is_awaiting() || exchange.detached.is_some() {
             return self.abort(parts, id, reply.fault);
         }
         end_attempts(parts, exchange, reply.fault);

@@ -46,6 +46,7 @@ use crate::clock::LoopTime;
 use crate::connections::closing::take_socket;
 use crate::connections::{Connections, Next, Role, carrier, tls};
 use crate::failures::{FailureCounts, reason_of};
+use crate::pause::is_refusal;
 use crate::placement::Placement;
 use crate::pressure::is_local_resource_error;
 use crate::shared_pool::{SharedConnection, SharedPool};
@@ -313,6 +314,9 @@ impl Upstreams {
         let backend = &group.backends[attempt.backend.index()];
         tracing::debug!(%error, backend = %backend.id, "connect failed");
         backend.stats.of(self.worker).connect_failures.inc();
+        if is_refusal(error) {
+            backend.standing.begin_refusing(now.unix_micros());
+        }
         if is_backend_error(error) {
             let probe = &mut attempt.permits.probe;
             let result = ExchangeResult::ConnectFailed;

@@ -175,7 +175,8 @@ impl<D: Driver> Worker<D> {
     fn continue_drain(&mut self) {
         let tick = self.data_plane.parts.conns.clock.now.tick;
         loop {
-            match self.data_plane.parts.listeners.drain_step(tick) {
+            let detached = &self.data_plane.http.detached;
+            match self.data_plane.parts.listeners.drain_step(tick, detached) {
                 DrainStep::Wait => return,
                 DrainStep::CloseIdle => self.data_plane.close_idle_clients(None),
                 DrainStep::Stop => return self.stop(),

@@ -32,6 +32,9 @@ pub struct Explanation {
     pub answer: Option<Answer>,
     /// What rules change, in the order in which they apply to the request.
     pub changes: Vec<RuleLines>,
+    /// Sentences about the mirror, retries, clients that leave and the age of connections.
+    #[serde(default)]
+    pub handling: Vec<String>,
     /// The choice of a backend, if the outcome is `group`.
     #[serde(flatten)]
     pub choice: Option<Choice>,

@@ -240,6 +240,21 @@ pub struct WorkerStats {
     pub not_ready: Gauge,
     pub overload: OverloadStats,
     pub http2: Http2Stats,
+    pub mirror: MirrorStats,
+}
+
+/// Counters of the requests that were chosen for a mirror.
+#[derive(Default)]
+pub struct MirrorStats {
+    /// Copies for which a backend was chosen.
+    pub sent: Counter,
+    /// Copies for which the group had no backend with capacity.
+    pub no_backend: Counter,
+    /// Requests that were not copied, because their body is too long.
+    pub too_large: Counter,
+    /// Requests that were not copied, because too many copies were unfinished, or the node was
+    /// overloaded or draining.
+    pub overload: Counter,
 }
 
 /// Counters of misuse and errors on HTTP/2 connections to clients and to backends.

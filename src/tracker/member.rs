@@ -246,10 +246,33 @@ impl TrackedBackend {
                 .unwrap_or_else(|| "checks passed".into());
             self.update_status(HealthSource::Check, why, rules, scene);
         }
+        self.follow_refusals(rules, scene);
         let passed = self.rotation.checked(result.is_ok(), rules.check.rise);
         let has_failed = self.rotation.has_failed_checks();
         if passed && self.opened.is_lifted_by(&rules.check, has_failed) {
             self.readmit(HealthSource::Check, "checks passed", rules, scene);
+        }
+    }
+
+    /// Records what the last check shows about whether the backend refuses connections.
+    fn follow_refusals(&self, rules: &GroupRules, context: StepContext<'_>) {
+        let Some(probe) = self.probe.as_ref().filter(|_| rules.check.port.is_none()) else {
+            return;
+        };
+        match &self.failure {
+            Some(reason) if reason == CONNECTION_REFUSED => {
+                let now = (context.unix + context.now).as_micros();
+                let now = u64::try_from(now).unwrap_or(u64::MAX);
+                self.standing.begin_refusing(now);
+            }
+            // Requests keep waiting until the backend may be used again.
+            None if probe.opinion() == CheckState::Up
+                && self.standing.get().available
+                && self.standing.end_refusing() =>
+            {
+                rules.waiting.open();
+            }
+            _ => {}
         }
     }
 
@@ -476,7 +499,8 @@ impl TrackedBackend {
         };
         let traffic = TrafficCounts::of(&self.stats);
         let before = std::mem::replace(&mut self.traffic, traffic);
-        if traffic.connect_failures != before.connect_failures {
+        let is_awaited = self.standing.refusing_since().is_some() && !rules.waiting.is_empty();
+        if traffic.connect_failures != before.connect_failures || is_awaited {
             let is_checked_elsewhere = self.seat.is_some_and(|seat| !seat.mine);
             if is_checked_elsewhere && !self.doubts && self.opinions.check == Opinion::Up {
                 self.doubts = true;

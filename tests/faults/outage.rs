@@ -8,8 +8,9 @@ use crate::support::Settings;
 use crate::tally::Tally;
 
 /// Enough retries to find a live backend while half of the group is dead and not yet detected.
-/// Everything else keeps its default.
-const KEYS: [(&str, &str); 3] = [
+/// Without a queue, no request waits for the end of the outage. Everything else keeps its default.
+const KEYS: [(&str, &str); 4] = [
+    ("queue", "{ requests_max = 0 }"),
     ("retries", "5"),
     (
         "outlier",

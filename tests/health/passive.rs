@@ -203,6 +203,7 @@ fn complete_response_resets_the_count_of_truncated_ones() {
 fn response_has_retry_after_if_no_backend_passes_its_check() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let proxy = Settings::http_to(&[&one, &two])
+        .without_queue()
         .group_with("check", "{ path = \"/\", interval = \"100ms\" }")
         .start();
     assert_eq!(proxy.client().get("/").status(), 200);

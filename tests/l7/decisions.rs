@@ -26,6 +26,7 @@ fn error_response_names_its_epoch() {
         .to("app")
         .with("decision_headers", "true")
         .group("app", &[&nobody])
+        .without_queue()
         .start();
     let answer = proxy.client().get("/");
     assert_eq!(answer.status(), 502);

@@ -294,7 +294,7 @@ fn unread_body_of_a_404_is_never_taken_for_a_request() {
 #[test]
 fn unreachable_group_gives_an_error_and_keeps_the_connection() {
     let (one, two) = (closed_port(), closed_port());
-    let proxy = Settings::http_to(&[&one, &two]).start();
+    let proxy = Settings::http_to(&[&one, &two]).without_queue().start();
     let mut client = proxy.client();
     for _ in 0..3 {
         let answer = client.get("/");
@@ -306,7 +306,7 @@ fn unreachable_group_gives_an_error_and_keeps_the_connection() {
 #[test]
 fn gateway_error_for_a_head_request_has_no_body() {
     let closed = closed_port();
-    let proxy = Settings::http_to(&[&closed]).start();
+    let proxy = Settings::http_to(&[&closed]).without_queue().start();
     let mut client = proxy.client();
     for _ in 0..3 {
         let answer = client.ask("HEAD / HTTP/1.1\r\nHost: test\r\n\r\n");

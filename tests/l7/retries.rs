@@ -122,7 +122,7 @@ fn request_is_not_retried_once_the_response_has_begun() {
 fn a_backend_that_comes_back_is_used_again() {
     let upstream = Upstream::named("before");
     let port = upstream.port();
-    let proxy = Settings::http_to(&[&upstream]).start();
+    let proxy = Settings::http_to(&[&upstream]).without_queue().start();
     let mut client = proxy.client();
     assert_eq!(client.get("/").text(), "before");
     drop(upstream);

@@ -42,6 +42,7 @@ fn error_page_comes_from_a_file() {
     let text = format!("${{file:{}}}", page.display());
     let pages = format!("[{{ status = [502, 503], body = {text:?} }}]");
     let proxy = Settings::http_to(&[&closed_port()])
+        .without_queue()
         .with("error_page", &pages)
         .start();
     let answer = proxy.client().get("/");

@@ -170,7 +170,10 @@ fn every_request_has_exactly_one_line() {
 #[test]
 fn refused_and_failed_requests_are_logged_with_their_fault() {
     let closed = closed_port();
-    let proxy = Settings::http_to(&[&closed]).access_log("json").start();
+    let proxy = Settings::http_to(&[&closed])
+        .without_queue()
+        .access_log("json")
+        .start();
     let mut client = proxy.client();
     client.get("/");
     client.ask("GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n");
@@ -372,6 +375,7 @@ fn httplog_lines_have_timers_termination_state_and_counters() {
         .member(&upstream, "id = \"first\"")
         .group("closed", &[])
         .member(&closed, "id = \"none\"")
+        .without_queue()
         .access_log("httplog")
         .start();
     let mut client = proxy.client();

@@ -104,7 +104,8 @@ fn faults_are_counted_by_name() {
         .route("path_prefix = \"/bad\"\ngroup = \"bad\"")
         .route("path_prefix = \"/closed\"\ngroup = \"closed\"")
         .group("bad", &[&upstream])
-        .group("closed", &[&closed]);
+        .group("closed", &[&closed])
+        .without_queue();
     let proxy = settings.start();
     for _ in 0..2 {
         proxy.client().get("/nowhere");

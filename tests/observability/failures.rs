@@ -19,6 +19,7 @@ fn failures_of_a_group_are_one_warning_with_backend_and_reason() {
         .route("path_prefix = \"/old\"\ngroup = \"old\"")
         .group("app", &[])
         .member(&closed, "id = \"b1\"")
+        .without_queue()
         .ejecting_nobody()
         .group_with("check", "false")
         .group("old", &[])

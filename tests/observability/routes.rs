@@ -20,6 +20,7 @@ fn requests_are_counted_by_route_group_and_status() {
         .route("path_prefix = \"/gone\"\ngroup = \"gone\"")
         .group("app", &[&upstream])
         .group("gone", &[&closed])
+        .without_queue()
         .ejecting_nobody()
         .start();
     let mut client = proxy.client();

@@ -24,7 +24,8 @@ impl World {
             .group("old", &[&old])
             .group("new", &[])
             .backend(&format!("address = \"{}\"", place.address()))
-            .ejecting_nobody();
+            .ejecting_nobody()
+            .without_queue();
         World {
             proxy: settings.start(),
             old,

@@ -240,6 +240,12 @@ impl Settings {
         self.group_with("outlier", "{ max_ejection_percent = 0 }")
     }
 
+    /// Turns off the queue of the last group, so that a request fails at once if its backends
+    /// refuse connections.
+    pub fn without_queue(self) -> Settings {
+        self.group_with("queue", "{ requests_max = 0 }")
+    }
+
     /// Adds a backend to the last group by name and port.
     pub fn named(mut self, name: &str) -> Settings {
         let group = self.groups.last_mut().expect("a group comes first");

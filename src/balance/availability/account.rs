@@ -3,8 +3,8 @@
 //! Failures count only beyond those of a few clients: see [`FailingClients`]. Failed connects are
 //! an exception, because no client can cause them.
 
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use weir_base::cold::unlikely;
 
@@ -45,6 +45,8 @@ pub(super) struct Account {
     since: SharedResults,
     /// Half-open permits: exchanges that may go to the backend although it is ejected.
     pub(super) half_open_permits: AtomicU32,
+    /// When the backend began to refuse connections, in microseconds since 1970; 0 if it does not.
+    pub(super) refusing_since: AtomicU64,
 }
 
 impl Account {

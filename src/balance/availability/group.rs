@@ -9,6 +9,7 @@ use weir_base::id::WorkerId;
 use weir_telemetry::health::EjectionStats;
 
 use super::ExchangeResult;
+use crate::restart::PROBE_INTERVAL;
 
 /// The state of a circuit breaker, as workers and metrics see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +47,8 @@ struct Cell {
     half_open_permits: AtomicU32,
     /// The expected time of each [`Return`], in milliseconds since 1970; 0 if unknown.
     returns: [AtomicU64; 2],
+    /// When a waiting request last tried a refusing backend, in microseconds since 1970.
+    probed: AtomicU64,
     ejections: EjectionStats,
     /// Results of exchanges by worker; each worker writes only its own.
     results: Box<[PaddedCount]>,
@@ -175,6 +178,16 @@ impl GroupStanding {
     /// Sets the expected time of the event. Workers must not call it.
     pub fn set_returns(&self, what: Return, unix_millis: u64) {
         self.0.returns[what as usize].store(unix_millis, Relaxed);
+    }
+
+    /// Returns true for one caller in each [`PROBE_INTERVAL`], also if the clock is set back.
+    #[must_use]
+    pub fn take_probe(&self, unix_micros: u64) -> bool {
+        let taken = self.0.probed.fetch_update(Relaxed, Relaxed, |last| {
+            let passed = u128::from(unix_micros.abs_diff(last));
+            (passed >= PROBE_INTERVAL.as_micros()).then_some(unix_micros)
+        });
+        taken.is_ok()
     }
 
     /// Returns the counts of ejections in the group. Workers must not change them.

@@ -16,6 +16,7 @@ mod hostile;
 mod https;
 mod load;
 mod logs;
+mod mirrors;
 mod overload;
 mod probe;
 mod require;

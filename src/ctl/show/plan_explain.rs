@@ -283,6 +283,9 @@ pub(super) fn explain(explanation: &Explanation) -> String {
         "no_route" => out.push_str("no site or route matches: 404\n"),
         _ => out.push_str("the shard rule rejects the request\n"),
     }
+    for sentence in &explanation.handling {
+        out.push_str(&format!("{}\n", in_one_line(sentence)));
+    }
     for rules in &explanation.changes {
         for (head, lines) in [("request", &rules.request), ("response", &rules.response)] {
             if !lines.is_empty() {

@@ -6,7 +6,7 @@ use weir_balance::authentication::AuthRules;
 use weir_balance::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::redirect::RedirectTarget;
 use weir_balance::rules::MessageRules;
-use weir_balance::site::{Route, RouteLimits, Site};
+use weir_balance::site::{Mirror, Route, RouteLimits, Site};
 use weir_config::{
     Config, DestinationRef, FixedResponse, GroupRef, ListenerConfig, Protocol, Redirect,
     RequestRules, RouteAction, RouteConfig, RouteTimeouts, Scheme, ShardKeySource, SiteAccessLog,
@@ -179,6 +179,8 @@ fn closed(site: &Site) -> Site {
         redirect: None,
         rules: None,
         limits: None,
+        mirror: None,
+        ignores_client_abort: false,
         access: None,
         authentication: None,
         account: former.account.clone(),
@@ -319,6 +321,13 @@ fn route_of(
         },
         rules: MessageRules::new(&route.request, &route.response),
         limits: (limits != RouteLimits::default()).then_some(limits),
+        mirror: site.mirror_of(route).and_then(|config| {
+            let group = subsets.index_of(config.group?, &[]);
+            Some(Mirror { group, config })
+        }),
+        ignores_client_abort: route
+            .ignore_client_abort
+            .unwrap_or(site.ignore_client_abort),
         body_bytes_max: route.limits.unwrap_or(site.limits).body_bytes_max(),
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
         access: access::of_route(site, route, &name, shared),
@@ -373,7 +382,8 @@ fn guards_paths(config: &Config, site: &SiteConfig) -> bool {
         .iter()
         .map(|route| site.action_of(route))
         .chain([site.action.as_ref()])
-        .filter_map(|action| action?.destination());
+        .filter_map(|action| action?.destination())
+        .chain(site.mirror_groups().map(DestinationRef::Group));
     // Without a destination of the site, clients may reach only the paths of the routes.
     let is_guard = site.action.is_none() || routes.iter().any(restricts);
     is_guard && routes.iter().any(has_path)

@@ -30,6 +30,7 @@ pub(crate) fn take_socket<D: Driver>(
             streams::closed(conns, key, *stream);
             None
         }
+        Transport::Sink => None,
     }
 }
 
@@ -82,6 +83,7 @@ pub(super) fn free_when_idle<D: Driver>(conns: &mut Connections<D>, key: Key) {
                 conns.driver.close(tls.socket);
             }
             Transport::Stream(stream) => streams::closed(conns, key, *stream),
+            Transport::Sink => conns.streams.count -= 1,
         }
     }
 }

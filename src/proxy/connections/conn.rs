@@ -61,6 +61,8 @@ pub(super) enum Transport {
     Tls(Box<TlsSocket>),
     /// A stream of another connection.
     Stream(Box<StreamTransport>),
+    /// None: nothing arrives, and what is sent is dropped.
+    Sink,
 }
 
 impl Transport {
@@ -70,7 +72,7 @@ impl Transport {
         match self {
             Transport::Socket(fd) => Some(fd.as_fd()),
             Transport::Tls(tls) => Some(tls.socket.as_fd()),
-            Transport::Stream(_) => None,
+            Transport::Stream(_) | Transport::Sink => None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The addresses of a connection, which may come from a PROXY header, and the role of a new client.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use weir_balance::client_limits::ClientPermit;
@@ -21,6 +22,8 @@ pub(crate) struct Peer {
     pub(super) destination: Option<SocketAddr>,
     /// Counts the connection for its client, if the connections per client are limited.
     permit: Option<ClientPermit>,
+    /// When its first request began, if the age of the connection is limited.
+    first_request_micros: Option<NonZeroU64>,
 }
 
 impl From<SocketAddr> for Peer {
@@ -29,6 +32,7 @@ impl From<SocketAddr> for Peer {
             address,
             destination: None,
             permit: None,
+            first_request_micros: None,
         }
     }
 }
@@ -123,9 +127,17 @@ pub(crate) fn endpoints<D: Driver>(conns: &Connections<D>, key: Key) -> Option<E
 pub(crate) fn set_endpoints<D: Driver>(conns: &mut Connections<D>, key: Key, endpoints: Endpoints) {
     if let Some(conn) = conns.conns.at_mut(key) {
         conn.peer = Some(Box::new(Peer {
-            address: endpoints.client,
             destination: Some(endpoints.destination),
-            permit: None,
+            ..endpoints.client.into()
         }));
     }
+}
+
+/// Returns the time of the first call for this connection; `None` if its client has left.
+pub(crate) fn first_request_micros<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<u64> {
+    conns.find_role(key)?;
+    conns.remember_address(key)?;
+    let now = NonZeroU64::new(conns.clock.now.micros).unwrap_or(NonZeroU64::MIN);
+    let peer = conns.conns.at_mut(key)?.peer.as_mut()?;
+    Some(peer.first_request_micros.get_or_insert(now).get())
 }

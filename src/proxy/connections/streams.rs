@@ -103,7 +103,7 @@ pub(super) struct ReadyStreams {
     pub(super) room: Room,
     /// The memory by which flow control windows may grow.
     pub(super) windows: WindowPool,
-    /// Number of connections that are streams.
+    /// Number of connections without a socket: streams and sinks.
     pub(super) count: usize,
 }
 
@@ -233,6 +233,15 @@ pub(crate) fn open<D: Driver>(
     }
     watch(conns, carrier_key);
     key
+}
+
+/// Adds a connection that has no other end, for an exchange without a client.
+pub(crate) fn open_sink<D>(conns: &mut Connections<D>, role: Role) -> Key {
+    conns.streams.count += 1;
+    conns.conns.insert_with(|_| Conn {
+        ended: true,
+        ..Conn::new(Transport::Sink, role)
+    })
 }
 
 pub(crate) fn carrier_key<D>(conns: &Connections<D>, key: Key) -> Option<Key> {

@@ -275,7 +275,7 @@ pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key
 #[inline]
 pub(crate) fn suite<D>(conns: &Connections<D>, key: Key) -> Option<TlsSuite> {
     match &conns.conns.at(key)?.transport {
-        Transport::Socket(_) => None,
+        Transport::Socket(_) | Transport::Sink => None,
         Transport::Stream(stream) => suite(conns, stream.carrier),
         Transport::Tls(tls) => match &tls.state {
             State::Open(session) => session.suite(),
@@ -289,7 +289,7 @@ pub(crate) fn server_name<D>(conns: &Connections<D>, key: Key) -> Option<&str> {
     match &conns.conns.at(key)?.transport {
         Transport::Tls(tls) => tls.server_name(),
         Transport::Stream(stream) => server_name(conns, stream.carrier),
-        Transport::Socket(_) => None,
+        Transport::Socket(_) | Transport::Sink => None,
     }
 }
 
@@ -348,7 +348,7 @@ fn socket_of<D>(conns: &Connections<D>, key: Key) -> Option<&TlsSocket> {
     match &conns.conns.at(key)?.transport {
         Transport::Tls(tls) => Some(tls),
         Transport::Stream(stream) => socket_of(conns, stream.carrier),
-        Transport::Socket(_) => None,
+        Transport::Socket(_) | Transport::Sink => None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Responses that weir gives itself: redirects, fixed responses, pages for errors, monitors.
 
 use crate::tests::message::Message;
-use crate::tests::site::{millis, reply, request, respond, send, text};
+use crate::tests::site::{NO_QUEUE, millis, reply, request, respond, send, text};
 use crate::tests::world::World;
 
 fn route(action: &str) -> String {
@@ -92,7 +92,7 @@ fn fixed_response_keeps_the_connection() {
 #[test]
 fn error_page_replaces_only_the_text_of_errors_of_weir_itself() {
     let pages = "error_page = [{ status = [502, 503], body = \"back soon\" }]\n";
-    let mut world = World::site(1, pages, "retries = 0");
+    let mut world = World::site(1, pages, NO_QUEUE);
     world.refuse(1);
     let response = ask(&mut world, &request("GET", "/"));
     assert_eq!((response.status(), &*text(&response)), (502, "back soon"));
@@ -117,7 +117,7 @@ fn rules_do_not_let_caches_keep_errors() {
         )
     };
     let control = |value: &str| Some(value.to_owned());
-    let page = "error_page = [{ status = [502], body = \"back soon\" }]\n";
+    let page = "error_page = [{ status = [503], body = \"back soon\" }]\n";
     let with_return = format!(
         "{page}{rules}[[site.route]]\npath = \"/gone\"\nreturn = {{ status = 410 }}\n\
          [[site.route]]\npath = \"/moved\"\nreturn = {{ status = 404 }}\n\
@@ -140,7 +140,7 @@ fn rules_do_not_let_caches_keep_errors() {
         }
         world.refuse(1);
         world.run_for(millis(61_000));
-        assert_eq!(kept(&mut world, "/"), (502, control("no-store"), 0));
+        assert_eq!(kept(&mut world, "/"), (503, control("no-store"), 0));
     }
 }
 

@@ -51,7 +51,7 @@ fn each_kind_of_failure_has_its_reason() {
             ("upstream_timeout", "a response stopped"),
         ),
     ] {
-        let mut world = World::site(1, "", group);
+        let mut world = World::site(1, "", &format!("retries = 0\n{group}"));
         world.backend(1, move |_, _| acts.clone());
         let (fault, reason) = expected;
         assert_eq!(failures(&mut world), [(fault, reason, 1)]);

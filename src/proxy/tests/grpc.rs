@@ -58,7 +58,7 @@ fn errors_of_weir_are_results_of_the_call() {
     world.refuse(1);
     let mut browser = Browser::connect(&mut world, Http2Settings::default());
     let id = browser.ask(&world, &call(""));
-    browser.run(&mut world, 20, true);
+    browser.run(&mut world, 5_100, true);
     let text = browser.text(id);
     assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
     assert!(

@@ -7,6 +7,7 @@
 //! [`schedules`] draws everything from a seed. A seed that fails is printed, and the variable
 //! `WEIR_SEED` runs it alone; `WEIR_SEEDS=100000` runs many more than usual.
 
+mod abandoned;
 mod access;
 mod answers;
 mod authentication;
@@ -14,6 +15,7 @@ mod bodies;
 mod changes;
 mod checker;
 mod clock;
+mod connection_age;
 mod driver;
 mod failures;
 mod grpc;
@@ -26,6 +28,7 @@ mod identity;
 mod legacy;
 mod limits;
 mod message;
+mod mirrors;
 mod names;
 mod network;
 mod operations;
@@ -34,6 +37,7 @@ mod pipelining;
 mod pooling;
 mod queueing;
 mod relays;
+mod restarts;
 mod retries;
 mod routing;
 mod rule;

@@ -2,7 +2,9 @@
 
 use crate::tests::peers::{Act, Ending};
 use crate::tests::rule::Fate;
-use crate::tests::site::{ending, millis, reply, request, request_with, respond, send, site, text};
+use crate::tests::site::{
+    NO_QUEUE, ending, millis, reply, request, request_with, respond, send, site, text,
+};
 use crate::tests::world::{World, load};
 
 /// Creates a site of two backends, of which the first performs `acts` for each request.
@@ -28,8 +30,8 @@ fn refused_connection_sends_even_a_post_to_another_backend() {
 }
 
 #[test]
-fn refused_connections_to_all_backends_give_502() {
-    let mut world = World::site(2, "", "");
+fn refused_connections_to_all_backends_give_502_without_a_queue() {
+    let mut world = World::site(2, "", NO_QUEUE);
     world.refuse(1);
     world.refuse(2);
     assert_eq!(world.get("/").0, 502);
@@ -214,4 +216,71 @@ fn route_has_its_own_response_timeout() {
     let began = world.micros();
     assert_eq!(world.get("/report").0, 504);
     assert!((1_900_000..2_300_000).contains(&(world.micros() - began)));
+}
+
+/// Creates a site of one backend, which performs `acts` for its first request and then works.
+fn failing_once(settings: &str, group: &str, acts: Vec<Act>) -> World {
+    let mut world = World::site(1, settings, group);
+    let mut acts = Some(acts);
+    world.backend(1, move |request, _| {
+        acts.take().unwrap_or_else(|| vec![reply(&text(request))])
+    });
+    world
+}
+
+#[test]
+fn only_backend_gets_the_retry_itself() {
+    for (group, acts) in [
+        ("", vec![Act::Reset]),
+        ("retry = { on = [\"503\"] }", vec![respond(503, "")]),
+        ("retry = { per_try_timeout = \"100ms\" }", Vec::new()),
+    ] {
+        let mut world = failing_once("", group, acts);
+        assert_eq!(world.get("/").0, 200, "{group}");
+        assert_eq!(world.seen_by(1).len(), 2, "{group}");
+    }
+}
+
+#[test]
+fn only_backend_gets_no_more_than_the_permitted_retries() {
+    for (group, attempts) in [
+        ("", 3),
+        ("retries = 0", 1),
+        ("retry = { same_backend = false }", 1),
+    ] {
+        let mut world = World::site(1, "", group);
+        world.backend(1, |_, _| vec![Act::Reset]);
+        assert_eq!(world.get("/").0, 502, "{group}");
+        assert_eq!(world.seen_by(1).len(), attempts, "{group}");
+    }
+}
+
+#[test]
+fn post_is_repeated_only_if_its_group_permits_that_and_its_route_has_retries() {
+    let once = "[[site.route]]\npath = \"/\"\nretries = 0";
+    for (route, on, failure, status) in [
+        ("", "\"reset\"", Act::Reset, 502),
+        ("", "\"non-idempotent\"", Act::Reset, 200),
+        ("", "\"503\", \"non-idempotent\"", respond(503, ""), 200),
+        ("", "\"503\", \"non-idempotent\"", Act::Reset, 502),
+        (once, "\"non-idempotent\"", Act::Reset, 502),
+    ] {
+        let mut world = failing_once(route, &format!("retry.on = [{on}]"), vec![failure]);
+        let (found, body) = world.fetch(&request_with("POST", "/", "pay"));
+        assert_eq!(
+            (found, body == "pay"),
+            (status, status == 200),
+            "{route} {on}"
+        );
+    }
+}
+
+#[test]
+fn post_is_not_hedged_although_it_may_be_retried() {
+    let mut world = World::site(2, "", "hedge = \"1ms\"\nretry.on = [\"non-idempotent\"]");
+    for number in 1..=2 {
+        world.backend(number, |_, _| vec![Act::Wait(50_000), reply("")]);
+    }
+    assert_eq!(world.fetch(&request_with("POST", "/", "pay")).0, 200);
+    assert_eq!(world.seen_by(1).len() + world.seen_by(2).len(), 1);
 }

@@ -15,6 +15,9 @@ use crate::tests::world::{World, load};
 
 pub(super) const WEB: &str = "192.0.2.1:80";
 
+/// The setting of a group whose requests fail at once if its backends refuse connections.
+pub(super) const NO_QUEUE: &str = "queue = { requests_max = 0 }";
+
 /// Longer than any response takes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -25,11 +28,13 @@ pub(super) fn millis(count: u64) -> Duration {
 }
 
 /// Keys that belong to the site and not to its listener.
-const OF_SITE: [&str; 8] = [
+const OF_SITE: [&str; 10] = [
     "basic_auth",
     "error_page",
     "forward_auth",
+    "ignore_client_abort",
     "limits.body_bytes",
+    "mirror",
     "request.",
     "response.",
     "route",

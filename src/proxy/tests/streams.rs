@@ -6,7 +6,7 @@ use weir_http::h2::{Connection, ErrorCode, Http2Settings, Room, StreamEvent, Str
 
 use crate::tests::peers::{Act, Ending};
 use crate::tests::site::{
-    Caller, WEB, ending, millis, reply, request, request_with, respond, send, text,
+    Caller, NO_QUEUE, WEB, ending, millis, reply, request, request_with, respond, send, text,
 };
 use crate::tests::world::World;
 
@@ -14,7 +14,7 @@ pub(super) const HTTP2: &str = "[listener.http2]";
 
 /// A client that speaks HTTP/2.
 pub(super) struct Browser {
-    client: Caller,
+    pub(super) client: Caller,
     http2: Connection,
     out: Vec<u8>,
     /// Number of received bytes that were read.
@@ -24,7 +24,7 @@ pub(super) struct Browser {
     /// The order in which responses were completed.
     order: Vec<StreamId>,
     resets: Vec<ErrorCode>,
-    has_go_away: bool,
+    pub(super) has_go_away: bool,
 }
 
 impl Browser {
@@ -55,7 +55,7 @@ impl Browser {
     }
 
     /// Gives up a request.
-    fn cancel(&mut self, world: &World, id: StreamId) {
+    pub(super) fn cancel(&mut self, world: &World, id: StreamId) {
         self.http2.close(id, true, &mut self.out);
         self.flush(world);
     }
@@ -226,7 +226,7 @@ fn malformed_request_gets_400() {
 
 #[test]
 fn errors_of_weir_are_responses_on_their_stream() {
-    let mut world = World::site(1, HTTP2, "");
+    let mut world = World::site(1, HTTP2, NO_QUEUE);
     world.refuse(1);
     let mut browser = Browser::connect(&mut world, Http2Settings::default());
     let refused = browser.ask(&world, &request("GET", "/"));

@@ -244,6 +244,7 @@ fn shown(
                 response: changes.response.clone(),
             })
             .collect(),
+        handling: explanation.handling.clone(),
         choice: match (explanation.outcome, &explanation.choice) {
             (RouteOutcome::Group(index), Some(choice)) => Some(chosen(table.group(index), choice)),
             _ => None,

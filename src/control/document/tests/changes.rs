@@ -132,11 +132,15 @@ fn site() -> impl Strategy<Value = Value> {
             "timeouts",
             json!([null, null, null, null, null, {"body": "9s"}, {"idle": "9s"}]),
         ),
+        key(
+            "mirror",
+            json!([null, null, null, null, null, false, {"group": "g2"}, {"group": "g3"}]),
+        ),
         prop::collection::vec(route(), 0..3),
     );
-    keys.prop_map(|(a, b, c, d, e, f, routes)| {
+    keys.prop_map(|(a, b, c, d, e, f, g, routes)| {
         let routes = Section::from_iter([("route".to_owned(), routes.into())]);
-        joined([a, b, c, d, e, f, routes])
+        joined([a, b, c, d, e, f, g, routes])
     })
 }
 

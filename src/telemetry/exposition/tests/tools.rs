@@ -102,6 +102,10 @@ const LEFT_OUT: [(&str, &[&str]); 7] = [
         &["weir_worker_io_uring"],
     ),
     (
+        "only with a mirror, whose losses harm no client",
+        &["weir_mirror_requests_total"],
+    ),
+    (
         "details of HTTP/2, for troubleshooting",
         &[
             "weir_http2_abuse_total",

@@ -1,0 +1,203 @@
+//! Copies of requests for a second group.
+//!
+//! A copy collects the body while the request goes to its own backend, and is sent when it is
+//! complete. From then on it is an exchange of its own, without a client (`detached.rs`). So the
+//! request never waits for its mirror, and the mirror gets no partial request. A copy that cannot
+//! be sent at once is dropped.
+
+use std::sync::Arc;
+
+use weir_balance::shard::key::chance;
+use weir_balance::site::{Mirror, RouteLimits};
+use weir_base::id::ListenerSlot;
+use weir_http::{Body, BodyFraming, Framing};
+use weir_runtime::driver::Driver;
+use weir_telemetry::access_log::Readers;
+
+use crate::client::{Client, request_progress};
+use crate::connections::{Role, streams};
+use crate::detached::{Detached, DetachedKind};
+use crate::exchange::{DispatchReason, Exchange, ExchangeId, Persistence, request_limits};
+use crate::incoming_request::IncomingRequest;
+use crate::listeners::PinnedTable;
+use crate::message_rules::RequestFacts;
+use crate::parts::Parts;
+use crate::placement::Placement;
+use crate::proxy_header::with_proxy_header;
+use crate::request_head::{assign, write_head};
+use crate::requests::Http;
+use crate::trace::Trace;
+
+/// The listener of all copies. No table has it, so no listener or route counts them.
+pub(super) const NO_LISTENER: ListenerSlot = ListenerSlot(u32::MAX);
+
+/// The copy of a request whose body is still arriving.
+pub(super) struct MirrorCopy {
+    placement: Placement,
+    body: Body,
+    /// The request so far, as the mirror gets it.
+    bytes: Vec<u8>,
+    permit: Detached,
+}
+
+/// Begins the copy of a request, if it is among those that the mirror gets. `body` is what has
+/// arrived behind its head.
+#[cold]
+pub(super) fn begin<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    request: &IncomingRequest<'_, '_, '_>,
+    mirror: Mirror,
+    trace: Option<Trace>,
+    body: &[u8],
+) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    let config = &request.table.group(mirror.group).config;
+    let serving = exchange.placement.group();
+    if exchange.wants_upgrade
+        || serving.is_some_and(|group| Arc::ptr_eq(&group.config, config))
+        || !is_chosen(parts, mirror.config.percent)
+    {
+        return;
+    }
+    let stats = &parts.conns.stats.mirror;
+    let framing = request.head.framing();
+    let output = match framing {
+        Framing::Chunked => BodyFraming::Chunked,
+        _ => BodyFraming::Raw,
+    };
+    let mut copied = Body::new(framing, output, request_limits(mirror.config.body_bytes.0));
+    copied.drop_trailers();
+    if copied.is_oversized() {
+        return stats.too_large.inc();
+    }
+    let is_pressed = parts.pressure.ends_keep_alive() || parts.listeners.is_draining();
+    let permit = http.detached.take(DetachedKind::Mirrored);
+    let Some(permit) = permit.filter(|_| !is_pressed) else {
+        return stats.overload.inc();
+    };
+    let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace);
+    exchange.mirror = Some(Box::new(MirrorCopy {
+        placement,
+        body: copied,
+        bytes,
+        permit,
+    }));
+    copy_body(http, parts, id, body);
+}
+
+/// Draws whether the present request is among `percent` of all.
+fn is_chosen<D: Driver>(parts: &Parts<D>, percent: u8) -> bool {
+    // The number of the request tells apart those of one iteration, which have the same time.
+    let number = parts.journal.forwarded.requests as u32;
+    chance(parts.conns.clock.now.unix_micros(), !number) % 100 < u64::from(percent)
+}
+
+/// Returns the placement of a copy and its head, which is written as if the request were routed to
+/// the mirror. So it has nothing that the rules of the serving group add, such as credentials.
+fn write_copy<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    mirror: Mirror,
+    trace: Option<Trace>,
+) -> (Placement, Vec<u8>) {
+    let head = request.head.without_expectation();
+    let request = &IncomingRequest {
+        head: &head,
+        ..*request
+    };
+    let mut placement = Placement::new(PinnedTable::clone(request.table));
+    placement.limits = Some(Box::new(RouteLimits {
+        retries: Some(0),
+        ..exchange
+            .placement
+            .limits
+            .as_deref()
+            .copied()
+            .unwrap_or_default()
+    }));
+    let own = std::mem::replace(&mut exchange.placement, placement);
+    assign(parts, exchange, request, mirror.group, None);
+    let lacks_facts = exchange.facts.is_none() && request.table.group(mirror.group).rules.is_some();
+    if lacks_facts {
+        exchange.facts = Some(RequestFacts::of(parts, request, None));
+    }
+    let head = write_head(request, exchange, trace, || {
+        parts.conns.remember_address(request.client)
+    });
+    let head = with_proxy_header(parts, exchange, head);
+    if lacks_facts {
+        exchange.facts = None;
+    }
+    (std::mem::replace(&mut exchange.placement, own), head)
+}
+
+/// Adds the next bytes from the client to the copy of its request, and sends the copy if it is
+/// complete.
+#[cold]
+pub(super) fn copy_body<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    input: &[u8],
+) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    let Some(mut copy) = exchange.mirror.take() else {
+        return;
+    };
+    match copy.body.transcode(input, &mut copy.bytes) {
+        Ok(_) if copy.body.is_done() => send(http, parts, id, *copy),
+        Ok(_) => exchange.mirror = Some(copy),
+        Err(refusal) if refusal.status == 413 => parts.conns.stats.mirror.too_large.inc(),
+        // The request itself is refused for the same reason.
+        Err(_) => {}
+    }
+}
+
+/// Starts the exchange of a complete copy of the request `original`.
+fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, copy: MirrorCopy) {
+    let Some(original) = http.exchanges.at(original) else {
+        return;
+    };
+    let (method, grpc) = (original.method, original.grpc);
+    let address = original
+        .named_client
+        .or_else(|| parts.conns.address(original.client));
+    let client = Client {
+        // With `reuse = "safe"`, a first request would never use an idle connection.
+        requests: 1,
+        ..Client::of_stream(NO_LISTENER, false)
+    };
+    let key = streams::open_sink(&mut parts.conns, Role::Client(client));
+    let table = PinnedTable::clone(&copy.placement.table);
+    let now = parts.conns.clock.now.micros;
+    let id = http.exchanges.begin(key, table, NO_LISTENER, now, now);
+    let (Some(client), Some(exchange)) = (parts.conns.client(key), http.exchanges.at(id)) else {
+        return;
+    };
+    client.exchange = Some(id);
+    exchange.placement = copy.placement;
+    exchange.request = copy.body;
+    exchange.detached = Some(copy.permit);
+    exchange.method = method;
+    exchange.grpc = grpc;
+    exchange.named_client = address;
+    exchange.persistence = Persistence::ClientCloses;
+    exchange.readers = Readers::NONE;
+    let reason = DispatchReason::NewRequest;
+    if let Err(fault) = http.dispatcher.dispatch(parts, exchange, reason) {
+        parts.conns.stats.mirror.no_backend.inc();
+        return http.abort(parts, id, fault);
+    }
+    parts.conns.stats.mirror.sent.inc();
+    if let Some(upstream) = exchange.placement.upstream() {
+        parts.conns.send_bytes(upstream, &copy.bytes);
+    }
+    request_progress(parts, exchange);
+}
