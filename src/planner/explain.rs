@@ -294,19 +294,13 @@ pub fn explain(
         former,
         outcome,
         choice,
-        answer: None,
+        answer: (outcome == RouteOutcome::Local)
+            .then(|| local_answer(route.map(|at| listener.route(at)), sketch)),
         changes: Vec::new(),
-        handling: Vec::new(),
+        handling: handling::explain(table, listener, route, outcome),
     };
-    if outcome == RouteOutcome::Local {
-        explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
-    }
     if listener.config.protocol == Protocol::Http {
         explanation.changes = changes_of(table, listener, &explanation, sketch);
-        if let (Some(at), RouteOutcome::Group(group)) = (route, outcome) {
-            let (route, group) = (listener.route(at), table.group(group));
-            explanation.handling = handling::explain(table, listener, route, group);
-        }
     }
     explanation
 }

@@ -217,8 +217,9 @@ impl<D: Driver> Connections<D> {
             return OperationEnd::Records;
         }
         conn.ended |= has_ended;
+        // If a send has taken the error of a refused connection, the receive ends without one.
         OperationEnd::Plain {
-            is_first: error.is_none() && conn.establish(),
+            is_first: error.is_none() && !conn.state.is_over() && conn.establish(),
         }
     }
 

@@ -55,6 +55,20 @@ impl DetachedCounts {
     }
 }
 
+/// Returns whether a request goes on if its client leaves now.
+pub(super) fn outlives_client(exchange: &Exchange) -> bool {
+    let route = exchange.listener().zip(exchange.route);
+    exchange.has_request()
+        && !exchange.wants_upgrade
+        && route.is_some_and(|(listener, at)| listener.route(at).ignores_client_abort)
+}
+
+/// Returns whether an exchange is a copy for a mirror.
+pub(super) fn is_mirrored(exchange: &Exchange) -> bool {
+    let detached = exchange.detached.as_ref();
+    detached.is_some_and(|it| it.kind == DetachedKind::Mirrored)
+}
+
 /// Lets an exchange go on although the connection of its client has failed. Returns false if it
 /// must end instead.
 #[cold]
@@ -62,7 +76,7 @@ pub(super) fn abandon<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
     let Some(exchange) = http.exchanges.at(id) else {
         return false;
     };
-    if exchange.detached.is_none() && exchange.is_awaiting() && exchange.outlives_client() {
+    if exchange.detached.is_none() && exchange.is_awaiting() && outlives_client(exchange) {
         exchange.detached = http.detached.take(DetachedKind::Abandoned);
     }
     if exchange.detached.is_none() {

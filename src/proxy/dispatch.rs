@@ -38,6 +38,7 @@ use weir_runtime::driver::Driver;
 
 use crate::client::{request_progress, resume_client};
 use crate::connections::SendQueue;
+use crate::detached::is_mirrored;
 use crate::exchange::{
     DispatchReason, Event, Exchange, ExchangeId, Exchanges, Fallback, NextAttempt, Phase,
     QueuedRequest,
@@ -350,7 +351,7 @@ pub(super) fn enqueue<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
 ) -> Result<(), LimitReached> {
-    if exchange.is_mirrored() {
+    if is_mirrored(exchange) {
         return Err(LimitReached);
     }
     let placement = &mut exchange.placement;

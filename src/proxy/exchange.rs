@@ -55,7 +55,7 @@ use weir_tls::ClientCertificate;
 
 use crate::clock::LoopTime;
 use crate::connections::is_worth_splicing;
-use crate::detached::{Detached, DetachedKind};
+use crate::detached::{Detached, outlives_client};
 use crate::grpc::GrpcCall;
 use crate::listeners::PinnedTable;
 use crate::message_rules::RequestFacts;
@@ -67,9 +67,11 @@ use crate::upstreams::{FailedAttempt, private};
 
 mod exchanges;
 mod persistence;
+mod times;
 
 pub(super) use exchanges::{ExchangeId, Exchanges};
 pub(super) use persistence::Persistence;
+use times::Times;
 
 /// Maximum length of a trailer section in bytes; a longer one is rejected.
 const TRAILER_BYTES_MAX: usize = 8 * 1024;
@@ -159,19 +161,6 @@ pub(super) struct Exchange {
     pub(super) readers: Readers,
     /// Its access log record; the texts are filled in once the head was parsed.
     pub(super) record: RecordBuilder,
-}
-
-/// The times of an exchange in microseconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Times {
-    /// When its first byte arrived.
-    pub(super) started: u64,
-    /// From its first byte to the end of its head.
-    pub(super) head: u64,
-    /// Time spent waiting for capacity at a backend.
-    pub(super) queue: u64,
-    /// When the head of the response arrived; 0 before.
-    pub(super) answered: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -375,7 +364,7 @@ impl Exchange {
             // gone, as in nginx and Envoy. A client that only half-closes and still waits looks the
             // same, but is rare.
             Event::ClientEnded { pipelined }
-                if self.has_request() && !self.is_awaiting() || self.outlives_client() =>
+                if self.has_request() && !self.is_awaiting() || outlives_client(self) =>
             {
                 if !pipelined {
                     self.persistence.end();
@@ -568,7 +557,7 @@ impl Exchange {
                 group.hedge.is_some() || retries > 0 && group.retry.keeps_requests()
             });
         let is_whole = self.has_request() && self.is_awaiting();
-        let may_repeat = is_wanted && self.is_repeatable_method();
+        let may_repeat = is_wanted && self.placement.may_repeat(self.method);
         is_whole && self.copy.is_none() && (may_repeat || is_stream)
     }
 
@@ -596,30 +585,7 @@ impl Exchange {
     }
 
     fn may_repeat(&self) -> bool {
-        self.copy.is_some() && !self.is_copy_partial && self.is_repeatable_method()
-    }
-
-    /// Whether its method is idempotent, or its group retries the other methods as well.
-    #[inline]
-    fn is_repeatable_method(&self) -> bool {
-        self.method.is_idempotent()
-            || self.placement.group().is_some_and(|group| {
-                group.retry.retries_non_idempotent() && self.placement.retries_max(group) > 0
-            })
-    }
-
-    /// Whether the request goes on if its client leaves now.
-    pub(super) fn outlives_client(&self) -> bool {
-        let route = self.listener().zip(self.route);
-        self.has_request()
-            && !self.wants_upgrade
-            && route.is_some_and(|(listener, at)| listener.route(at).ignores_client_abort)
-    }
-
-    /// Whether it is a copy for a mirror.
-    pub(super) fn is_mirrored(&self) -> bool {
-        let detached = self.detached.as_ref();
-        detached.is_some_and(|it| it.kind == DetachedKind::Mirrored)
+        self.copy.is_some() && !self.is_copy_partial && self.placement.may_repeat(self.method)
     }
 
     /// Decides what follows if no backend takes the request, because of `refusal`. `queue_full` is

@@ -16,6 +16,7 @@ use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use crate::clock::LoopTime;
+use crate::detached::outlives_client;
 use crate::dispatch::enqueue;
 use crate::exchange::{DispatchReason, Exchange, ExchangeId, Phase};
 use crate::parts::Parts;
@@ -190,7 +191,7 @@ pub(super) fn due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exchange
     if !group.is_some_and(|group| group.standing.take_probe(now.unix_micros())) {
         return;
     }
-    if parts.conns.has_left(exchange.client) && !exchange.outlives_client() {
+    if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
         return http.abort(parts, id, Fault::ClientAborted);
     }
     let pause = exchange.pause;

@@ -15,6 +15,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::Timeout;
+use weir_http::Method;
 
 use crate::listeners::PinnedTable;
 
@@ -171,6 +172,16 @@ impl Placement {
     pub(super) fn retries_max(&self, group: &Group) -> u32 {
         let own = unlikely(self.limits.as_ref()).and_then(|limits| limits.retries);
         own.unwrap_or(group.retries_max)
+    }
+
+    /// Whether a request with this method may be sent twice: it is idempotent, or the group retries
+    /// all methods.
+    #[inline]
+    pub(super) fn may_repeat(&self, method: Method) -> bool {
+        method.is_idempotent()
+            || self.group().is_some_and(|group| {
+                group.retry.retries_non_idempotent() && self.retries_max(group) > 0
+            })
     }
 
     #[inline]

@@ -29,7 +29,7 @@ use crate::client::{
 use crate::connection_age::retire_if_old;
 use crate::connections::Role;
 use crate::connections::peer::{Arrival, admit};
-use crate::detached::{DetachedCounts, abandon};
+use crate::detached::{DetachedCounts, abandon, outlives_client};
 use crate::dispatch::Dispatcher;
 use crate::exchange::{DispatchReason, Event, Exchange, ExchangeId, Exchanges, Persistence, Phase};
 use crate::exchange_events::{exchange_due, on_event};
@@ -519,7 +519,7 @@ impl Http {
             Phase::Queued(waiting) if waiting.ticket.is_called(call) => {}
             _ => return,
         }
-        if parts.conns.has_left(exchange.client) && !exchange.outlives_client() {
+        if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
             return self.abort(parts, id, Fault::ClientAborted);
         }
         if let Err(fault) = self.dispatcher.capacity_freed(parts, exchange, Some(call)) {

@@ -4,10 +4,10 @@ use crate::support::{Answer, Settings, Upstream, closed_port, eventually};
 
 #[test]
 fn request_waits_for_a_backend_that_its_checks_have_found_down() {
-    // After the first check no other one is due, so a request must find the backend. An HTTP check
+    // TCP checks would take long to find the backend up, so the request must find it. An HTTP check
     // must pass first, and is made early because a request waits.
     for check in [
-        "{ interval = \"1h\", interval_fast = \"100ms\", rise = 100 }",
+        "{ interval = \"1h\", interval_fast = \"400ms\", rise = 100 }",
         "{ interval = \"1h\", interval_fast = \"100ms\", path = \"/\" }",
     ] {
         let port = closed_port();
@@ -15,12 +15,12 @@ fn request_waits_for_a_backend_that_its_checks_have_found_down() {
             .group_with("check", check)
             .group_with("queue", "{ timeout = \"1m\" }")
             .start();
-        proxy.wait_for_metric("weir_backend_up", &[], 0.0);
         std::thread::scope(|scope| {
             let client = scope.spawn(|| proxy.client().post("/", b"order").text());
             eventually("the request waits", || {
                 proxy.api().get("/v1/status").json()["groups"][0]["waiting"] == 1
             });
+            proxy.wait_for_metric("weir_backend_up", &[], 0.0);
             let _back = Upstream::http_at(port.clone(), |_| Answer::text("back"));
             assert_eq!(client.join().unwrap(), "back", "{check}");
         });

@@ -1,17 +1,25 @@
 //! What else happens to a request that goes to a group: its mirror, its retries, and what holds for
 //! the connection of its client.
 
-use weir_balance::site::Route;
-use weir_balance::table::{Group, Listener, Table};
+use weir_balance::site::RoutePosition;
+use weir_balance::table::{Listener, Protocol, Table};
 use weir_config::duration_text;
+
+use super::RouteOutcome;
 
 /// Returns a sentence for each of these rules that applies.
 pub(super) fn explain(
     table: &Table,
     listener: &Listener,
-    route: &Route,
-    group: &Group,
+    at: Option<RoutePosition>,
+    outcome: RouteOutcome,
 ) -> Vec<String> {
+    let (Some(at), RouteOutcome::Group(group), Protocol::Http) =
+        (at, outcome, listener.config.protocol)
+    else {
+        return Vec::new();
+    };
+    let (route, group) = (listener.route(at), table.group(group));
     let mut sentences = Vec::new();
     if let Some(mirror) = route.mirror {
         let name = &table.group(mirror.group).name;

@@ -555,7 +555,8 @@ impl Network {
         match (listener, listeners.find(is_its)) {
             (Some(_), None) => return self.arrive_reset(id, End::Peer),
             (_, Some(listener)) => listener.backlog.push_back(id),
-            (None, _) if link.fate == Fate::Refused => {
+            (None, _) if matches!(link.fate, Fate::Refused | Fate::RefusedToSend) => {
+                link.socket.sends_first |= link.fate == Fate::RefusedToSend;
                 link.socket.fail(Errno::CONNREFUSED);
                 return self.progress(id);
             }

@@ -77,7 +77,7 @@ pub(super) struct Socket {
     receiving: Option<Receiving>,
     sending: Option<Sending>,
     /// True if the pending send was started before the pending receive.
-    sends_first: bool,
+    pub(super) sends_first: bool,
     polling_in: bool,
     polling_out: bool,
 }

@@ -70,6 +70,12 @@ fn restart_of_a_backend_whose_socket_file_is_gone_fails_no_request() {
 }
 
 #[test]
+fn refusal_that_the_send_reports_does_not_count_as_an_accepted_connection() {
+    let mut world = stopped(1, 1, "", Fate::RefusedToSend);
+    assert_pause(&mut world, 1, &[1]);
+}
+
+#[test]
 fn restart_of_an_http2_backend_fails_no_request() {
     let mut world = stopped(1, 1, "protocol = \"h2\"", Fate::Refused);
     world.network().http2_backends = Some(Http2Backends::default());
@@ -136,7 +142,7 @@ fn upload_that_began_during_the_restart_arrives_whole() {
 }
 
 #[test]
-fn get_that_the_ending_process_resets_waits_for_the_next_one() {
+fn request_that_the_ending_process_resets_waits_for_the_next_one() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| vec![Act::Wait(5_000), Act::Reset]);
     let client = world.client(WEB, vec![send(&request("GET", "/"))]);

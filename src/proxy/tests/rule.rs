@@ -96,6 +96,8 @@ pub(super) enum Fate {
     LostAfter(u64),
     /// The other end refuses it.
     Refused,
+    /// The same, but the send reports the error, and the receive sees only the end of the input.
+    RefusedToSend,
     /// Both ends get a reset after this many bytes.
     ResetAfter(u64),
     /// The handshake gets no reply.
