@@ -91,7 +91,7 @@ pub(super) fn begin<D: Driver>(
 
 /// Draws whether the present request is among `percent` of all.
 fn is_chosen<D: Driver>(parts: &Parts<D>, percent: u8) -> bool {
-    // The number of the request tells apart those of one iteration, which have the same time.
+    // All requests of one iteration have the same time, so their number is hashed as well.
     let number = parts.journal.forwarded.requests as u32;
     chance(parts.conns.clock.now.unix_micros(), !number) % 100 < u64::from(percent)
 }
@@ -126,10 +126,10 @@ fn write_copy<D: Driver>(
     if lacks_facts {
         exchange.facts = Some(RequestFacts::of(parts, request, None));
     }
-    let head = write_head(request, exchange, trace, || {
+    let written = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)
     });
-    let head = with_proxy_header(parts, exchange, head);
+    let head = with_proxy_header(parts, exchange, written);
     if lacks_facts {
         exchange.facts = None;
     }

@@ -129,7 +129,8 @@ fn reasons_to_try_again_are_words_and_statuses() {
     group_error(
         "[group.retry]\non = [\"200\"]\n",
         "weir.toml:10:7: group[app].retry.on[#1]: \"200\" is not a retry condition; fix: write \
-         \"connect-failure\", \"reset\", \"gateway-error\", \"5xx\" or a status from 400 to 599, \
+         \"connect-failure\", \"reset\", \"gateway-error\", \"5xx\", \
+         \"non-idempotent\" or a status from 400 to 599, \
          like \"503\"",
     );
 }
