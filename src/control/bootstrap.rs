@@ -59,13 +59,6 @@ pub struct InitialConfig {
     pub marker: ApplyMarker,
 }
 
-impl InitialConfig {
-    /// Returns the revision, the process settings and the document.
-    pub(super) fn stated(&self) -> (Revision, &Section, &Document) {
-        (self.revision, &self.process, &self.document)
-    }
-}
-
 /// The reason why no initial configuration could be loaded.
 #[derive(Debug)]
 pub enum InitialConfigError {

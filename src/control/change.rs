@@ -13,6 +13,10 @@ use weir_planner::discovered::Discovered;
 
 use crate::document::{Document, ObjectError, ObjectPath, Operation, OperationError, Section};
 use crate::store::Revision;
+use crate::upgrade::HandedState;
+
+/// Maximum number of times a change is evaluated again because the store had a newer revision.
+const WAITS_MAX: u32 = 32;
 
 /// One change of the configuration; all of its operations are applied or none.
 pub struct Change {
@@ -55,6 +59,18 @@ impl Change {
             Err(mpsc::error::TrySendError::Closed(_)) => Err(ChangeError::Ending),
         }
     }
+
+    /// Sends the result; the client may have disconnected.
+    pub(super) fn reply(self, result: Result<AppliedChange, ChangeError>) {
+        let result = result.map_err(|refusal| refusal.with_way_out(&self.ops));
+        let _ = self.answer.send(result);
+    }
+
+    pub(super) fn refuse_all(changes: impl IntoIterator<Item = Change>, refusal: &ChangeError) {
+        for change in changes {
+            change.reply(Err(refusal.clone()));
+        }
+    }
 }
 
 /// The changes that wait for the control loop.
@@ -94,6 +110,22 @@ impl ChangeQueue {
         if !changes.is_empty() {
             self.repeated.push_front(changes);
         }
+    }
+
+    /// Evaluates changes again once this node serves the `newest` revision of a shared store.
+    /// Refuses those that were evaluated too often.
+    pub(super) fn repeat_at(
+        &mut self,
+        mut changes: Vec<Change>,
+        newest: Revision,
+        refusal: &ChangeError,
+    ) {
+        Change::refuse_all(changes.extract_if(.., |it| it.waits >= WAITS_MAX), refusal);
+        for change in &mut changes {
+            change.waits += 1;
+            change.newest = Some(newest);
+        }
+        self.repeat(changes);
     }
 
     /// Evaluates these changes again in two halves, because they cannot be made together.
@@ -272,6 +304,24 @@ impl Snapshot {
             document: document.clone(),
             ..Snapshot::default()
         }
+    }
+
+    /// Returns the first snapshot of a process that takes over this state, if any. Its epoch is
+    /// higher than every epoch of the previous process, unless that had another store, whose
+    /// revisions were ahead. Its revision stays the same if the configuration does, so that
+    /// conditions of clients still hold.
+    #[must_use]
+    pub(super) fn after(
+        before: &HandedState,
+        revision: Revision,
+        process: &Section,
+        document: &Document,
+    ) -> Self {
+        let mut epoch = revision.epoch();
+        if before.epoch > Epoch(0) && before.epoch.revision() <= revision.0 {
+            epoch = epoch.max(before.epoch.next_found());
+        }
+        Snapshot::first(revision, epoch, process, document)
     }
 
     /// Returns the same configuration at a later epoch, with the backends and addresses discovered

@@ -139,6 +139,11 @@ impl TablePlanner {
         self.listens = false;
     }
 
+    /// Reports whether this process opens sockets for new listeners.
+    pub(crate) fn listens(&self) -> bool {
+        self.listens
+    }
+
     /// Duplicates all sockets that the workers accept on, those of one address in the order of
     /// workers.
     ///

@@ -22,11 +22,11 @@ use crate::admin::Sessions;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
 use crate::collector::SpanExporter;
-use crate::events::Control;
 use crate::handle::Handle;
 use crate::health_thread::HealthThread;
 use crate::resolver;
 use crate::signals::ControlSignal;
+use crate::starting;
 use crate::upgrade::TakeoverClaim;
 
 /// Maximum number of threads for blocking work: one for each concurrent DNS lookup, and 5 for the
@@ -124,9 +124,16 @@ pub fn run(setup: ControlSetup) -> io::Result<ExitOutcome> {
         .build()?;
     let health_thread = HealthThread::start()?;
     let outcome = runtime.block_on(async {
-        let mut control = Control::start(setup).await?;
-        control.start_checks(health_thread);
-        control.live().await
+        let (mut changes, mut supervisor) = starting::start(setup).await?;
+        supervisor.start_checks(health_thread);
+        let outcome = tokio::select! {
+            outcome = supervisor.run() => outcome?,
+            never = changes.run() => match never {},
+        };
+        // First, because the requests of waiting changes keep connections of the admin interface
+        // open, and the supervisor waits for those.
+        changes.close();
+        Ok(supervisor.end(outcome).await)
     });
     // A lookup that hangs must not delay the exit.
     runtime.shutdown_background();

@@ -119,9 +119,8 @@ const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FILES: [(&str, usize); 0] = [];
 
 /// Functions over the limit (`file::function`), with their current size.
-const LONG_FUNCTIONS: [(&str, usize); 3] = [
+const LONG_FUNCTIONS: [(&str, usize); 2] = [
     ("src/control/cluster/socket.rs::open", 73),
-    ("src/control/events/starting.rs::start", 76),
     ("src/ctl/top/screen/tests.rs::answer", 97),
 ];
 

@@ -65,30 +65,22 @@ struct OrderSettings {
     kinds: Vec<ChallengeType>,
 }
 
-/// The control loop's handle to the orders.
-#[derive(Default)]
+/// The certificates to order; clones share them.
+#[derive(Clone, Default)]
 pub(super) struct CertificateOrders {
     orders: watch::Sender<OrderSettings>,
-    task: Option<JoinHandle<()>>,
 }
 
 impl CertificateOrders {
-    /// Starts ordering certificates. After an upgrade this continues the orders of the old process.
-    pub(super) fn start(&mut self, handle: &Handle, cluster: Option<ClusterHandle>) {
+    /// Orders certificates until the task is aborted. After an upgrade this continues the orders of
+    /// the old process.
+    pub(super) fn start(&self, handle: &Handle, cluster: Option<ClusterHandle>) -> JoinHandle<()> {
         let records = Records {
             handle: handle.clone(),
             cluster,
             orders: self.orders.subscribe(),
         };
-        let task = run(self.orders.subscribe(), records);
-        self.task = Some(tokio::spawn(task));
-    }
-
-    /// Stops ordering: the new process of an upgrade continues.
-    pub(super) fn stop(&mut self) {
-        if let Some(task) = self.task.take() {
-            task.abort();
-        }
+        tokio::spawn(run(self.orders.subscribe(), records))
     }
 
     /// Sets the configuration, and the certificates that are in use.

@@ -20,7 +20,6 @@ use super::outbox::{LimitReports, UpgradeOutbox};
 use super::protocol::{FollowedConfig, HandedState, PROTOCOL, SocketId, UpgradeMessage};
 use crate::cluster::{HandedLimits, LimitSharing};
 use crate::signals::ControlSignal;
-use crate::store::{Revision, Store};
 
 /// Time that a new process has to exit after a failure before it is killed.
 const END_WITHIN: Duration = Duration::from_secs(5);
@@ -47,8 +46,6 @@ pub enum UpgradeStep {
     Signal(ControlSignal),
     /// The new process has ended before this one.
     SuccessorEnded,
-    /// The store is open again, at this revision.
-    Reopened(Arc<dyn Store>, Revision),
     /// The takeover has ended. `Ok` tells whether to reload, `Err` why this process must end.
     Concluded(Result<bool, String>),
     /// The old process serves the configuration of this epoch.

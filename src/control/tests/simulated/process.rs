@@ -15,10 +15,11 @@ use weir_planner::registry::Registry;
 use weir_runtime::kick::Kick;
 
 use crate::change::Snapshot;
+use crate::changes::ValidConfig;
 use crate::document::{Document, Section, validate};
-use crate::events::following::{Predecessor, adopted_hash, read_config};
 use crate::publisher::{PublishProgress, Publisher};
 use crate::store::{Content, Revision};
+use crate::supervisor::predecessor::{Predecessor, adopted_hash};
 use crate::upgrade::{FollowedConfig, UpgradeOutbox};
 
 /// Number of workers of each process.
@@ -143,14 +144,14 @@ impl Process {
     fn follow(&mut self, next: FollowedConfig) {
         let epoch = Epoch(next.epoch);
         if next.is_whole || !next.writes.is_empty() {
-            let known = (
-                self.settings.clone(),
-                self.present.document.clone(),
-                self.config.clone(),
-            );
-            let (document, config) = read_config(next, &known).unwrap();
+            let present = ValidConfig {
+                process: self.settings.clone(),
+                document: self.present.document.clone(),
+                config: self.config.clone(),
+            };
+            let next = present.followed_by_successor(&next).unwrap();
             let own = epoch.max(self.present.epoch.next_found());
-            self.publish(own, &document, config);
+            self.publish(own, &next.document, next.config);
         }
         self.unconfirmed = Some((epoch, self.present.epoch));
     }

@@ -3,25 +3,29 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener as Blocker, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::mpsc as channel;
 use std::thread::JoinHandle as Thread;
 
 use tokio::sync::mpsc;
+use weir_base::epoch::Epoch;
+use weir_base::limits::CHANGES_MAX;
 use weir_link::link;
 use weir_link::worker_side::WorkerEnd;
 use weir_runtime::kick::Kick;
 use weir_runtime::resource_usage::ResourceSampler;
 
-use super::following::Predecessor;
+use super::predecessor::Predecessor;
 use super::*;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
+use crate::changes::Changes;
 use crate::document::split;
 use crate::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};
-use crate::upgrade::{HandedState, UpgradeOutbox};
+use crate::upgrade::{HandedState, Handoff, UpgradeOutbox, UpgradeStep};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -35,7 +39,7 @@ struct Node {
 }
 
 /// Returns a free port on a loopback address that no other test uses.
-pub(super) fn free_address() -> SocketAddr {
+pub(crate) fn free_address() -> SocketAddr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [process, _, _, _] = std::process::id().to_le_bytes();
     let ip = [127, 1, process, NEXT.fetch_add(1, Relaxed)];
@@ -47,7 +51,7 @@ pub(super) fn free_address() -> SocketAddr {
 
 /// Returns a configuration with these listeners (name and address), one group, and the lines in
 /// `more`.
-pub(super) fn text(admin: SocketAddr, listeners: &[(&str, SocketAddr)], more: &str) -> String {
+pub(crate) fn text(admin: SocketAddr, listeners: &[(&str, SocketAddr)], more: &str) -> String {
     let mut text = format!(
         "{more}\n[admin]\naddress = \"{admin}\"\n\
          token = \"0123456789abcdef\"\n[[group]]\nname = \"app\"\n\
@@ -81,7 +85,7 @@ fn initial(text: &str) -> InitialConfig {
 }
 
 /// Returns a setup with this file, and its workers.
-pub(super) fn setup(
+pub(crate) fn setup(
     dir: &Path,
     text: &str,
     mut initial: InitialConfig,
@@ -374,13 +378,26 @@ fn address_in_use_fails_the_start_and_stops_the_workers() {
     drop(taken);
 }
 
-/// Starts a control loop that a test runs step by step, and its workers.
-async fn by_steps(dir: &Path, text: &str) -> (Control, Vec<WorkerEnd>) {
+/// Starts both halves, for a test that runs them step by step, and their workers.
+async fn by_steps(dir: &Path, text: &str) -> (Supervisor, Changes, Vec<WorkerEnd>) {
     let config = weir_config::load(text, "weir.toml").unwrap();
     let (split, before) = (split(text).unwrap(), HandedState::default());
     let initial = crate::bootstrap::load_initial_config(split, &config, &before);
     let (setup, workers) = setup(dir, text, initial.await.unwrap());
-    (Control::start(setup).await.unwrap(), workers)
+    let (changes, supervisor) = crate::starting::start(setup).await.unwrap();
+    (supervisor, changes, workers)
+}
+
+/// Begins a handover, and returns what the new process would get.
+async fn freeze(supervisor: &mut Supervisor, changes: &mut Changes) -> Handoff {
+    let (answer, handoff) = tokio::sync::oneshot::channel();
+    supervisor.step_upgrade(UpgradeStep::Freeze(answer));
+    assert!(!supervisor.handle.health().is_handed_over());
+    tokio::select! {
+        handoff = handoff => handoff.unwrap(),
+        outcome = supervisor.run() => panic!("{outcome:?}"),
+        never = changes.run() => match never {},
+    }
 }
 
 #[tokio::test]
@@ -392,8 +409,8 @@ async fn flood_of_datagrams_leaves_time_for_other_tasks() {
     std::fs::write(&key, "0123456789abcdef".repeat(4)).unwrap();
     let more = format!("[cluster]\nbind = \"{bind}\"\nkey_file = {key:?}\n");
     let text = text(admin, &[("web", web)], &more);
-    let (control, _workers) = by_steps(dir.path(), &text).await;
-    let stats = control.gossip.as_ref().unwrap().cluster().stats;
+    let (supervisor, _changes, _workers) = by_steps(dir.path(), &text).await;
+    let stats = supervisor.services.gossip.as_ref().unwrap().cluster().stats;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for _ in 0..DATAGRAMS {
         socket.send_to(b"nonsense", bind).unwrap();
@@ -406,46 +423,6 @@ async fn flood_of_datagrams_leaves_time_for_other_tasks() {
         tokio::task::yield_now().await;
     }
     assert!(is_seen_between, "all datagrams were handled in one turn");
-}
-
-#[tokio::test]
-async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
-    let (admin, web) = (free_address(), free_address());
-    let dir = tempfile::tempdir().unwrap();
-    let text = text(admin, &[("web", web)], "");
-    let (mut control, _workers) = by_steps(dir.path(), &text).await;
-    let localhost = || resolver::Question::Host("localhost".into(), 9);
-    fn tell(control: &mut Control, round: resolver::Resolutions) -> String {
-        control.found(&round);
-        control.publisher.watch().borrow().published.to_string()
-    }
-    let moved: SocketAddr = "10.9.8.7:9".parse().unwrap();
-    let found = |address| resolver::CachedAnswer {
-        found: resolver::DnsAnswer::Addresses(vec![address]),
-        ttl: None,
-    };
-    for (answer, epoch) in [
-        (Err("no answer".to_owned()), "1"),
-        (Ok(found(moved)), "1.1"),
-        (Ok(found(moved)), "1.1"),
-        (Err("no answer".to_owned()), "1.1"),
-    ] {
-        let round = resolver::Resolutions::of(vec![(localhost(), answer)]);
-        assert_eq!(tell(&mut control, round), epoch);
-    }
-    let table = control.publisher.table().load_full().unwrap();
-    let addresses: Vec<_> = table.groups[0]
-        .backends
-        .iter()
-        .map(|b| b.address.clone())
-        .collect();
-    assert_eq!(addresses, ["127.0.0.1:9".parse().unwrap(), moved]);
-    assert_eq!(control.stats.resolve_failures.read(), 2);
-    let snapshot = control.handle.snapshot();
-    assert_eq!(snapshot.epoch, Epoch::of(1).next_found());
-    let store = control.store.as_ref().unwrap();
-    let stored = store.load().await.unwrap().revision;
-    assert_eq!((stored, snapshot.revision), (Revision(1), Revision(1)));
 }
 
 /// Changes the group, and returns the head and body of the response.
@@ -471,16 +448,18 @@ async fn change_after_a_takeover_gets_503_with_retry_after() {
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
     let text = text(admin, &[("web", web)], "");
-    let (mut control, _workers) = by_steps(dir.path(), &text).await;
+    let (mut supervisor, changes, _workers) = by_steps(dir.path(), &text).await;
     let asking = tokio::task::spawn_blocking(move || change(admin));
     let start = Instant::now();
-    while control.handle.changes.capacity() == CHANGES_MAX {
+    while supervisor.handle.changes.capacity() == CHANGES_MAX {
         assert!(start.elapsed() < PATIENCE, "the change was not received");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // The loop that would have made the change no longer runs.
-    control.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
-    let outcome = control.end(ExitOutcome::Ended { cut: 0 }).await;
+    supervisor.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
+    assert!(supervisor.step().await.unwrap().is_none());
+    changes.close();
+    let outcome = supervisor.end(ExitOutcome::Ended { cut: 0 }).await;
     assert!(outcome.is_success());
     let answer = asking.await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
@@ -498,11 +477,11 @@ async fn health_checks_end_when_another_process_gets_all_requests() {
     let dir = tempfile::tempdir().unwrap();
     let more = "[shutdown]\ndrain_timeout = \"0s\"";
     let text = text(admin, &[("web", web)], more);
-    let (mut control, _workers) = by_steps(dir.path(), &text).await;
-    control.start_checks(HealthThread::start().unwrap());
-    control.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
-    assert!(control.step().await.unwrap().is_none());
-    assert!(control.health_thread.is_none());
+    let (mut supervisor, _changes, _workers) = by_steps(dir.path(), &text).await;
+    supervisor.start_checks(HealthThread::start().unwrap());
+    supervisor.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
+    assert!(supervisor.step().await.unwrap().is_none());
+    assert!(supervisor.services.health_thread.is_none());
 }
 
 #[tokio::test]
@@ -511,19 +490,19 @@ async fn drain_signal_to_both_processes_of_an_upgrade_aborts_no_connections() {
         let (admin, web) = (free_address(), free_address());
         let dir = tempfile::tempdir().unwrap();
         let text = text(admin, &[("web", web)], "");
-        let (mut control, _workers) = by_steps(dir.path(), &text).await;
-        control.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
+        let (mut supervisor, _changes, _workers) = by_steps(dir.path(), &text).await;
+        supervisor.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
         for is_passed in [is_passed_first, !is_passed_first] {
             if is_passed {
-                control.step_upgrade(UpgradeStep::Signal(ControlSignal::Drain));
+                supervisor.step_upgrade(UpgradeStep::Signal(ControlSignal::Drain));
             } else {
-                control.obey(ControlSignal::Drain);
+                supervisor.handle_signal(ControlSignal::Drain);
             }
-            let ending = control.ending.as_ref().unwrap();
+            let ending = supervisor.ending.as_ref().unwrap();
             assert!(!ending.is_replaced && !ending.stopped);
         }
-        control.obey(ControlSignal::Drain);
-        assert!(control.ending.as_ref().unwrap().stopped);
+        supervisor.handle_signal(ControlSignal::Drain);
+        assert!(supervisor.ending.as_ref().unwrap().stopped);
     }
 }
 
@@ -533,28 +512,27 @@ async fn new_process_learns_whether_those_before_it_serve_the_present_configurat
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
     let text = text(admin, &[("web", web)], "");
-    let (mut control, workers) = by_steps(dir.path(), &text).await;
+    let (mut supervisor, mut changes, workers) = by_steps(dir.path(), &text).await;
     let _threads = fake_worker::start(workers, WorkerBehaviour::Good);
-    while !control.serves {
-        control.step().await.unwrap();
+    while !supervisor.serves {
+        supervisor.step().await.unwrap();
     }
     let (outbox, mut configs) = UpgradeOutbox::unsent();
-    let present = control.handle.snapshot();
+    let present = supervisor.handle.snapshot();
     let predecessor = Predecessor::new(outbox, 1, Arc::clone(&present), 0);
-    control.upgrade.predecessor = Some(predecessor);
-    control.predecessor_serves(Epoch(0));
-    control.step_upgrade(UpgradeStep::Concluded(Ok(false)));
+    supervisor.upgrade.predecessor = Some(predecessor);
+    supervisor.step_upgrade(UpgradeStep::PredecessorServes(Epoch(0)));
+    supervisor.step_upgrade(UpgradeStep::Concluded(Ok(false)));
     for is_served in [false, true] {
-        let (answer, handoff) = tokio::sync::oneshot::channel();
-        control.step_upgrade(UpgradeStep::Freeze(answer));
-        control.freeze_when_idle();
-        let handed = handoff.await.unwrap().state.content_hash;
+        let handed = freeze(&mut supervisor, &mut changes)
+            .await
+            .state
+            .content_hash;
         assert_eq!(handed == present.content_hash(), is_served);
         // The process before this one is led during the handover, too.
-        control.follow_upgrades();
         assert_eq!(configs.next().is_some(), !is_served);
-        control.step_upgrade(UpgradeStep::PredecessorServes(present.epoch));
-        control.step_upgrade(UpgradeStep::Given(Err("it has ended".to_owned())));
+        supervisor.step_upgrade(UpgradeStep::PredecessorServes(present.epoch));
+        supervisor.step_upgrade(UpgradeStep::Given(Err("it has ended".to_owned())));
     }
 }
 
@@ -563,12 +541,9 @@ async fn state_of_backends_counts_as_handed_over_until_an_upgrade_fails() {
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
     let text = text(admin, &[("web", web)], "");
-    let (mut control, _workers) = by_steps(dir.path(), &text).await;
-    let (answer, handoff) = tokio::sync::oneshot::channel();
-    control.step_upgrade(UpgradeStep::Freeze(answer));
-    assert!(!control.health.is_handed_over());
-    control.freeze_when_idle();
-    assert!(handoff.await.is_ok() && control.health.is_handed_over());
-    control.step_upgrade(UpgradeStep::Given(Err("it has ended".to_owned())));
-    assert!(!control.health.is_handed_over());
+    let (mut supervisor, mut changes, _workers) = by_steps(dir.path(), &text).await;
+    freeze(&mut supervisor, &mut changes).await;
+    assert!(supervisor.handle.health().is_handed_over());
+    supervisor.step_upgrade(UpgradeStep::Given(Err("it has ended".to_owned())));
+    assert!(!supervisor.handle.health().is_handed_over());
 }

@@ -1,40 +1,36 @@
-//! The control loop's part in handing over to another process, and in taking over from one. The
+//! The supervisor's part in handing over to another process, and in taking over from one. The
 //! protocol itself is in `upgrade`.
 //!
 //! During a handover nothing is changed that the other process would not know of: changes are
 //! refused with 503, a reload waits, and discovered addresses make no epoch. Health checks
-//! continue, because they change no table. What happens after it is in `following`.
+//! continue, because they change no table. What happens after it is in `predecessor`.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Child;
-use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+use weir_base::epoch::Epoch;
 use weir_config::Config;
 use weir_link::DrainLimits;
 
-use super::following::{Predecessor, Successor, adopted_hash};
-use super::{Control, GRACE, ShutdownProgress};
-use crate::bootstrap;
+use super::predecessor::{Predecessor, adopted_hash};
+use super::{GRACE, ShutdownProgress, Supervisor};
+use crate::changes::supervision::ChangeMode;
+use crate::publisher::PublishProgress;
 use crate::signals::ControlSignal;
-use crate::store::{Revision, Store, StoreError};
 use crate::upgrade::{
     self, HandedState, Handoff, TakeoverClaim, UpgradeChannel, UpgradeOutbox, UpgradeSocket,
     UpgradeStep, conclude, spawn,
 };
 
-/// Delay before the next attempt to open a store that another process still has open.
-const REOPEN_AGAIN: Duration = Duration::from_millis(100);
-
 /// Maximum number of queued steps.
 const STEPS_MAX: usize = 8;
 
 /// The state of a handover or takeover.
-pub(super) struct UpgradeState {
+pub(crate) struct UpgradeState {
     /// True if a signal may start another process.
     allowed: bool,
     sender: mpsc::Sender<UpgradeStep>,
@@ -43,25 +39,21 @@ pub(super) struct UpgradeState {
     socket: Option<UpgradeSocket>,
     /// The channel to the process that is taking over.
     giving: Option<UpgradeChannel>,
-    /// True if the supervisor was notified of the process that is taking over.
+    /// True if systemd was notified of the process that is taking over.
     named: bool,
     /// Receives the handoff once the change in progress is done and the store is closed.
     freezing: Option<oneshot::Sender<Handoff>>,
-    /// True while no changes are allowed.
-    frozen: bool,
+    /// The changes that upgrades permit.
+    mode: ChangeMode,
     /// The takeover by this process, until every worker serves.
     claim: Option<TakeoverClaim>,
-    /// True once this process has taken over from the previous one.
-    has_taken: bool,
-    /// True once another process has taken over.
-    over: bool,
     /// The previous process, until that has ended.
     pub(super) predecessor: Option<Predecessor>,
     /// The process that has taken over.
-    pub(super) successor: Option<Successor>,
+    successor: Option<Successor>,
     /// The id of the previous process, and the hash of its configuration.
     before: (u32, u64),
-    /// True if the new process has passed on a signal to drain, which the supervisor may send to
+    /// True if the new process has passed on a signal to drain, which systemd may send to
     /// this process as well.
     has_passed_drain: bool,
     /// When this process stops its health checks, after another one has taken over.
@@ -70,8 +62,15 @@ pub(super) struct UpgradeState {
     pub(super) kept: Option<String>,
 }
 
+/// The process that has taken over.
+struct Successor {
+    outbox: UpgradeOutbox,
+    /// The last of its epochs that this process has confirmed.
+    confirmed: Option<Epoch>,
+}
+
 impl UpgradeState {
-    pub(super) fn new(
+    pub(crate) fn new(
         allowed: bool,
         claim: Option<TakeoverClaim>,
         before: &HandedState,
@@ -85,10 +84,12 @@ impl UpgradeState {
             giving: None,
             named: false,
             freezing: None,
-            frozen: claim.is_some(),
+            mode: if claim.is_some() {
+                ChangeMode::TakingOver
+            } else {
+                ChangeMode::Open
+            },
             claim,
-            has_taken: false,
-            over: false,
             predecessor: None,
             successor: None,
             before: (before.pid, before.content_hash),
@@ -99,7 +100,7 @@ impl UpgradeState {
     }
 
     /// Opens the upgrade socket, if one is configured.
-    pub(super) fn open_socket(
+    pub(crate) fn open_socket(
         &mut self,
         config: &Config,
         handed: Option<(PathBuf, OwnedFd)>,
@@ -110,9 +111,8 @@ impl UpgradeState {
         Ok(())
     }
 
-    /// Reports whether changes are disallowed.
-    pub(super) fn is_frozen(&self) -> bool {
-        self.frozen
+    pub(crate) fn mode(&self) -> ChangeMode {
+        self.mode
     }
 
     /// Reports whether this process takes over and does not serve yet.
@@ -122,11 +122,11 @@ impl UpgradeState {
 
     /// Reports whether another process has taken over.
     pub(super) fn is_over(&self) -> bool {
-        self.over
+        self.mode == ChangeMode::Following
     }
 
     /// Reports whether this process must not end before the previous one. When the main process
-    /// ends, the supervisor ends all connections. A process that was replaced in turn still passes
+    /// ends, systemd ends all connections. A process that was replaced in turn still passes
     /// signals on.
     pub(super) fn waits_for_predecessor(&self) -> bool {
         self.predecessor.is_some()
@@ -135,7 +135,8 @@ impl UpgradeState {
     /// Returns the previous process, if that process is still finishing connections.
     pub(super) fn predecessor(&mut self) -> Option<&mut Predecessor> {
         // Until the takeover is complete, the channel carries the messages of the takeover itself.
-        self.predecessor.as_mut().filter(|_| self.has_taken)
+        let has_taken = self.mode != ChangeMode::TakingOver;
+        self.predecessor.as_mut().filter(|_| has_taken)
     }
 
     /// Passes a signal on to the previous process.
@@ -162,7 +163,7 @@ impl UpgradeState {
     }
 }
 
-impl Control {
+impl Supervisor {
     /// Starts a new weir process, to hand everything over to it.
     pub(super) fn upgrade(&mut self) {
         if !self.upgrade.allowed {
@@ -186,15 +187,15 @@ impl Control {
     }
 
     fn is_busy(&self) -> bool {
-        let upgrading = self.upgrade.frozen || self.upgrade.giving.is_some();
+        let upgrading = self.upgrade.mode != ChangeMode::Open || self.upgrade.giving.is_some();
         upgrading || self.ending.is_some() || !self.serves
     }
 
     fn hand_over_to(&mut self, line: UpgradeChannel, child: Option<Child>) {
         let begun = line.try_clone().and_then(|ours| {
-            let timeout = self.config.upgrade.timeout;
-            let (limits, steps) = (self.limits.clone(), self.upgrade.sender.clone());
-            upgrade::give(line, child, timeout, limits, steps)?;
+            let timeout = self.changes.status.borrow().config.upgrade.timeout;
+            let limits = self.tables.borrow().limits.clone();
+            upgrade::give(line, child, timeout, limits, self.upgrade.sender.clone())?;
             Ok(ours)
         });
         match begun {
@@ -208,39 +209,49 @@ impl Control {
         match step {
             UpgradeStep::Knocked(line) => self.knocked(line),
             UpgradeStep::Freeze(answer) if self.ending.is_none() => {
-                self.upgrade.frozen = true;
+                self.upgrade.mode = ChangeMode::HandingOver;
+                self.changes.pause();
                 self.upgrade.freezing = Some(answer);
             }
             UpgradeStep::Yield { pid, answer } if self.ending.is_none() => {
                 self.upgrade.named = true;
-                // This comes before the other process reports that it is ready, because a
-                // supervisor may accept notifications from the main process only.
+                // This comes before the other process reports that it is ready, because
+                // systemd may accept notifications from the main process only.
                 self.notifier.main_pid(pid);
-                let view = self.plans.view().load_full();
-                let limits = view.map(|view| self.limits.hand_over(&view.table));
-                let _ = answer.send((self.reload_wanted, limits.unwrap_or_default()));
+                let view = self.handle.view.load_full();
+                let limits = view.map(|view| self.tables.borrow().limits.hand_over(&view.table));
+                let _ = answer.send((self.changes.is_reloading(), limits.unwrap_or_default()));
             }
             // Dropping the sender refuses the request.
             UpgradeStep::Freeze(_) | UpgradeStep::Yield { .. } => {}
             UpgradeStep::Given(Ok((pid, outbox))) => self.given(pid, outbox),
             UpgradeStep::Given(Err(why)) => self.not_given(&why),
-            UpgradeStep::Reopened(store, revision) => self.reopened(store, revision),
             UpgradeStep::Concluded(Ok(reload)) => self.taken(reload),
             UpgradeStep::Concluded(Err(why)) => self.not_taken(why),
-            UpgradeStep::Config(config) => self.config_received(config),
+            UpgradeStep::Config(config) => {
+                let directives = &self.changes.directives;
+                directives.send_modify(|it| it.successor = Some(config.into()));
+            }
             UpgradeStep::PredecessorServes(epoch) => self.predecessor_serves(epoch),
-            UpgradeStep::PredecessorEnded => self.predecessor_ended(),
-            UpgradeStep::SuccessorEnded => self.successor_ended(),
+            UpgradeStep::PredecessorEnded => {
+                self.upgrade.predecessor = None;
+                self.tables.borrow_mut().publisher.set_predecessor(None);
+            }
+            UpgradeStep::SuccessorEnded => {
+                if self.upgrade.successor.take().is_some() {
+                    self.cannot_follow("the new process has ended");
+                }
+            }
             UpgradeStep::Signal(ControlSignal::Drain) => self.drain_with_successor(),
-            UpgradeStep::Signal(signal) => self.obey(signal),
+            UpgradeStep::Signal(signal) => self.handle_signal(signal),
         }
     }
 
-    /// Drains because the new process does. If a supervisor signals both, its signal to this
+    /// Drains because the new process does. If systemd signals both, its signal to this
     /// process must not count as the second one, which aborts all connections.
     fn drain_with_successor(&mut self) {
-        if self.ending.as_ref().is_none_or(|it| it.is_replaced) {
-            self.obey(ControlSignal::Drain);
+        if !self.is_closing() {
+            self.handle_signal(ControlSignal::Drain);
             self.upgrade.has_passed_drain = true;
         }
     }
@@ -253,44 +264,69 @@ impl Control {
         self.hand_over_to(line, None);
     }
 
-    /// Closes the store and sends the handoff, as soon as no change is in progress.
-    pub(super) fn freeze_when_idle(&mut self) {
-        if self.underway.is_some() || !self.lookups.is_empty() {
-            return;
+    /// Exchanges the handoff, configurations and confirmations with the other processes.
+    pub(super) fn follow_upgrades(&mut self, progress: &PublishProgress) {
+        // A process that cannot serve a configuration has this long to end.
+        let within = self.shutdown().drain_timeout + 2 * GRACE;
+        if let Some(predecessor) = self.upgrade.predecessor() {
+            predecessor.lead(self.handle.snapshot(), within);
         }
-        let Some(answer) = self.upgrade.freezing.take() else {
+        if let Some(answer) = self.upgrade.freezing.take_if(|_| self.changes.is_paused()) {
+            match self.handoff() {
+                Ok(handoff) => drop(answer.send(handoff)),
+                // Dropping the sender refuses the request.
+                Err(error) => tracing::error!(%error, "cannot duplicate the listening sockets"),
+            }
+        }
+        let Some(successor) = &mut self.upgrade.successor else {
             return;
         };
-        let give = match self.all_there_is() {
-            Ok(give) => give,
-            Err(error) => {
-                // Dropping the sender refuses the request.
-                tracing::error!(%error, "cannot duplicate the listening sockets");
-                return;
-            }
-        };
-        // Only a store in a file must be closed before the other process can open it. One in memory
-        // cannot be opened by others, and a shared one is open to all nodes.
-        let is_file = self.lasting && self.shared_store.following.is_none();
-        let store = is_file.then(|| self.store.take());
-        tokio::spawn(async move {
-            // Closing waits for the disk.
-            let closed = tokio::task::spawn_blocking(move || drop(store)).await;
-            if closed.is_ok() {
-                let _ = answer.send(give);
-            }
-        });
+        let status = self.changes.status.borrow();
+        if let Some((epoch, own)) = status.followed
+            && progress.is_adopted(own)
+            && successor.confirmed.replace(epoch) != Some(epoch)
+        {
+            successor.outbox.serves(epoch);
+        }
+        let failure = status.failure.clone();
+        drop(status);
+        if let Some(why) = failure {
+            self.cannot_follow(&why);
+        }
     }
 
-    fn all_there_is(&self) -> io::Result<Handoff> {
-        let snapshot = self.handle.snapshot();
-        let admin = self.interface.duplicates()?;
+    fn predecessor_serves(&mut self, epoch: Epoch) {
+        if let Some(predecessor) = self.upgrade.predecessor() {
+            predecessor.confirmed();
+        }
+        self.tables
+            .borrow_mut()
+            .publisher
+            .set_predecessor(Some(epoch));
+    }
+
+    /// Drains as at a shutdown, because the connections of this process would miss changes.
+    fn cannot_follow(&mut self, why: &str) {
+        if self.is_closing() {
+            return;
+        }
+        tracing::warn!(
+            why,
+            "the old process cannot follow changes: its connections end within [shutdown] \
+             drain_timeout"
+        );
+        self.handle_signal(ControlSignal::Drain);
+    }
+
+    fn handoff(&self) -> io::Result<Handoff> {
+        let (snapshot, tables) = (self.handle.snapshot(), self.tables.borrow());
+        let admin = self.services.interface.duplicates()?;
         let socket = self.upgrade.socket.as_ref();
-        let heartbeats = self.heartbeats.as_ref();
-        let gossip = self.gossip.as_ref();
-        self.health.set_handed_over(true);
+        let heartbeats = self.services.heartbeats.as_ref();
+        let gossip = self.services.gossip.as_ref();
+        tables.health.set_handed_over(true);
         Ok(Handoff {
-            listeners: self.plans.duplicates()?,
+            listeners: tables.planner.duplicates()?,
             admin: admin.tcp,
             admin_unix: admin.unix,
             gossip: gossip.map(|socket| socket.duplicate()).transpose()?,
@@ -299,10 +335,10 @@ impl Control {
             state: HandedState {
                 pid: std::process::id(),
                 epoch: snapshot.epoch,
-                content_hash: adopted_hash(&snapshot, &self.publisher.watch().borrow()),
-                origin: self.health.origin(),
-                known: self.health.known(),
-                states: self.document.states_since(&self.file.document),
+                content_hash: adopted_hash(&snapshot, &tables.progress()),
+                origin: tables.health.origin(),
+                known: tables.health.known(),
+                states: snapshot.document.states_since(&snapshot.file),
             },
         })
     }
@@ -314,29 +350,21 @@ impl Control {
             old_pid = std::process::id(),
             "the new process serves, the old one finishes open requests"
         );
-        if !self.lasting {
-            let next = self.document.reloaded(&self.file.document, &self.file);
-            if let Some(warning) = self.undone_warning("upgrade", &next) {
-                tracing::warn!("{warning}");
-            }
-        }
         self.upgrade.giving = None;
         self.upgrade.socket = None;
-        self.upgrade.over = true;
-        self.upgrade.frozen = false;
+        self.upgrade.mode = ChangeMode::Following;
         // The new process reads the file again if that is due.
-        (self.reload_wanted, self.reloading) = (false, false);
+        self.reloading = false;
         self.notifier.end_watchdog();
-        self.heartbeats = None;
-        self.gossip = None;
-        self.health.continue_alone();
-        self.certificates.orders.stop();
-        // From now on the other process writes the local copy of a store in etcd.
-        self.store = None;
-        self.interface.close();
+        self.services.leave_to_successor();
+        self.handle.health().continue_alone();
+        self.tables.borrow_mut().planner.stop_listening();
         if self.ending.is_none() {
             self.leave_to_another();
-            self.follow_successor(outbox);
+            self.upgrade.successor = Some(Successor {
+                outbox,
+                confirmed: None,
+            });
         }
     }
 
@@ -344,62 +372,21 @@ impl Control {
     fn not_given(&mut self, why: &str) {
         self.upgrade.giving = None;
         self.upgrade.freezing = None;
-        self.health.set_handed_over(false);
-        self.limits.keep();
+        self.upgrade.mode = ChangeMode::Open;
+        self.handle.health().set_handed_over(false);
+        self.tables.borrow().limits.keep();
         if std::mem::take(&mut self.upgrade.named) {
             self.notifier.main_pid(std::process::id());
         }
-        if self.ending.is_some() {
-            return;
-        }
-        self.upgrade_failed(why);
-        match self.store {
-            Some(_) => self.upgrade.frozen = false,
-            None => self.reopen(),
+        if self.ending.is_none() {
+            self.upgrade_failed(why);
         }
     }
 
     fn upgrade_failed(&self, why: &str) {
         tracing::error!(why, "upgrade failed, this process continues");
         // Counted after logging, so that the reason is in the log once the counter rises.
-        self.stats.upgrade_failures.inc();
-    }
-
-    /// Opens the store again; until then changes are refused with 503.
-    fn reopen(&self) {
-        let Some(path) = self.started_with.store.clone().map(|store| store.path) else {
-            return;
-        };
-        let steps = self.upgrade.sender.clone();
-        tokio::spawn(async move {
-            let mut told = false;
-            let open = loop {
-                match reopened(path.clone()).await {
-                    Ok(open) => break open,
-                    Err(error) if !told => {
-                        told = true;
-                        tracing::error!(%error, "cannot reopen the store yet, trying again");
-                    }
-                    Err(_) => {}
-                }
-                tokio::time::sleep(REOPEN_AGAIN).await;
-            };
-            let _ = steps.send(UpgradeStep::Reopened(open.0, open.1)).await;
-        });
-    }
-
-    fn reopened(&mut self, store: Arc<dyn Store>, revision: Revision) {
-        if revision != self.revision {
-            // Changes are refused as conflicts, so that nothing is overwritten.
-            tracing::error!(
-                %revision,
-                expected = %self.revision,
-                "the store was changed by another process"
-            );
-        }
-        tracing::info!(%revision, "store reopened");
-        self.store = Some(store);
-        self.upgrade.frozen = false;
+        self.tables.borrow().stats.upgrade_failures.inc();
     }
 
     /// Reports to the old process that every worker serves, so that it may stop.
@@ -407,11 +394,14 @@ impl Control {
         let Some(claim) = self.upgrade.claim.take() else {
             return;
         };
-        match conclude(claim, self.limits.clone(), self.upgrade.sender.clone()) {
+        let limits = self.tables.borrow().limits.clone();
+        match conclude(claim, limits, self.upgrade.sender.clone()) {
             Ok(outbox) => {
                 let (pid, hash) = self.upgrade.before;
                 let predecessor = Predecessor::new(outbox, pid, self.handle.snapshot(), hash);
-                self.publisher
+                self.tables
+                    .borrow_mut()
+                    .publisher
                     .set_predecessor(Some(predecessor.first_epoch()));
                 self.upgrade.predecessor = Some(predecessor);
             }
@@ -422,12 +412,13 @@ impl Control {
 
     /// Handles a completed takeover: this process is the main one from now on.
     fn taken(&mut self, reload: bool) {
-        self.upgrade.frozen = false;
-        self.upgrade.has_taken = true;
+        self.upgrade.mode = ChangeMode::Open;
         if self.ending.is_some() {
             self.upgrade.pass_on(ControlSignal::Drain);
         }
-        self.reload_wanted |= reload;
+        if reload {
+            self.changes.request_reload();
+        }
         tracing::info!(
             epoch = %self.handle.snapshot().epoch,
             new_pid = std::process::id(),
@@ -452,9 +443,9 @@ impl Control {
     /// and can then reconnect to the same address. Open requests may take any time, unless
     /// `[upgrade] drain_timeout` limits it.
     fn leave_to_another(&mut self) {
-        let idle = self.config.shutdown.drain_timeout;
-        let within = self.config.upgrade.drain_timeout;
-        self.publisher.drain(DrainLimits {
+        let idle = self.shutdown().drain_timeout;
+        let within = self.changes.status.borrow().config.upgrade.drain_timeout;
+        self.tables.borrow_mut().publisher.drain(DrainLimits {
             within,
             drain_idle_timeout: idle,
         });
@@ -471,16 +462,11 @@ impl Control {
 
     /// Cancels a handover in progress and notifies the other process.
     pub(super) fn break_off(&mut self) {
+        self.upgrade.freezing = None;
         if let Some(line) = self.upgrade.giving.take()
             && !self.upgrade.named
         {
             line.refuse("it is shutting down");
         }
     }
-}
-
-async fn reopened(path: PathBuf) -> Result<(Arc<dyn Store>, Revision), StoreError> {
-    let store = bootstrap::open_embedded(path).await?;
-    let revision = store.load().await?.revision;
-    Ok((store, revision))
 }

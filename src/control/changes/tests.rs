@@ -2,29 +2,59 @@
 //! fails.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
-use weir_base::epoch::Epoch;
+use tokio::sync::{mpsc, watch};
 use weir_base::limits::CHANGES_MAX;
 use weir_link::worker_side::WorkerEnd;
+use weir_telemetry::stats::ControlStats;
 
-use super::super::tests::{free_address, setup, text};
+use super::discovery::Finding;
+use super::supervision::ChangeStatus;
 use super::*;
 use crate::bootstrap::{self, InitialConfig};
 use crate::change::{AppliedChange, ChangeConditions};
-use crate::document::{ObjectPath, Operation, split};
-use crate::store::{Content, MemoryStore, Store, StoreFuture, Write};
+use crate::document::{Operation, split};
+use crate::resolver;
+use crate::signals::ControlSignal;
+use crate::store::{MemoryStore, Store, StoreFuture, Write};
+use crate::supervisor::tests::{free_address, setup, text};
+use crate::upgrade::HandedState;
 
-/// A control loop whose workers do not run.
-pub(in crate::events) struct Asleep {
-    pub(in crate::events) control: Control,
-    pub(in crate::events) admin: SocketAddr,
+/// A control side whose workers do not run.
+pub(super) struct Asleep {
+    pub(super) control: Control,
+    pub(super) admin: SocketAddr,
     _dir: tempfile::TempDir,
     _workers: Vec<WorkerEnd>,
 }
 
-pub(in crate::events) async fn start(
+/// Both halves of the control side, which run only while a test waits `beside` them.
+pub(super) struct Control {
+    pub(super) handle: Handle,
+    pub(super) stats: Arc<ControlStats>,
+    pub(super) store: Arc<dyn Store>,
+    signals: mpsc::Sender<ControlSignal>,
+    status: watch::Receiver<ChangeStatus>,
+    running: Pin<Box<dyn Future<Output = ()>>>,
+}
+
+impl Control {
+    pub(super) fn config(&self) -> Config {
+        self.status.borrow().config.clone()
+    }
+}
+
+pub(super) async fn start(change: impl FnOnce(InitialConfig) -> InitialConfig) -> Asleep {
+    start_with(change, |_| {}).await
+}
+
+/// Starts a node, and calls `first` before it runs.
+async fn start_with(
     change: impl FnOnce(InitialConfig) -> InitialConfig,
+    first: impl FnOnce(&mut Changes),
 ) -> Asleep {
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
@@ -34,33 +64,52 @@ pub(in crate::events) async fn start(
         bootstrap::load_initial_config(split(&text).unwrap(), &config, &HandedState::default())
             .await
             .unwrap();
-    let (setup, workers) = setup(dir.path(), &text, change(initial));
+    let (mut setup, workers) = setup(dir.path(), &text, change(initial));
+    let (store, (signals, received)) = (Arc::clone(&setup.initial.store), mpsc::channel(8));
+    setup.orders = Some(received);
+    let (mut changes, mut supervisor) = crate::starting::start(setup).await.unwrap();
+    first(&mut changes);
+    let stats = Arc::clone(&changes.tables.borrow().stats);
+    let control = Control {
+        handle: changes.handle.clone(),
+        stats,
+        store,
+        signals,
+        status: supervisor.changes.status.clone(),
+        running: Box::pin(async move {
+            tokio::select! {
+                outcome = supervisor.run() => panic!("{outcome:?}"),
+                never = changes.run() => match never {},
+            }
+        }),
+    };
     Asleep {
-        control: Control::start(setup).await.unwrap(),
+        control,
         admin,
         _dir: dir,
         _workers: workers,
     }
 }
 
-/// Runs the control loop until a future completes, and returns the future's output.
-pub(in crate::events) async fn beside<T>(
-    control: &mut Control,
-    doing: impl Future<Output = T>,
-) -> T {
-    let looping = async {
-        loop {
-            assert!(control.step().await.unwrap().is_none(), "still running");
-        }
-    };
+/// Runs the control side until a future completes, and returns the future's output.
+pub(super) async fn beside<T>(control: &mut Control, doing: impl Future<Output = T>) -> T {
     tokio::select! {
         result = doing => result,
-        () = looping => unreachable!("the loop has no end"),
+        () = &mut control.running => unreachable!("the loops have no end"),
+    }
+}
+
+/// Runs the control side until a condition holds.
+pub(super) async fn run_until(control: &mut Control, holds: impl Fn(&Control) -> bool) {
+    let begun = Instant::now();
+    while !holds(control) {
+        assert!(begun.elapsed() < Duration::from_secs(60), "not reached");
+        beside(control, tokio::time::sleep(Duration::from_millis(1))).await;
     }
 }
 
 /// Sets the retries of the only group.
-pub(in crate::events) async fn retries(
+pub(super) async fn retries(
     control: &mut Control,
     count: u32,
 ) -> Result<AppliedChange, ChangeError> {
@@ -75,15 +124,17 @@ pub(in crate::events) async fn retries(
     .await
 }
 
-pub(in crate::events) fn published(control: &Control) -> Epoch {
-    control.publisher.watch().borrow().published
+pub(super) fn published(control: &Control) -> Epoch {
+    control.handle.progress.borrow().published
 }
 
-/// A store that fails on demand.
+/// A store that fails or waits on demand.
 #[derive(Clone, Default)]
-pub(in crate::events) struct Fragile {
-    pub(in crate::events) inner: MemoryStore,
-    pub(in crate::events) fails: Arc<Mutex<bool>>,
+pub(super) struct Fragile {
+    pub(super) inner: MemoryStore,
+    pub(super) fails: Arc<Mutex<bool>>,
+    /// Each commit holds this lock.
+    disk: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Store for Fragile {
@@ -95,13 +146,17 @@ impl Store for Fragile {
         if *self.fails.lock().unwrap() {
             Box::pin(async { Err(StoreError::Failed("no space left".into())) })
         } else {
-            self.inner.commit(expected, writes)
+            let store = self.clone();
+            Box::pin(async move {
+                let _disk = store.disk.lock().await;
+                store.inner.commit(expected, writes).await
+            })
         }
     }
 }
 
 /// Replaces the store of an initial configuration with `store`, which must be at revision 1.
-pub(in crate::events) fn behind(initial: InitialConfig, store: &Fragile) -> InitialConfig {
+pub(super) fn behind(initial: InitialConfig, store: &Fragile) -> InitialConfig {
     InitialConfig {
         store: Arc::new(store.clone()),
         revision: Revision(1),
@@ -119,14 +174,14 @@ async fn change_that_cannot_be_stored_is_not_published() {
     let refused = retries(control, 7).await.unwrap_err();
     assert_eq!(refused, ChangeError::Store("no space left".into()));
     assert_eq!(
-        (published(control), control.config.groups[0].retries),
+        (published(control), control.config().groups[0].retries),
         (Epoch::of(1), 2)
     );
     *store.fails.lock().unwrap() = false;
     let done = retries(control, 7).await.unwrap();
     assert_eq!(done.after.epoch, Epoch::of(2));
     assert_eq!(
-        (published(control), control.config.groups[0].retries),
+        (published(control), control.config().groups[0].retries),
         (Epoch::of(2), 7)
     );
 }
@@ -142,28 +197,101 @@ async fn change_to_a_store_that_has_changed_meanwhile_is_a_conflict() {
     assert_eq!(published(&node.control), Epoch::of(1));
 }
 
-#[tokio::test]
-async fn reload_during_a_change_runs_after_it() {
-    let mut node = start(|initial| initial).await;
-    let control = &mut node.control;
-    let handle = control.handle.clone();
+/// Starts a change that waits for the store until the guard is dropped.
+async fn stalled_change() -> (
+    Asleep,
+    tokio::sync::OwnedMutexGuard<()>,
+    tokio::task::JoinHandle<Result<AppliedChange, ChangeError>>,
+) {
+    let store = Fragile::default();
+    store.inner.commit(Revision(0), Vec::new()).await.unwrap();
+    let mut node = start(|initial| behind(initial, &store)).await;
+    let disk = Arc::clone(&store.disk).lock_owned().await;
+    let (handle, users) = (node.control.handle.clone(), Arc::strong_count(&store.disk));
     let op = Operation::Patch {
         path: ObjectPath::Group("app".into()),
         value: [("retries".to_owned(), 7.into())].into_iter().collect(),
     };
     let waiting =
         tokio::spawn(async move { handle.change(vec![op], ChangeConditions::default()).await });
-    while control.underway.is_none() {
-        assert!(control.step().await.unwrap().is_none());
-    }
-    control.reload();
-    assert!(control.reload_wanted);
-    while published(control) < Epoch::of(3) {
-        assert!(control.step().await.unwrap().is_none());
-    }
+    run_until(&mut node.control, |_| {
+        Arc::strong_count(&store.disk) > users
+    })
+    .await;
+    (node, disk, waiting)
+}
+
+#[tokio::test]
+async fn reload_during_a_change_runs_after_it() {
+    let (mut node, disk, waiting) = stalled_change().await;
+    let control = &mut node.control;
+    control.signals.try_send(ControlSignal::Reload).unwrap();
+    run_until(control, |it| {
+        it.signals.capacity() == it.signals.max_capacity()
+    })
+    .await;
+    drop(disk);
+    run_until(control, |it| published(it) == Epoch::of(3)).await;
     let done = waiting.await.unwrap().unwrap();
     assert_eq!(done.after.epoch, Epoch::of(2));
-    assert_eq!(control.config.groups[0].retries, 2, "the reload came last");
+    assert_eq!(
+        control.config().groups[0].retries,
+        2,
+        "the reload came last"
+    );
+}
+
+#[tokio::test]
+async fn signal_to_drain_does_not_wait_for_the_store() {
+    let (mut node, disk, waiting) = stalled_change().await;
+    let control = &mut node.control;
+    control.signals.try_send(ControlSignal::Drain).unwrap();
+    let draining = crate::publisher::LifecyclePhase::Draining;
+    run_until(control, |it| it.handle.progress.borrow().phase == draining).await;
+    drop(disk);
+    let refused = beside(control, waiting).await.unwrap().unwrap_err();
+    assert_eq!(
+        (refused, published(control)),
+        (ChangeError::Ending, Epoch::of(1))
+    );
+}
+
+#[tokio::test]
+async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
+    let moved: SocketAddr = "10.9.8.7:9".parse().unwrap();
+    let found = || resolver::CachedAnswer {
+        found: resolver::DnsAnswer::Addresses(vec![moved]),
+        ttl: None,
+    };
+    let node = start_with(
+        |initial| initial,
+        |changes| {
+            for (answer, epoch) in [
+                (Err("no answer".to_owned()), "1"),
+                (Ok(found()), "1.1"),
+                (Ok(found()), "1.1"),
+                (Err("no answer".to_owned()), "1.1"),
+            ] {
+                let localhost = resolver::Question::Host("localhost".into(), 9);
+                let round = resolver::Resolutions::of(vec![(localhost, answer)]);
+                changes.found(Finding::Names(round));
+                assert_eq!(
+                    changes.handle.progress.borrow().published.to_string(),
+                    epoch
+                );
+            }
+        },
+    );
+    let control = node.await.control;
+    let view = control.handle.view.load_full().unwrap();
+    let backends = view.table.groups[0].backends.iter();
+    let addresses: Vec<_> = backends.map(|b| b.address.clone()).collect();
+    assert_eq!(addresses, ["127.0.0.1:9".parse().unwrap(), moved]);
+    assert_eq!(control.stats.resolve_failures.read(), 2);
+    let snapshot = control.handle.snapshot();
+    assert_eq!(snapshot.epoch, Epoch::of(1).next_found());
+    let stored = control.store.load().await.unwrap().revision;
+    assert_eq!((stored, snapshot.revision), (Revision(1), Revision(1)));
 }
 
 #[tokio::test]
@@ -197,11 +325,7 @@ async fn library_can_make_all_five_server_calls() {
 }
 
 /// Sends a request to the admin interface while the control loop runs.
-pub(in crate::events) async fn ask(
-    control: &mut Control,
-    admin: SocketAddr,
-    request: String,
-) -> String {
+pub(super) async fn ask(control: &mut Control, admin: SocketAddr, request: String) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     beside(control, async {
         let mut stream = tokio::net::TcpStream::connect(admin).await.unwrap();
@@ -230,7 +354,7 @@ async fn waiting_change_times_out_and_names_the_workers_that_are_behind() {
     let body: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(body["stragglers"], serde_json::json!([0, 1]));
     assert_eq!(body["epoch"], 2, "the change stays in effect");
-    assert_eq!(control.config.groups[0].retries, 7);
+    assert_eq!(control.config().groups[0].retries, 7);
 }
 
 #[tokio::test]
@@ -258,7 +382,7 @@ async fn changes_beyond_the_queue_are_refused_at_once() {
                     busy += 1;
                 }
             },
-            step = control.step() => assert!(step.unwrap().is_none()),
+            () = &mut control.running => {}
         }
     }
     assert_eq!((busy, done), (3, CHANGES_MAX));

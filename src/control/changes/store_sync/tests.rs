@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use weir_balance::table::BackendState;
 use weir_base::epoch::Epoch;
 
-use super::super::config_change::tests::{Asleep, ask, beside, published, retries, start};
+use super::super::tests::{Asleep, Control, ask, beside, published, retries, run_until, start};
 use super::*;
 use crate::bootstrap::InitialConfig;
 use crate::change::{AppliedChange, ChangeConditions};
@@ -120,7 +120,7 @@ async fn node(store: &Shared) -> Asleep {
 async fn filled() -> Shared {
     let store = Shared::new();
     let other = start(|initial| initial).await;
-    let content = other.control.store.as_ref().unwrap().load().await.unwrap();
+    let content = other.control.store.load().await.unwrap();
     let records = content.records.into_iter();
     let writes = records.map(|(key, record)| (key, Some(record))).collect();
     store.inner.commit(Revision(0), writes).await.unwrap();
@@ -138,9 +138,7 @@ async fn group_with(store: &Shared, count: u64) -> Vec<Write> {
 }
 
 async fn until(control: &mut Control, epoch: Epoch) {
-    while published(control) < epoch {
-        assert!(control.step().await.unwrap().is_none());
-    }
+    run_until(control, |it| published(it) >= epoch).await;
 }
 
 #[tokio::test]
@@ -150,7 +148,7 @@ async fn change_of_another_node_is_served_under_its_revision() {
     let made = store.elsewhere(group_with(&store, 9).await).await;
     until(&mut node.control, made.epoch()).await;
     assert_eq!(published(&node.control), Epoch::of(2));
-    assert_eq!(node.control.config.groups[0].retries, 9);
+    assert_eq!(node.control.config().groups[0].retries, 9);
     let done = retries(&mut node.control, 3).await.unwrap();
     assert_eq!(done.after.epoch, Epoch::of(3));
     // Several revisions at once lead to one table: that of the newest.
@@ -158,7 +156,7 @@ async fn change_of_another_node_is_served_under_its_revision() {
         store.elsewhere(group_with(&store, count).await).await;
     }
     until(&mut node.control, Epoch::of(7)).await;
-    assert_eq!(node.control.config.groups[0].retries, 7);
+    assert_eq!(node.control.config().groups[0].retries, 7);
     assert_eq!(node.control.stats.published.read(), 4);
 }
 
@@ -178,7 +176,7 @@ async fn backend_drained_at_another_node_drains_here_without_a_new_table() {
     let record = serde_json::to_vec(&record).unwrap();
     let made = store.elsewhere(vec![(key.clone(), Some(record))]).await;
     until(&mut node.control, made.epoch()).await;
-    let view = node.control.plans.view().load_full().unwrap();
+    let view = node.control.handle.view.load_full().unwrap();
     let mut backends = view.table.groups[0].backends.iter();
     let drained = backends
         .find(|backend| key.ends_with(&*backend.id))
@@ -216,7 +214,8 @@ async fn change_after_a_concurrent_one_is_evaluated_again() {
         .unwrap();
     assert_eq!(done.after.epoch, Epoch::of(3));
     assert_eq!(
-        node.control.config.groups[0].retries, 9,
+        node.control.config().groups[0].retries,
+        9,
         "both changes are in effect"
     );
     // A change that requires the revision before the newest one is refused.
@@ -262,7 +261,7 @@ async fn changes_made_together_are_evaluated_again_after_a_conflict() {
     for made in [first, last] {
         assert_eq!(made.unwrap().after.epoch, Epoch::of(3));
     }
-    let group = &node.control.config.groups[0];
+    let group = &node.control.config().groups[0];
     assert_eq!(group.retries, 9, "all changes are in effect");
 }
 
@@ -390,9 +389,7 @@ async fn revision_that_cannot_be_served_is_reported_and_retried() {
         Some(listener.to_string().into_bytes()),
     );
     store.elsewhere(vec![write]).await;
-    while node.control.stats.unserved.read() == 0 {
-        assert!(node.control.step().await.unwrap().is_none());
-    }
+    run_until(&mut node.control, |it| it.stats.unserved.read() > 0).await;
     let refused = retries(&mut node.control, 9).await.unwrap_err();
     assert!(
         matches!(&refused, ChangeError::Store(why) if why.contains("cannot serve")),
@@ -424,7 +421,7 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
     let server = Server::start();
     let etcd = Etcd::new(&server.settings("one"), SigningKeys::default());
     while etcd.begin().await.is_err() {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
     let records = filled().await.inner.load().await.unwrap().records;
     let writes = records.into_iter();
@@ -438,9 +435,7 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
         Some(unknown.to_string().into_bytes()),
     );
     etcd.commit(Revision(1), vec![write]).await.unwrap();
-    while node.control.stats.unserved.read() == 0 {
-        assert!(node.control.step().await.unwrap().is_none());
-    }
+    run_until(&mut node.control, |it| it.stats.unserved.read() > 0).await;
     let restored = request(&mut node, "POST /v1/store/restore").await;
     let epoch = restored["epoch"].as_u64().unwrap();
     assert!(epoch > 2, "{restored}");
@@ -452,7 +447,7 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
 }
 
 #[tokio::test]
-async fn loop_runs_while_a_revision_is_validated() {
+async fn other_tasks_run_while_a_revision_is_validated() {
     let store = filled().await;
     let mut node = node(&store).await;
     let unknown = (0..100_000).map(|number| (format!("key{number}"), 0.into()));
@@ -460,12 +455,14 @@ async fn loop_runs_while_a_revision_is_validated() {
     let write = ("settings".to_owned(), Some(record.to_string().into()));
     store.elsewhere(vec![write]).await;
     let control = &mut node.control;
-    while !matches!(control.underway, Some(PendingChange::Validating { .. })) {
-        assert!(control.step().await.unwrap().is_none());
-    }
-    while control.stats.unserved.read() == 0 {
-        assert!(control.step().await.unwrap().is_none());
-    }
+    let turns = std::cell::Cell::new(0);
+    run_until(control, |it| {
+        turns.set(turns.get() + 1);
+        it.stats.unserved.read() > 0
+    })
+    .await;
+    // Validation on this thread would end within the first two turns.
+    assert!(turns.get() > 4, "{turns:?}");
     let refused = retries(control, 9).await.unwrap_err().to_string();
     assert!(
         refused.contains("there are 99900 more mistakes"),

@@ -5,10 +5,9 @@ use serde_json::json;
 use weir_balance::table::BackendState;
 use weir_base::epoch::Epoch;
 
-use super::super::config_change::tests::{Fragile, behind, beside, published, start};
+use super::super::tests::{Control, Fragile, behind, beside, published, start};
 use crate::change::{AppliedChange, ChangeConditions, ChangeError};
 use crate::document::{ObjectPath, Operation};
-use crate::events::Control;
 use crate::store::{Revision, Store as _};
 
 fn patch(path: &str, value: serde_json::Value) -> Operation {
@@ -98,7 +97,7 @@ async fn changes_that_wait_together_are_one_epoch_and_have_their_own_answers() {
     let existed = |answer: usize| answers[answer].as_ref().unwrap().before.contains(&new);
     assert_eq!((existed(3), existed(5)), (false, true));
     assert_eq!(published(&node.control), Epoch::of(2));
-    let group = &node.control.config.groups[0];
+    let group = &node.control.config().groups[0];
     assert_eq!(group.retries, 7, "the last change counts");
     let backend = group.backends.iter().find(|backend| &*backend.id == "new");
     assert_eq!(backend.unwrap().address.to_string(), "127.0.0.1:12");
@@ -148,13 +147,13 @@ async fn listener_that_cannot_be_bound_is_refused_alone() {
     }
     // Changes 0 to 3, change 4, and changes 6 and 7.
     assert_eq!(published(&node.control), Epoch::of(4));
-    assert_eq!(node.control.config.groups[0].retries, 7);
+    assert_eq!(node.control.config().groups[0].retries, 7);
 }
 
 #[tokio::test]
 async fn hundred_changes_of_many_clients_need_few_epochs() {
     let mut node = start(|initial| initial).await;
-    let before = node.control.config.groups[0].backends.len();
+    let before = node.control.config().groups[0].backends.len();
     let handle = node.control.handle.clone();
     let clients: Vec<_> = (0..25)
         .map(|client| {
@@ -179,19 +178,19 @@ async fn hundred_changes_of_many_clients_need_few_epochs() {
     // Usually 6. On a busy machine the time for evaluation ends earlier.
     let epoch = published(&node.control);
     assert!(epoch < Epoch::of(50), "{epoch}");
-    assert_eq!(node.control.config.groups[0].backends.len(), before + 25);
+    assert_eq!(node.control.config().groups[0].backends.len(), before + 25);
 }
 
 /// Returns the state by which workers judge the first backend of the only group, and the epoch of
 /// their table.
 fn state_and_table(control: &Control) -> (BackendState, Epoch) {
-    let view = control.plans.view().load_full().unwrap();
+    let view = control.handle.view.load_full().unwrap();
     let backend = &view.table.groups[0].backends[0];
     (backend.standing.word().state(), view.table.epoch)
 }
 
 fn first_backend(control: &Control) -> String {
-    let group = &control.config.groups[0];
+    let group = &control.config().groups[0];
     format!("groups/{}/backends/{}", group.name, group.backends[0].id)
 }
 

@@ -1,0 +1,567 @@
+//! Makes all changes of the configuration, one batch after the other, whether they come from the
+//! API, the file, another node or another process. [`Changes::make`] has the steps.
+//!
+//! Their order matters. A change whose listeners cannot be bound is not stored, so a store never
+//! holds what its node cannot serve. A change that cannot be stored is not published, so no worker
+//! serves what a restart would lose. While the store works, further changes gather in their queue,
+//! and the `Supervisor` handles signals. A change that waits for DNS is overtaken by others, and
+//! validated again if they have changed the configuration.
+//!
+//! The epoch of a table is the revision that its configuration has in the store. Discovered
+//! addresses make a new epoch of the same revision: they are local to this node, not part of the
+//! configuration, and never stored.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+use weir_base::epoch::Epoch;
+use weir_config::Config;
+use weir_planner::discovered::Resolved;
+
+use crate::certificates::written_certificates;
+use crate::change::{Change, ChangeError, ChangeQueue, Snapshot};
+use crate::document::{Document, Family, ObjectError, ObjectPath, Section, Split};
+use crate::document::{validate, validate_change};
+use crate::handle::Handle;
+use crate::planning::{PlanError, PreparedTable};
+use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
+use crate::store::{Content, Revision, StoreError};
+use crate::tables::Tables;
+use crate::upgrade::FollowedConfig;
+use crate::yield_cpu::yield_to_workers;
+
+mod batch;
+pub(crate) mod discovery;
+pub(crate) mod file;
+mod inputs;
+mod lookups;
+pub(crate) mod store_sync;
+pub(crate) mod supervision;
+
+use batch::Batch;
+use discovery::Discovery;
+use file::ConfigFile;
+use lookups::{EarlierLookup, Lookups};
+use store_sync::StoreSync;
+use supervision::SupervisorLink;
+
+/// Owns the configuration and its revision, and everything that changes them.
+pub(crate) struct Changes {
+    pub(crate) present: ValidConfig,
+    pub(crate) revision: Revision,
+    pub(crate) queue: ChangeQueue,
+    pub(crate) lookups: Lookups,
+    pub(crate) file: ConfigFile,
+    pub(crate) discovery: Discovery,
+    pub(crate) store: StoreSync,
+    pub(crate) tables: Rc<RefCell<Tables>>,
+    pub(crate) handle: Handle,
+    pub(crate) supervisor: SupervisorLink,
+}
+
+/// A configuration as it is stored, and the result of its validation.
+#[derive(Clone)]
+pub(crate) struct ValidConfig {
+    /// The settings of the process.
+    pub(crate) process: Section,
+    /// All other settings.
+    pub(crate) document: Document,
+    pub(crate) config: Config,
+}
+
+/// The origin of a change, with what it asks for.
+enum ChangeOrigin {
+    /// Requests of the API.
+    Api(Batch),
+    /// The configuration file was read again.
+    Reload(Split),
+    /// Another node has stored this content.
+    Store(Arc<Content>),
+    /// The process that has taken over serves this configuration.
+    Successor(Arc<FollowedConfig>),
+}
+
+/// How far a change has come that was not refused.
+enum ChangeOutcome {
+    /// Another node has stored this revision first.
+    Behind(Revision),
+    /// The configuration needs files or names that are not known yet.
+    NeedsLookup(Box<(ValidConfig, ConfigLookup)>),
+    /// It is in effect; this was the configuration before it.
+    Published(Arc<Snapshot>),
+    /// Nothing would differ, or every request of the batch is refused.
+    Unchanged,
+}
+
+/// How the next configuration takes effect once it is stored.
+#[expect(clippy::large_enum_variant, reason = "a node has one of them")]
+enum PreparedChange {
+    /// Only the states of these backends differ. They are in effect already, because workers read
+    /// them beside the table.
+    States(Vec<ObjectPath>),
+    /// By a table that is ready to be published, and is based on these addresses and files.
+    Table(PreparedTable, Resolved, ResolvedConfig),
+}
+
+impl Changes {
+    /// Makes one change or batch: validate, resolve, bind, store, publish. `earlier` is the lookup
+    /// for which it has waited.
+    async fn make(
+        &mut self,
+        origin: &mut ChangeOrigin,
+        earlier: EarlierLookup,
+    ) -> Result<ChangeOutcome, ChangeError> {
+        let Some(next) = self.validate(origin, earlier.next).await? else {
+            return Ok(ChangeOutcome::Unchanged);
+        };
+        let epoch = self.next_epoch(origin)?;
+        let prepared = if let Some(backends) = self.changed_states(origin, &next) {
+            self.tables.borrow().set_states(&next, &backends);
+            PreparedChange::States(backends)
+        } else {
+            let mut lookup = self.lookup(origin, &next);
+            let Some(resolved) = lookup.at_once(earlier.found) else {
+                return Ok(ChangeOutcome::NeedsLookup(Box::new((next, lookup))));
+            };
+            self.bind(origin, &next, resolved, epoch)?
+        };
+        let stored = self.commit(origin, &next, epoch).await;
+        if let (Err(_), PreparedChange::States(backends)) = (&stored, &prepared) {
+            self.tables.borrow().set_states(&self.present, backends);
+        }
+        match stored {
+            Ok(revision) => self.publish(origin, next, prepared, revision, epoch),
+            Err(StoreError::Conflict { now }) => Ok(ChangeOutcome::Behind(now)),
+            Err(error) => Err(ChangeError::Store(error.to_string())),
+        }
+    }
+
+    /// Returns the configuration after the change; `None` if nothing would differ. `earlier` is
+    /// the result of the last call for this change, if no other change was made since.
+    async fn validate(
+        &mut self,
+        origin: &mut ChangeOrigin,
+        earlier: Option<ValidConfig>,
+    ) -> Result<Option<ValidConfig>, ChangeError> {
+        if earlier.is_some() {
+            return Ok(earlier);
+        }
+        yield_to_workers();
+        // What comes from outside may be large or hostile, and systemd ends a process whose
+        // control thread stands still.
+        let validating = match origin {
+            ChangeOrigin::Api(batch) => {
+                if let Some(refusal) = self.no_change_now() {
+                    return Err(refusal);
+                }
+                let snapshot = self.handle.snapshot();
+                return Ok(batch.evaluate(&self.present, &snapshot, &mut self.queue));
+            }
+            ChangeOrigin::Reload(split) => {
+                let document = self.present.document.reloaded(self.file.document(), split);
+                let next = self.present.followed_by(split.process.clone(), document);
+                return next.map(Some).map_err(ChangeError::Invalid);
+            }
+            ChangeOrigin::Store(content) => {
+                let (content, vault) = (Arc::clone(content), self.store.vault().clone());
+                let present = self.present.clone();
+                spawn_blocking(move || store_sync::validate_content(&content, &vault, &present))
+            }
+            ChangeOrigin::Successor(next) => {
+                if !next.is_whole && next.writes.is_empty() && next.process == self.present.process
+                {
+                    // Only addresses of backends have changed, which this process finds by itself.
+                    return Ok(None);
+                }
+                let (next, present) = (Arc::clone(next), self.present.clone());
+                spawn_blocking(move || present.followed_by_successor(&next))
+            }
+        };
+        let validated = validating.await.map_err(|error| error.to_string());
+        validated.flatten().map(Some).map_err(ChangeError::Store)
+    }
+
+    /// Returns the epoch of the next configuration, unless this process makes no more tables.
+    fn next_epoch(&self, origin: &ChangeOrigin) -> Result<Epoch, ChangeError> {
+        if self.supervisor.mode().is_closed() {
+            return Err(ChangeError::Ending);
+        }
+        Ok(match origin {
+            ChangeOrigin::Api(_) | ChangeOrigin::Reload(_) => Revision(self.revision.0 + 1).epoch(),
+            ChangeOrigin::Store(content) => content.revision.epoch(),
+            // The new process may have another store, whose revisions are behind.
+            ChangeOrigin::Successor(next) => {
+                Epoch(next.epoch).max(self.handle.snapshot().epoch.next_found())
+            }
+        })
+    }
+
+    /// Returns the backends whose states differ in the next configuration, if nothing else does.
+    fn changed_states(&self, origin: &ChangeOrigin, next: &ValidConfig) -> Option<Vec<ObjectPath>> {
+        // A reload looks up every name again.
+        if origin.is_reload() || next.process != self.present.process {
+            return None;
+        }
+        next.document.changed_states(&self.present.document)
+    }
+
+    /// Returns the lookup of files and names: a reload looks up every name again, any other change
+    /// only those that are not known yet.
+    fn lookup(&self, origin: &ChangeOrigin, next: &ValidConfig) -> ConfigLookup {
+        let names = if origin.is_reload() {
+            LookedUpNames::All
+        } else {
+            LookedUpNames::Unknown
+        };
+        let present = &self.present.config;
+        self.discovery.lookup(present, &next.config, names)
+    }
+
+    /// Starts a lookup, after which the change is made again. Meanwhile other changes go on.
+    fn start_lookup(&mut self, origin: ChangeOrigin, next: ValidConfig, lookup: ConfigLookup) {
+        let origin = match origin {
+            // The other requests need not wait for the lookup.
+            ChangeOrigin::Api(batch) if batch.len() > 1 => {
+                return self.queue.repeat_in_halves(batch.into_requests());
+            }
+            origin => origin,
+        };
+        let asker = self.discovery.asker(&self.present.config, &next.config);
+        // With a shared store, other nodes may have the files that are missing here. Then missing
+        // files are only logged.
+        let (needs_files, written) = match origin {
+            ChangeOrigin::Api(_) => (
+                !self.store.is_shared(),
+                written_certificates(&self.present.document, &next.document),
+            ),
+            _ => (origin.is_reload(), Vec::new()),
+        };
+        self.lookups.start(origin, next, self.revision, async move {
+            if needs_files {
+                lookup.check_certificates().await?;
+            }
+            lookup.certificates.check(written).await?;
+            Ok(lookup.run(asker).await)
+        });
+    }
+
+    /// Compiles the table and binds its new listeners.
+    fn bind(
+        &mut self,
+        origin: &ChangeOrigin,
+        next: &ValidConfig,
+        found: ResolvedConfig,
+        epoch: Epoch,
+    ) -> Result<PreparedChange, ChangeError> {
+        yield_to_workers();
+        let present = &self.present.config;
+        self.discovery.log_lookup(&found, present, &next.config);
+        let resolved = self.discovery.resolved_after(&found);
+        let mut tables = self.tables.borrow_mut();
+        let table = tables.prepare(&found.merged, &resolved, epoch)?;
+        if let ChangeOrigin::Api(_) = origin {
+            // Other backends with a forbidden address are only left out: a symbolic link may have
+            // been replaced since, which is no mistake of this change.
+            let is_changed =
+                |path: &ObjectPath| next.document.value(path) != self.present.document.value(path);
+            let mut refused = tables.planner.newly_refused(&table);
+            refused.retain(|refused| {
+                let group = Arc::clone(&refused.group);
+                let backend = Family::Backends(Arc::clone(&group)).member(&refused.backend);
+                is_changed(&backend) || is_changed(&ObjectPath::Group(group))
+            });
+            if !refused.is_empty() {
+                let mistakes = refused.iter().map(ObjectError::from);
+                return Err(ChangeError::Invalid(mistakes.collect()));
+            }
+        }
+        yield_to_workers();
+        Ok(PreparedChange::Table(table, resolved, found))
+    }
+
+    /// Stores the next configuration, unless it comes from another node or process.
+    async fn commit(
+        &self,
+        origin: &ChangeOrigin,
+        next: &ValidConfig,
+        epoch: Epoch,
+    ) -> Result<Revision, StoreError> {
+        if origin.is_stored() {
+            return Ok(Revision(epoch.revision()));
+        }
+        let present = &self.present.document;
+        let commit = self.store.commit(self.revision, present, &next.document);
+        commit.await
+    }
+
+    /// Lets a stored configuration take effect. It is the present one from here on, even if its
+    /// table cannot be published.
+    fn publish(
+        &mut self,
+        origin: &ChangeOrigin,
+        next: ValidConfig,
+        prepared: PreparedChange,
+        revision: Revision,
+        epoch: Epoch,
+    ) -> Result<ChangeOutcome, ChangeError> {
+        match origin {
+            ChangeOrigin::Api(_) => log_new_warnings(&self.present.config, &next.config),
+            ChangeOrigin::Reload(split) => self.file.set_applied(split.clone()),
+            ChangeOrigin::Store(_) | ChangeOrigin::Successor(_) => {}
+        }
+        let before = self.handle.snapshot();
+        (self.present, self.revision) = (next, revision);
+        self.file.follow(&self.present.document);
+        yield_to_workers();
+        match prepared {
+            PreparedChange::States(_) => {
+                self.discovery.follow_states(&self.present.config);
+                self.tables.borrow_mut().extend_to(epoch);
+                self.announce(epoch);
+            }
+            PreparedChange::Table(table, resolved, found) => {
+                self.discovery.adopt(found, resolved);
+                yield_to_workers();
+                if self.supervisor.mode().is_closed() {
+                    return Err(ChangeError::Ending);
+                }
+                self.publish_table(table)?;
+            }
+        }
+        Ok(ChangeOutcome::Published(before))
+    }
+
+    fn publish_table(&mut self, table: PreparedTable) -> Result<(), PlanError> {
+        let document = &self.present.document;
+        let epoch = self.tables.borrow_mut().publish(table, document)?;
+        self.discovery.published();
+        self.announce(epoch);
+        Ok(())
+    }
+
+    /// Shows the present configuration to readers, under this epoch.
+    fn announce(&self, epoch: Epoch) {
+        let (before, facts) = (self.handle.snapshot(), self.discovery.facts());
+        let next = if before.revision == self.revision {
+            before.at(epoch, facts)
+        } else {
+            Snapshot {
+                revision: self.revision,
+                epoch,
+                facts,
+                ..Snapshot::default()
+            }
+        };
+        self.handle.replace(Snapshot {
+            process: self.present.process.clone(),
+            document: self.present.document.clone(),
+            file: self.file.document().clone(),
+            ..next
+        });
+        self.supervisor.report_config(&self.present.config);
+        yield_to_workers();
+    }
+
+    /// Answers and logs a change that is in effect.
+    fn conclude(&mut self, origin: ChangeOrigin, before: &Snapshot) {
+        let after = self.handle.snapshot();
+        let (epoch, document) = (after.epoch, &after.document);
+        let changes = listed(document.changes_since(&before.document));
+        match origin {
+            ChangeOrigin::Api(batch) => {
+                if let Some(changes) = changes {
+                    tracing::info!(%epoch, "changed by weir ctl or the API: {changes}");
+                }
+                batch.reply(&after, &self.tables.borrow().stats);
+            }
+            ChangeOrigin::Reload(_) => {
+                self.file.reloaded(before, &self.present);
+                let changes = changes.unwrap_or_else(|| "nothing has changed".to_owned());
+                tracing::info!(%epoch, "configuration reloaded: {changes}");
+            }
+            ChangeOrigin::Store(_) => {
+                // At once: a node that dies before this begins with an earlier revision.
+                self.store.all_served(self.revision);
+                if let Some(changes) = changes {
+                    tracing::info!(%epoch, "changed by another node: {changes}");
+                }
+            }
+            ChangeOrigin::Successor(next) => {
+                self.supervisor.report_followed(Epoch(next.epoch), epoch);
+            }
+        }
+    }
+
+    /// Handles a change that cannot be made. A batch is repeated in halves if one of its requests
+    /// may be the reason.
+    async fn refuse(&mut self, origin: ChangeOrigin, refusal: ChangeError) {
+        match origin {
+            ChangeOrigin::Api(mut batch) => {
+                let is_for_one = match &refusal {
+                    // If the store does not respond, it would not respond to the halves either.
+                    ChangeError::Store(_) => self.no_change_now().is_none(),
+                    refusal => refusal.depends_on_content(),
+                };
+                if is_for_one && batch.len() > 1 {
+                    return self.queue.repeat_in_halves(batch.into_requests());
+                }
+                batch.refuse_all(&refusal);
+                self.reply_unchanged(batch).await;
+            }
+            ChangeOrigin::Reload(_) => self.file.reload_failed(&refusal),
+            ChangeOrigin::Store(content) => self.not_served(content.revision, refusal.to_string()),
+            ChangeOrigin::Successor(_) => self.supervisor.report_failure(refusal.to_string()),
+        }
+    }
+
+    /// Answers requests that have changed nothing. If an answer depends on the content of a store
+    /// that other nodes write too, the request is first evaluated against a revision that was the
+    /// newest after it was received.
+    async fn reply_unchanged(&mut self, batch: Batch) {
+        let unsure = batch.reply_unchanged(&self.handle.snapshot(), |change| {
+            !self.store.is_shared() || change.newest.is_some_and(|newest| newest <= self.revision)
+        });
+        if unsure.is_empty() {
+            return;
+        }
+        match self.store.newest().await {
+            Ok(newest) => {
+                let why = "this node cannot keep up with the store".to_owned();
+                self.queue
+                    .repeat_at(unsure, newest, &ChangeError::Store(why));
+            }
+            Err(error) => Change::refuse_all(unsure, &ChangeError::Store(error.to_string())),
+        }
+    }
+
+    /// Takes a change from its origin to its answer.
+    async fn process(&mut self, mut origin: ChangeOrigin, earlier: EarlierLookup) {
+        match (self.make(&mut origin, earlier).await, origin) {
+            (Ok(ChangeOutcome::Published(before)), origin) => self.conclude(origin, &before),
+            (Ok(ChangeOutcome::NeedsLookup(needs)), origin) => {
+                self.start_lookup(origin, needs.0, needs.1);
+            }
+            (Ok(ChangeOutcome::Unchanged), ChangeOrigin::Api(batch)) => {
+                self.reply_unchanged(batch).await;
+            }
+            (Ok(ChangeOutcome::Unchanged), origin) => {
+                self.conclude(origin, &self.handle.snapshot());
+            }
+            (Ok(ChangeOutcome::Behind(now)), origin) => {
+                let why = format!("the store is at revision {now}, not at {}", self.revision);
+                let conflict = ChangeError::Conflict(why);
+                match origin {
+                    ChangeOrigin::Api(batch) if self.store.is_shared() => {
+                        self.queue.repeat_at(batch.into_requests(), now, &conflict);
+                    }
+                    origin => self.refuse(origin, conflict).await,
+                }
+            }
+            (Err(refusal), origin) => self.refuse(origin, refusal).await,
+        }
+    }
+
+    /// Returns the reason why the API can change nothing now.
+    fn no_change_now(&self) -> Option<ChangeError> {
+        let refusal = self.supervisor.mode().refusal();
+        refusal.or_else(|| self.store.refusal())
+    }
+
+    /// Records that a revision of another node is not served here, and schedules a retry.
+    fn not_served(&mut self, revision: Revision, why: String) {
+        let marker = &mut self.tables.borrow_mut().marker;
+        self.store.not_served(revision, why, marker);
+    }
+}
+
+impl ValidConfig {
+    /// Validates the configuration that follows this one. Only what differs is read.
+    fn followed_by(&self, process: Section, document: Document) -> Result<Self, Vec<ObjectError>> {
+        let config = if process == self.process {
+            validate_change(&process, (&self.document, &self.config), &document)
+        } else {
+            validate(&process, &document)
+        }?;
+        Ok(ValidConfig {
+            process,
+            document,
+            config,
+        })
+    }
+
+    /// Validates the configuration that the new process of an upgrade has sent.
+    pub(crate) fn followed_by_successor(&self, next: &FollowedConfig) -> Result<Self, String> {
+        let before = if next.is_whole {
+            Document::default()
+        } else {
+            self.document.clone()
+        };
+        let writes = next.writes.iter();
+        let document = before
+            .with_records(writes.map(|(key, it)| (&**key, it.as_ref().map(String::as_bytes))))
+            .map_err(|error| error.to_string())?;
+        self.followed_by(next.process.clone(), document)
+            .map_err(|mistakes| joined(&mistakes))
+    }
+}
+
+impl ChangeOrigin {
+    fn is_reload(&self) -> bool {
+        matches!(self, ChangeOrigin::Reload(_))
+    }
+
+    /// Reports whether another node or process has stored the configuration already. This node
+    /// must serve it before it can store more.
+    fn is_stored(&self) -> bool {
+        matches!(self, ChangeOrigin::Store(_) | ChangeOrigin::Successor(_))
+    }
+}
+
+impl From<PlanError> for ChangeError {
+    fn from(error: PlanError) -> ChangeError {
+        match error {
+            PlanError::Listen(_) => ChangeError::Machine(error.to_string()),
+            PlanError::Publish(_) => ChangeError::Stuck(error.to_string()),
+        }
+    }
+}
+
+/// Logs the warnings that a change has added to the configuration.
+fn log_new_warnings(before: &Config, after: &Config) {
+    let known: HashSet<&str> = before.warnings.iter().map(|it| &*it.what).collect();
+    let mut new = after
+        .warnings
+        .iter()
+        .filter(|it| !known.contains(&*it.what));
+    // A page for maintenance may cover thousands of routes.
+    if let Some(first) = new.next() {
+        match new.count() {
+            0 => tracing::warn!("{first}"),
+            more => tracing::warn!("{first}; {more} more like this"),
+        }
+    }
+}
+
+/// Lists the first ten of these objects and the number of the others; `None` if there are none.
+fn listed(objects: impl IntoIterator<Item = impl Display>) -> Option<String> {
+    let mut objects = objects.into_iter();
+    let first = objects.by_ref().take(10);
+    let mut names: Vec<String> = first.map(|it| it.to_string()).collect();
+    let more = objects.count();
+    if more > 0 {
+        names.push(format!("{more} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn joined(mistakes: &[ObjectError]) -> String {
+    let texts: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
+    texts.join("; ")
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,133 @@
+//! Requests that wait together are made together: one document, one table, one commit, one epoch.
+//!
+//! Each request is evaluated against the configuration after those before it, and has a result of
+//! its own. All results are sent after the commit, because a refusal may be due to a request before
+//! it. If a lookup, a listener or the store prevents a batch, its requests are repeated in halves,
+//! until the one that is the reason is alone. So it delays the others only by a few tables.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use weir_telemetry::stats::ControlStats;
+
+use super::ValidConfig;
+use crate::change::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
+use crate::clock::unix_time;
+use crate::document::Document;
+use crate::yield_cpu::yield_to_workers;
+
+/// Time after which further requests are left to the next batch, because signals wait meanwhile.
+const EVALUATION_MAX: Duration = Duration::from_millis(100);
+
+/// Requests of the API that are made together.
+pub(super) struct Batch {
+    requests: Vec<Change>,
+    /// For each request, the objects before it or the reason why it is refused.
+    results: Vec<Result<Document, ChangeError>>,
+}
+
+impl Batch {
+    pub(super) fn new(requests: Vec<Change>) -> Batch {
+        Batch {
+            requests,
+            results: Vec::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Returns the requests, to evaluate them again.
+    pub(super) fn into_requests(self) -> Vec<Change> {
+        self.requests
+    }
+
+    /// Returns the configuration after all requests that are not refused; `None` if nothing would
+    /// differ. Requests that must wait for the next batch return to the `queue`.
+    pub(super) fn evaluate(
+        &mut self,
+        present: &ValidConfig,
+        snapshot: &Snapshot,
+        queue: &mut ChangeQueue,
+    ) -> Option<ValidConfig> {
+        let begun = Instant::now();
+        let mut next = None;
+        self.results.clear();
+        for request in &self.requests {
+            // The epoch of the requests before it is known only when they are stored.
+            let needs_epoch = next.is_some() && request.conditions.epochs.is_some();
+            if needs_epoch || !self.results.is_empty() && begun.elapsed() >= EVALUATION_MAX {
+                break;
+            }
+            let before: &ValidConfig = next.as_ref().unwrap_or(present);
+            let document = before.document.clone();
+            self.results
+                .push(evaluate(request, before, snapshot).map(|after| {
+                    next = after.or(next.take());
+                    document
+                }));
+        }
+        queue.repeat(self.requests.split_off(self.results.len()));
+        next
+    }
+
+    /// Makes `refusal` the result of every request.
+    pub(super) fn refuse_all(&mut self, refusal: &ChangeError) {
+        self.results = vec![Err(refusal.clone()); self.len()];
+    }
+
+    /// Sends the results of a batch that is stored and published.
+    pub(super) fn reply(self, after: &Arc<Snapshot>, stats: &ControlStats) {
+        for (request, result) in self.requests.into_iter().zip(self.results) {
+            let micros = u64::try_from(request.asked.elapsed().as_micros());
+            stats.changes.record_micros(micros.unwrap_or(u64::MAX));
+            reply(request, result, after);
+        }
+    }
+
+    /// Sends the results of a batch that has changed nothing. Returns the requests whose result
+    /// depends on the configuration, unless that `is_current` for them.
+    pub(super) fn reply_unchanged(
+        self,
+        present: &Arc<Snapshot>,
+        is_current: impl Fn(&Change) -> bool,
+    ) -> Vec<Change> {
+        let mut unsure = Vec::new();
+        for (request, result) in self.requests.into_iter().zip(self.results) {
+            let is_final = matches!(&result, Err(refusal) if !refusal.depends_on_content());
+            if is_final || is_current(&request) {
+                reply(request, result, present);
+            } else {
+                unsure.push(request);
+            }
+        }
+        unsure
+    }
+}
+
+/// Returns the configuration after a request; `None` if nothing would differ.
+fn evaluate(
+    request: &Change,
+    before: &ValidConfig,
+    snapshot: &Snapshot,
+) -> Result<Option<ValidConfig>, ChangeError> {
+    request.conditions.check(snapshot, &before.document)?;
+    let changed = before.document.changed(&request.ops, unix_time())?;
+    yield_to_workers();
+    if changed.records_since(&before.document).is_empty() {
+        return Ok(None);
+    }
+    let after = before.followed_by(before.process.clone(), changed);
+    yield_to_workers();
+    after.map(Some).map_err(ChangeError::Invalid)
+}
+
+fn reply(request: Change, result: Result<Document, ChangeError>, after: &Arc<Snapshot>) {
+    let after = Arc::clone(after);
+    request.reply(result.map(|before| AppliedChange { before, after }));
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,401 @@
+//! Discovery while the node runs: results of DNS, and files that change. It makes new epochs, but
+//! writes nothing to the store; if a lookup fails, the last known result stays.
+
+use std::collections::{BTreeMap, HashSet};
+use std::future::pending;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+use weir_config::{BackendConfig, Clash, Config, Members};
+use weir_planner::discovered::{Discovered, Resolved};
+use weir_telemetry::stats::ControlStats;
+use weir_tls::TlsFiles;
+
+use crate::certificates::{CertificatePlaces, CertificateWatch};
+use crate::clock::sleep_until_some;
+use crate::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
+use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
+use crate::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
+
+/// Time for which the listeners wait for the names of their backends at a start.
+const NAMES_WITHIN: Duration = Duration::from_secs(1);
+
+/// Delay before a failed publication is retried.
+const PUBLISH_AGAIN: Duration = Duration::from_secs(1);
+
+/// The addresses, backends and certificates that a configuration names but does not contain.
+pub(crate) struct Discovery {
+    /// Addresses from DNS, and certificates.
+    resolved: Resolved,
+    /// Backends from files.
+    members: Members,
+    /// The configuration with the backends from its files.
+    merged: Config,
+    follower: Follower,
+    files: WatchedFiles,
+    /// The version of each file that was last read.
+    stamps: BTreeMap<PathBuf, FileVersion>,
+    new: Option<NewBackends>,
+    certificates: CertificateWatch,
+    /// When to make a table although nothing new was found.
+    publish_at: Option<Instant>,
+    stats: Arc<ControlStats>,
+}
+
+/// The new backends of a file, while their names are looked up.
+struct NewBackends {
+    path: PathBuf,
+    backends: Arc<[BackendConfig]>,
+    looking: JoinHandle<Resolutions>,
+}
+
+/// Something that discovery has found.
+pub(super) enum Finding {
+    Certificates(Arc<TlsFiles>),
+    File(BackendsFile),
+    Names(Resolutions),
+    /// The names of the new backends of a file.
+    NamesOfFile(Resolutions),
+    /// A table that had to wait is due.
+    TableDue,
+}
+
+impl Discovery {
+    /// Watches nothing yet. Panics outside a tokio runtime.
+    pub(crate) fn new(
+        config: &Config,
+        resolved: Resolved,
+        certificates: CertificateWatch,
+        stats: Arc<ControlStats>,
+    ) -> Discovery {
+        Discovery {
+            resolved,
+            members: Members::default(),
+            merged: config.clone(),
+            follower: Follower::new(&config.dns),
+            files: WatchedFiles::new(),
+            stamps: BTreeMap::new(),
+            new: None,
+            certificates,
+            publish_at: None,
+            stats,
+        }
+    }
+
+    /// Returns what the next table is made of.
+    pub(super) fn config(&self) -> (&Config, &Resolved) {
+        (&self.merged, &self.resolved)
+    }
+
+    pub(super) fn facts(&self) -> Discovered {
+        Discovered {
+            members: self.members.clone(),
+            resolved: self.resolved.clone(),
+        }
+    }
+
+    /// Reads the files of the first table, and waits until each name has a result. At a start that
+    /// is short, so that the listeners open even if DNS does not respond. In an upgrade the old
+    /// process serves meanwhile.
+    pub(super) async fn start(&mut self, config: &Config, is_takeover: bool) {
+        let mut nothing = Resolved::default();
+        nothing.tls.tickets = self.resolved.tls.tickets.clone();
+        let lookup = ConfigLookup {
+            config: config.clone(),
+            places: Arc::new(CertificatePlaces::of(config)),
+            members: Members::default(),
+            resolved: nothing.clone(),
+            certificates: self.certificates.reader(),
+            names: LookedUpNames::None,
+        };
+        let found = lookup.run(self.follower.asker()).await;
+        self.log_lookup(&found, config, config);
+        let resolved = found.resolved(&nothing);
+        self.adopt(found, resolved);
+        let within = if is_takeover {
+            ROUND_TIMEOUT
+        } else {
+            NAMES_WITHIN
+        };
+        let deadline = Instant::now() + within;
+        while self.awaits_names()
+            && let Ok(round) = timeout_at(deadline, self.follower.next(&self.resolved)).await
+        {
+            self.add_names(&round);
+        }
+    }
+
+    /// Reports whether a name has had no result yet. Until then, the node is not ready.
+    fn awaits_names(&self) -> bool {
+        let awaited = resolver::unknown(&self.merged, &self.resolved).len();
+        self.stats.names_awaited.set(awaited as u64);
+        awaited > 0
+    }
+
+    /// Returns the lookup for the configuration that follows the `present` one.
+    pub(super) fn lookup(
+        &self,
+        present: &Config,
+        next: &Config,
+        names: LookedUpNames,
+    ) -> ConfigLookup {
+        let mut members = self.members.clone();
+        if let (LookedUpNames::All, Some(new)) = (names, &self.new) {
+            // A reload may move backends from the configuration into this file.
+            members.insert(new.path.clone(), Arc::clone(&new.backends));
+        }
+        ConfigLookup {
+            config: next.clone(),
+            places: CertificatePlaces::after(present, self.certificates.places(), next),
+            members,
+            resolved: self.resolved.clone(),
+            certificates: self.certificates.reader(),
+            names,
+        }
+    }
+
+    /// Returns a resolver with the DNS settings of the `next` configuration.
+    pub(super) fn asker(&self, present: &Config, next: &Config) -> Asker {
+        if next.dns == present.dns {
+            self.follower.asker()
+        } else {
+            Asker::new(&next.dns)
+        }
+    }
+
+    /// Logs what went wrong in the lookup for the `next` configuration.
+    pub(super) fn log_lookup(&mut self, found: &ResolvedConfig, present: &Config, next: &Config) {
+        self.log_failures(&found.round);
+        for reading in &found.readings {
+            self.note_reading(reading, next);
+        }
+        if self.members.is_empty() || present == next {
+            return;
+        }
+        // Files that were read before may conflict with the new configuration.
+        for (path, members) in &self.members {
+            let before: HashSet<Clash> = present.clashes(path, members).into_iter().collect();
+            let mut clashes = next.clashes(path, members);
+            clashes.retain(|clash| !before.contains(clash));
+            self.log_mistakes(&first_of(&clashes, 0));
+        }
+    }
+
+    /// Returns the addresses and certificates that the configuration of a lookup needs.
+    pub(super) fn resolved_after(&self, found: &ResolvedConfig) -> Resolved {
+        resolver::retained(&found.merged, &found.resolved(&self.resolved))
+    }
+
+    /// Makes the configuration of a lookup the present one.
+    pub(super) fn adopt(&mut self, found: ResolvedConfig, resolved: Resolved) {
+        (self.members, self.merged, self.resolved) = (found.members, found.merged, resolved);
+        self.watch(&found.round, found.places);
+    }
+
+    /// Follows a configuration that differs only in states of backends.
+    pub(super) fn follow_states(&mut self, config: &Config) {
+        self.merged = config.with_members(&self.members);
+    }
+
+    /// Watches the files and names of the configuration, and the certificates at `places`.
+    fn watch(&mut self, round: &Resolutions, places: Arc<CertificatePlaces>) {
+        // A file that comes back is read again.
+        drop(
+            self.new
+                .take_if(|new| !self.members.contains_key(&new.path)),
+        );
+        self.follower.follow(&self.merged);
+        self.follower.note(round);
+        self.stamps
+            .retain(|path, _| self.members.contains_key(path));
+        let known = self.members.keys().map(|path| {
+            let stamp = self.stamps.get(path).copied().flatten();
+            (path.clone(), stamp)
+        });
+        self.files.follow(known.collect());
+        self.certificates
+            .follow(&self.merged, places, &self.resolved.tls.files);
+    }
+
+    /// Waits for the next finding; for one in a file of backends only if `reads_files`. Cancel safe.
+    pub(super) async fn next(&mut self, reads_files: bool) -> Finding {
+        let file = async {
+            match &mut self.new {
+                _ if !reads_files => pending().await,
+                Some(new) => Finding::NamesOfFile((&mut new.looking).await.unwrap_or_default()),
+                None => Finding::File(self.files.next().await),
+            }
+        };
+        tokio::select! {
+            finding = file => finding,
+            round = self.follower.next(&self.resolved) => Finding::Names(round),
+            files = self.certificates.next() => Finding::Certificates(files),
+            () = sleep_until_some(self.publish_at) => Finding::TableDue,
+        }
+    }
+
+    /// Adopts a finding, and reports whether it needs a new table.
+    pub(super) fn apply(&mut self, finding: Finding, config: &Config) -> bool {
+        match finding {
+            Finding::Certificates(files) => self.set_certificates(files),
+            Finding::File(reading) => self.file_read(reading, config),
+            Finding::Names(round) => self.add_names(&round),
+            Finding::NamesOfFile(round) => self.new.take().is_some_and(|new| {
+                self.log_failures(&round);
+                self.set_backends(new.path, new.backends, &round, config)
+            }),
+            Finding::TableDue => true,
+        }
+    }
+
+    /// Reports whether a finding changes the authorities or their revocation lists.
+    pub(super) fn has_other_authorities(&self, finding: &Finding) -> bool {
+        matches!(finding, Finding::Certificates(files)
+            if files.with_sources(Vec::new()) != self.resolved.tls.files.with_sources(Vec::new()))
+    }
+
+    /// Records that a table has everything that was found.
+    pub(super) fn published(&mut self) {
+        self.publish_at = None;
+        if self.stats.names_awaited.read() > 0 {
+            self.awaits_names();
+        }
+    }
+
+    pub(super) fn publish_now(&mut self) {
+        self.publish_at.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn publish_later(&mut self) {
+        self.publish_at = Some(Instant::now() + PUBLISH_AGAIN);
+    }
+
+    /// Postpones a table for which there is no memory.
+    pub(super) fn wait_for_room(&mut self) {
+        if self.publish_at.is_none() {
+            self.stats.resolve_failures.inc();
+            tracing::warn!(
+                "discovered backends are not used yet: connections to former backends still need \
+                 too many replaced tables; restart weir if they do not end"
+            );
+        }
+        self.publish_later();
+    }
+
+    /// Adopts results of DNS, and reports whether they differ.
+    fn add_names(&mut self, round: &Resolutions) -> bool {
+        self.log_failures(round);
+        // Results for names that were removed during the lookup are dropped.
+        let known = resolver::retained(&self.merged, &round.added_to(&self.resolved));
+        let has_changed = known != self.resolved;
+        self.resolved = known;
+        has_changed
+    }
+
+    /// Adopts certificates that were read again, and reports whether they differ.
+    fn set_certificates(&mut self, files: Arc<TlsFiles>) -> bool {
+        // A DNS lookup in progress may have begun with older files, and its result would bring them
+        // back. The watch then notices this and sends the new files again.
+        let places = self.certificates.places();
+        self.certificates.follow(&self.merged, places, &files);
+        let before = std::mem::replace(&mut self.resolved.tls.files, Arc::clone(&files));
+        let has_changed = before != files;
+        // Files that cannot be used have been logged when they were read.
+        if has_changed && !has_same_in_use(&before, &files) {
+            let certificates = files.certificates.sources().len();
+            tracing::info!(certificates, "certificates changed");
+        }
+        has_changed
+    }
+
+    /// Handles a file that was read again, and reports whether new backends were adopted. If they
+    /// have unknown names, those are looked up first; other changes need not wait for that.
+    fn file_read(&mut self, reading: BackendsFile, config: &Config) -> bool {
+        self.note_reading(&reading, config);
+        let BackendsFile { path, result, .. } = reading;
+        // The file may have left the configuration.
+        let (Ok(found), Some(known)) = (result, self.members.get(&path)) else {
+            return false;
+        };
+        if **known == *found {
+            return false;
+        }
+        tracing::info!(path = %path.display(), backends = found.len(), "backends_file read");
+        let backends = Arc::from(found);
+        let mut members = self.members.clone();
+        members.insert(path.clone(), Arc::clone(&backends));
+        let names = resolver::unknown(&config.with_members(&members), &self.resolved);
+        if names.is_empty() {
+            return self.set_backends(path, backends, &Resolutions::default(), config);
+        }
+        let looking = resolver::resolve(self.follower.asker(), names, self.resolved.clone());
+        self.new = Some(NewBackends {
+            path,
+            backends,
+            looking: tokio::spawn(looking),
+        });
+        false
+    }
+
+    /// Adopts the new backends of a file. Returns false if it has left the configuration meanwhile.
+    fn set_backends(
+        &mut self,
+        path: PathBuf,
+        backends: Arc<[BackendConfig]>,
+        round: &Resolutions,
+        config: &Config,
+    ) -> bool {
+        if !self.members.contains_key(&path) {
+            return false;
+        }
+        self.members.insert(path, backends);
+        self.merged = config.with_members(&self.members);
+        self.resolved = resolver::retained(&self.merged, &round.added_to(&self.resolved));
+        self.watch(round, self.certificates.places());
+        true
+    }
+
+    /// Records a reading and logs its first errors. A file that cannot be read is ignored. If a
+    /// file conflicts with the configuration, only the conflicting backends are ignored.
+    fn note_reading(&mut self, reading: &BackendsFile, config: &Config) {
+        self.stamps.insert(reading.path.clone(), reading.stamp);
+        match &reading.result {
+            Ok(found) => {
+                self.log_mistakes(&first_of(&config.clashes(&reading.path, found), 0));
+            }
+            Err(mistakes) => self.log_mistakes(mistakes),
+        }
+    }
+
+    fn log_mistakes(&self, mistakes: &[String]) {
+        if !mistakes.is_empty() {
+            self.stats.file_failures.inc();
+        }
+        for mistake in mistakes {
+            tracing::error!("backends_file ignored: {mistake}");
+        }
+    }
+
+    fn log_failures(&self, round: &Resolutions) {
+        for (question, error) in round.failures() {
+            self.stats.resolve_failures.inc();
+            tracing::warn!(
+                name = %question,
+                error,
+                "cannot resolve a name, keeping its last addresses"
+            );
+        }
+    }
+}
+
+/// Reports whether both have the same usable certificates and authorities.
+fn has_same_in_use(one: &TlsFiles, other: &TlsFiles) -> bool {
+    let [ones, others] = [one, other].map(|files| {
+        let sources = files.certificates.sources().iter();
+        sources.map(|source| &source.certificate)
+    });
+    ones.eq(others) && one.with_sources(Vec::new()) == other.with_sources(Vec::new())
+}

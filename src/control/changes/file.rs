@@ -1,0 +1,148 @@
+//! The configuration file of a running node: reads it again, and warns about what a reload does not
+//! apply or undoes.
+
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use weir_config::Config;
+use weir_telemetry::stats::ControlStats;
+
+use super::{ValidConfig, listed};
+use crate::change::Snapshot;
+use crate::document::{Document, Family, Split};
+use crate::reload::{self, ReloadRequests};
+
+/// The configuration file as it was last read.
+pub(crate) struct ConfigFile {
+    pub(crate) path: PathBuf,
+    pub(crate) split: Split,
+    pub(crate) started_with: Config,
+    /// True if the store is persistent; then only the settings of the process come from the file.
+    pub(crate) is_overridden: bool,
+    /// Receives the result of each reload.
+    pub(crate) reloads: Arc<ReloadRequests>,
+    pub(crate) stats: Arc<ControlStats>,
+}
+
+impl ConfigFile {
+    pub(super) fn document(&self) -> &Document {
+        &self.split.document
+    }
+
+    /// Reads the file again, and returns it if it is to be applied. With a persistent store it is
+    /// not, but its differences from the `present` objects cause warnings.
+    pub(super) fn read(&mut self, present: &Document) -> Option<Split> {
+        let Some((split, config)) = reload::read(&self.path) else {
+            self.reload_failed(&"the file has mistakes, which are in the log");
+            return None;
+        };
+        if !self.is_overridden {
+            return Some(split);
+        }
+        self.split = split;
+        self.warn_if_ignored(present);
+        self.report([self.restart_warning(&config), self.surplus_warning(present)]);
+        None
+    }
+
+    pub(super) fn set_applied(&mut self, split: Split) {
+        self.split = split;
+    }
+
+    /// Reports a reload that has replaced the configuration `before` by the `present` one.
+    pub(super) fn reloaded(&self, before: &Snapshot, present: &ValidConfig) {
+        self.report([
+            undone_warning("reload", &before.document, &present.document, &before.file),
+            self.restart_warning(&present.config),
+        ]);
+    }
+
+    pub(super) fn reload_failed(&self, why: &dyn Display) {
+        self.stats.reload_failures.inc();
+        tracing::error!("configuration not reloaded: {why}");
+        self.reloads.report(Err(why.to_string()));
+    }
+
+    /// Warns about what is lost because the new process of an upgrade has read the file.
+    pub(super) fn replaced(&self, present: &Document) {
+        if self.is_overridden {
+            return;
+        }
+        let next = present.reloaded(self.document(), &self.split);
+        if let Some(warning) = undone_warning("upgrade", present, &next, self.document()) {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    /// Warns if the file was changed since it was applied. An operator who has done that may expect
+    /// the changes to be in effect.
+    pub(super) fn warn_if_ignored(&self, present: &Document) {
+        if self.is_ignored(present) {
+            let path = self.path.display();
+            tracing::warn!(
+                "{path} has changed but is ignored, because [store] is in use; to apply the file, \
+                 run `weir ctl apply {path}`"
+            );
+        }
+    }
+
+    /// Notices when a file that was ignored has been applied.
+    pub(super) fn follow(&self, present: &Document) {
+        if self.stats.file_ignored.read() > 0 {
+            self.is_ignored(present);
+        }
+    }
+
+    /// Reports whether the store lacks something that the file has, and shows that as a metric.
+    fn is_ignored(&self, present: &Document) -> bool {
+        let is_ignored = self.is_overridden && present.lacks(&self.split);
+        self.stats.file_ignored.set(is_ignored.into());
+        is_ignored
+    }
+
+    fn report(&self, warnings: [Option<String>; 2]) {
+        let warnings: Vec<String> = warnings.into_iter().flatten().collect();
+        for warning in &warnings {
+            tracing::warn!("{warning}");
+        }
+        self.stats.reloads.inc();
+        self.reloads.report(Ok(warnings));
+    }
+
+    /// Returns a warning if the store has objects that the file lacks. An operator who has removed
+    /// them from the file may expect them to be gone.
+    fn surplus_warning(&self, present: &Document) -> Option<String> {
+        if self.document().members(&Family::Listeners).is_empty() {
+            // The file leaves all objects to the store.
+            return None;
+        }
+        let names = listed(present.missing_in(self.document()))?;
+        let path = self.path.display();
+        Some(format!(
+            "[store] is in use and keeps what {path} does not have: {names}; to remove it, run \
+             `weir ctl apply --prune {path}`"
+        ))
+    }
+
+    fn restart_warning(&self, config: &Config) -> Option<String> {
+        let restart = reload::needs_restart(&self.started_with, config, self.is_overridden);
+        let sections = restart.join(" ");
+        (!restart.is_empty()).then(|| format!("restart or upgrade weir to apply {sections}"))
+    }
+}
+
+/// Returns a warning about changes made through the API that are lost because the file is read
+/// again. `by` names the cause, and `file` has the objects of the file as it was before.
+fn undone_warning(
+    by: &str,
+    before: &Document,
+    after: &Document,
+    file: &Document,
+) -> Option<String> {
+    let names = listed(before.undone_by(after, file))?;
+    Some(format!(
+        "the {by} undoes changes made with weir ctl or the API to {names}; with [store] such \
+         changes are kept"
+    ))
+}

@@ -1,0 +1,217 @@
+//! Decides what `Changes` does next, from its first table on: requests, reloads, revisions of other
+//! nodes, discovery, and the pause for an upgrade.
+
+use std::convert::Infallible;
+use std::io;
+
+use weir_config::Config;
+
+use super::batch::Batch;
+use super::discovery::Finding;
+use super::lookups::EarlierLookup;
+use super::supervision::{ChangeMode, Directive};
+use super::{ChangeOrigin, Changes};
+use crate::change::{Change, ChangeError, Snapshot};
+use crate::cluster::ClusterSocket;
+use crate::document::Document;
+use crate::planning::PlanError;
+use crate::store::{Content, Revision};
+use crate::upgrade::HandedState;
+
+impl Changes {
+    /// Makes changes until the future is dropped.
+    pub(crate) async fn run(&mut self) -> Infallible {
+        loop {
+            self.follow_mode().await;
+            match self.supervisor.take_directive() {
+                Some(Directive::Follow(next)) => self.begin(ChangeOrigin::Successor(next)).await,
+                Some(Directive::Reload) => self.reload().await,
+                Some(Directive::Replan) => self.discovery.publish_now(),
+                None => self.take_input().await,
+            }
+            if !self.lookups.has_reload() {
+                self.supervisor.report_reloaded();
+            }
+            // Lets the next requests gather, and the supervisor receive from the workers.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Refuses every change that waits, and closes the queue, because no more changes are made.
+    pub(crate) fn close(mut self) {
+        let refusal = self.supervisor.mode().refusal();
+        Change::refuse_all(self.queue.close(), &refusal.unwrap_or(ChangeError::Ending));
+    }
+
+    /// Waits for one input and handles it.
+    async fn take_input(&mut self) {
+        let mode = self.supervisor.mode();
+        let is_open = mode == ChangeMode::Open && self.store.is_open();
+        let is_current = !self.lookups.has_stored();
+        let has_repeated = self.queue.has_repeated();
+        let takes_requests = if has_repeated {
+            // They are evaluated again once the newest revision of the store is served.
+            !is_open || !self.store.has_news()
+        } else {
+            !self.lookups.is_full()
+        };
+        tokio::select! {
+            () = self.supervisor.changed() => {}
+            requests = self.queue.next(), if is_current && takes_requests => {
+                self.begin(ChangeOrigin::Api(Batch::new(requests))).await;
+            }
+            () = self.store.changed(), if is_current && mode == ChangeMode::Open => {
+                if let Some(content) = self.store.newer_than(self.revision, &self.handle) {
+                    self.tables.borrow_mut().marker.begin(content.revision);
+                    self.begin(ChangeOrigin::Store(content)).await;
+                }
+            }
+            (origin, earlier) = self.lookups.next(self.revision, has_repeated) => match earlier {
+                Ok(earlier) => self.process(origin, earlier).await,
+                Err(refusal) => self.refuse(origin, refusal).await,
+            },
+            finding = self.discovery.next(is_current), if mode.discovers() => self.found(finding),
+        }
+    }
+
+    async fn begin(&mut self, origin: ChangeOrigin) {
+        self.process(origin, EarlierLookup::default()).await;
+    }
+
+    /// Closes the store for the new process of an upgrade, and opens it again if that fails.
+    async fn follow_mode(&mut self) {
+        let mode = self.supervisor.mode();
+        if mode == ChangeMode::HandingOver && self.lookups.is_empty() {
+            self.supervisor.pause(self.store.close_file()).await;
+        } else if mode == ChangeMode::Open {
+            self.store.reopen_file(self.revision);
+        } else if mode.is_replaced() && self.store.release() {
+            self.file.replaced(&self.present.document);
+        }
+    }
+
+    async fn reload(&mut self) {
+        if let Some(split) = self.file.read(&self.present.document) {
+            // A newer file replaces an older one that is still being resolved.
+            self.lookups.cancel_reload();
+            self.begin(ChangeOrigin::Reload(split)).await;
+        }
+    }
+
+    /// Publishes the present configuration with what discovery has found, if that differs.
+    pub(super) fn found(&mut self, finding: Finding) {
+        let mode = self.supervisor.mode();
+        if mode == ChangeMode::Following && self.discovery.has_other_authorities(&finding) {
+            // Tunnels of a process that was replaced have no listener that would verify them again.
+            let why = "authorities or revocation lists have changed".to_owned();
+            self.supervisor.report_failure(why);
+        }
+        if mode.is_closed() || !self.discovery.apply(finding, &self.present.config) {
+            return;
+        }
+        if !self.tables.borrow_mut().has_room() {
+            return self.discovery.wait_for_room();
+        }
+        let next = self.handle.snapshot().epoch.next_found();
+        let epoch = next.max(self.revision.epoch());
+        let (config, resolved) = self.discovery.config();
+        let prepared = self.tables.borrow_mut().prepare(config, resolved, epoch);
+        if let Err(refused) = prepared.and_then(|table| self.publish_table(table)) {
+            tracing::error!(%refused, "cannot publish discovered backends");
+            self.discovery.publish_later();
+        }
+    }
+
+    /// Publishes the first table: of the newest of `states` that this machine can serve, or of the
+    /// file if there are none. `before` is the state of the process that hands over.
+    pub(crate) async fn start(
+        &mut self,
+        mut states: Vec<Content>,
+        before: &HandedState,
+        gossip: Option<&ClusterSocket>,
+    ) -> io::Result<()> {
+        let is_takeover = self.supervisor.mode() == ChangeMode::TakingOver;
+        if let Some(gossip) = gossip.filter(|_| !is_takeover)
+            && let Some(newer) = self.store.catch_up(gossip, &self.present.config).await
+            // If this node cannot serve the state, that is reported once it runs.
+            && let Some((document, config)) = self.store.read("etcd", &self.present, &newer)
+        {
+            self.tables.borrow_mut().marker.begin(newer.revision);
+            self.start_with(newer.revision, document, config, before);
+            states.insert(0, newer);
+        }
+        let mut states = states.into_iter();
+        let mut state = states.next();
+        while let Err(refused) = self.publish_first(before, is_takeover).await {
+            state = Some(self.go_back(&mut states, before, &refused)?);
+        }
+        if let Some(newest) = self.store.started_with(state, self.revision) {
+            // The revision is retried soon, and then the actual reason replaces this one.
+            self.not_served(newest, "it could not be served at startup".to_owned());
+        }
+        self.file.warn_if_ignored(&self.present.document);
+        Ok(())
+    }
+
+    async fn publish_first(
+        &mut self,
+        before: &HandedState,
+        is_takeover: bool,
+    ) -> Result<(), PlanError> {
+        let discovering = self.discovery.start(&self.present.config, is_takeover);
+        discovering.await;
+        let epoch = self.handle.snapshot().epoch;
+        let (config, resolved) = self.discovery.config();
+        let prepared = self.tables.borrow_mut().prepare(config, resolved, epoch)?;
+        if !is_takeover {
+            let limits = self.tables.borrow().limits.clone();
+            limits.adopt(&prepared.table);
+            limits.assigned().await;
+        }
+        // The health state from another process must be in place before a worker chooses a backend.
+        let health = self.handle.health();
+        health.adopt(&prepared.table, &self.present.document);
+        health.restore(&before.known);
+        self.publish_table(prepared)
+    }
+
+    /// Falls back to an earlier state, because this machine cannot serve the newest. The newest is
+    /// retried as soon as the node runs, and `/v1/status` shows why it is not served.
+    fn go_back(
+        &mut self,
+        states: &mut impl Iterator<Item = Content>,
+        before: &HandedState,
+        refused: &PlanError,
+    ) -> io::Result<Content> {
+        let usable =
+            states.find_map(|state| Some((self.store.read("copy", &self.present, &state)?, state)));
+        let Some(((document, config), state)) = usable else {
+            let hint = match refused {
+                PlanError::Listen(_) if self.file.is_overridden => {
+                    "; listeners come from [store]; to give this node other addresses, set \
+                     `listen` in the file"
+                }
+                _ => "",
+            };
+            return Err(io::Error::other(format!("{refused}{hint}")));
+        };
+        tracing::error!(revision = %self.revision, error = %refused, serves = %state.revision,
+            "cannot serve this revision of the store, serving an earlier one");
+        self.start_with(state.revision, document, config, before);
+        Ok(state)
+    }
+
+    /// Sets the configuration of the first table.
+    fn start_with(
+        &mut self,
+        revision: Revision,
+        document: Document,
+        config: Config,
+        before: &HandedState,
+    ) {
+        let first = Snapshot::after(before, revision, &self.present.process, &document);
+        self.handle.replace(first);
+        self.revision = revision;
+        (self.present.document, self.present.config) = (document, config);
+    }
+}

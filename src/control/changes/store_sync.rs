@@ -1,0 +1,428 @@
+//! The store as `Changes` sees it: commits, revisions of other nodes, and the handover of its file
+//! in an upgrade. The number of a revision is its epoch on every node.
+//!
+//! If this node cannot serve a revision (an address it cannot listen on, a conflict with its own
+//! file), the present table stays, the reason is reported, and the revision is retried. Until it is
+//! served or a newer one arrives, this node refuses changes, because it could not show their
+//! effect. While the store is unavailable changes are refused at once, and the present table stays.
+//!
+//! This node may be behind the store. So before it refuses a change because of the present
+//! configuration, or replies that nothing would differ, it evaluates the change against a revision
+//! that was the newest after the change was received.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+use weir_config::Config;
+use weir_telemetry::stats::ControlStats;
+
+use super::{ValidConfig, joined};
+use crate::apply_marker::{ApplyMarker, SKIPPED_FOR};
+use crate::bootstrap;
+use crate::change::ChangeError;
+use crate::clock::sleep_until_some;
+use crate::cluster::{ClusterSocket, random_bytes};
+use crate::document::{Document, Vault};
+use crate::handle::Handle;
+use crate::store::{
+    Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnservedRevision,
+};
+
+/// Delay before a revision that could not be served is retried; it doubles up to the maximum.
+const TRY_AGAIN: Duration = Duration::from_secs(1);
+const TRY_AGAIN_MAX: Duration = Duration::from_secs(30);
+
+/// Delay before the next attempt to open a store that another process still has open.
+const REOPEN_AGAIN: Duration = Duration::from_millis(100);
+
+/// Minimum time between two messages of the same kind about the reachability of the store.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// The store, and what this node knows about the revisions of other nodes.
+pub(crate) struct StoreSync {
+    access: StoreAccess,
+    /// The file of an embedded store, which only one process can open.
+    path: Option<PathBuf>,
+    /// The keys that encrypt secrets in the store.
+    vault: Vault,
+    /// The subscription to a store that other nodes write too.
+    following: Option<Following>,
+    unserved: Option<RevisionRetry>,
+    /// The reachability of the store at the last check.
+    sight: Reachability,
+    stats: Arc<ControlStats>,
+}
+
+enum StoreAccess {
+    Open(Arc<dyn Store>),
+    /// The file is closed, so that the new process of an upgrade can open it.
+    Closed,
+    /// The upgrade has failed, and the new process may still have the file open.
+    Reopening(JoinHandle<Arc<dyn Store>>),
+    /// Another process has taken over. It also writes the local copy of a store in etcd.
+    Released,
+}
+
+/// The next attempt to serve a revision that could not be served.
+struct RevisionRetry {
+    revision: Revision,
+    again: Instant,
+    /// Delay between the next attempt and the one after it.
+    pause: Duration,
+}
+
+impl StoreSync {
+    pub(crate) fn new(
+        store: Arc<dyn Store>,
+        path: Option<PathBuf>,
+        vault: Vault,
+        mut following: Option<Following>,
+        stats: Arc<ControlStats>,
+    ) -> StoreSync {
+        if let Some(following) = &mut following {
+            // The store may have become unreachable since the start, or have a newer revision.
+            following.feed.mark_changed();
+        }
+        StoreSync {
+            access: StoreAccess::Open(store),
+            path,
+            vault,
+            following,
+            unserved: None,
+            sight: Reachability::Current,
+            stats,
+        }
+    }
+
+    pub(super) fn vault(&self) -> &Vault {
+        &self.vault
+    }
+
+    /// Reports whether other nodes write the store too.
+    pub(super) fn is_shared(&self) -> bool {
+        self.following.is_some()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open().is_ok()
+    }
+
+    fn open(&self) -> Result<&dyn Store, StoreError> {
+        match &self.access {
+            StoreAccess::Open(store) => Ok(&**store),
+            _ => Err(StoreError::Busy),
+        }
+    }
+
+    /// Returns the reason why nothing can be stored now.
+    pub(super) fn refusal(&self) -> Option<ChangeError> {
+        if !self.is_open() {
+            return Some(ChangeError::HandingOver);
+        }
+        let following = self.following.as_ref()?;
+        if let Some(why) = &*following.unserved.load() {
+            return Some(ChangeError::Store(format!(
+                "this node cannot serve the newest revision of the store: {why}. If no node can \
+                 serve it, run \"weir ctl store restore\""
+            )));
+        }
+        match &following.feed.borrow().sight {
+            Reachability::Current => None,
+            Reachability::Away(why) => Some(ChangeError::Store(format!(
+                "the store is unreachable: {why}"
+            ))),
+            Reachability::Untrusted(why) => Some(ChangeError::Store(why.clone())),
+        }
+    }
+
+    /// Replaces the objects `before`, which the store must have at `revision`, by those `after`.
+    pub(super) async fn commit(
+        &self,
+        revision: Revision,
+        before: &Document,
+        after: &Document,
+    ) -> Result<Revision, StoreError> {
+        let writes = after.sealed_records_since(before, &self.vault, random_bytes);
+        self.open()?.commit(revision, writes).await
+    }
+
+    /// Returns the newest revision, whichever node made it.
+    pub(super) async fn newest(&self) -> Result<Revision, StoreError> {
+        self.open()?.newest().await
+    }
+
+    /// Waits for a new revision, the next retry, or a file that is open again. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        if let StoreAccess::Reopening(task) = &mut self.access {
+            self.access = task.await.map_or(StoreAccess::Closed, StoreAccess::Open);
+            return;
+        }
+        let Some(following) = &mut self.following else {
+            return pending().await;
+        };
+        tokio::select! {
+            changed = following.feed.changed() => if changed.is_err() {
+                pending().await
+            },
+            () = sleep_until_some(self.unserved.as_ref().map(|retry| retry.again)) => {}
+        }
+    }
+
+    /// Reports whether the store has a revision that was not handled yet.
+    pub(super) fn has_news(&self) -> bool {
+        let following = self.following.as_ref();
+        following.is_some_and(|following| following.feed.has_changed().unwrap_or(false))
+    }
+
+    /// Returns the content that this node must serve next, if there is any.
+    pub(super) fn newer_than(&mut self, served: Revision, handle: &Handle) -> Option<Arc<Content>> {
+        let StoreFeed { content, sight, .. } =
+            self.following.as_mut()?.feed.borrow_and_update().clone();
+        if sight != self.sight {
+            match sight {
+                Reachability::Away(_) => {}
+                Reachability::Current => handle.store_failures(),
+                Reachability::Untrusted(_) => self.stats.unserved.inc(),
+            }
+            self.sight = sight;
+        }
+        if content.revision <= served {
+            self.mark_served(served);
+            return None;
+        }
+        // The store also announces changes of its reachability, so this may be a revision that has
+        // failed before and whose retry is not due yet.
+        let waits = (self.unserved.as_ref()).is_some_and(|retry| {
+            retry.revision == content.revision && Instant::now() < retry.again
+        });
+        (!waits).then_some(content)
+    }
+
+    /// Records that a revision of another node is not served here, and schedules a retry.
+    pub(super) fn not_served(&mut self, revision: Revision, why: String, marker: &mut ApplyMarker) {
+        let known = self.unserved.take_if(|known| known.revision == revision);
+        if known.is_none() {
+            tracing::error!(%revision, why, "cannot serve a revision of the store");
+            self.stats.unserved.inc();
+        }
+        marker.end();
+        let first = if marker.has_skipped(revision) {
+            SKIPPED_FOR
+        } else {
+            TRY_AGAIN
+        };
+        let pause = known.map_or(first, |known| known.pause);
+        self.show_unserved(Some(UnservedRevision { revision, why }));
+        self.unserved = Some(RevisionRetry {
+            revision,
+            again: Instant::now() + pause,
+            pause: TRY_AGAIN_MAX.min(2 * pause),
+        });
+    }
+
+    /// Records that a revision of another node is served.
+    pub(super) fn all_served(&mut self, served: Revision) {
+        self.mark_served(served);
+        if self.unserved.take().is_some() {
+            self.show_unserved(None);
+        }
+    }
+
+    /// Marks the newest state of the store as served, if it is. The local copy then keeps it.
+    fn mark_served(&self, served: Revision) {
+        let Some(following) = &self.following else {
+            return;
+        };
+        let newest = Arc::clone(&following.feed.borrow().content);
+        if newest.revision == served {
+            following.served.store(Some(newest));
+        }
+    }
+
+    fn show_unserved(&self, unserved: Option<UnservedRevision>) {
+        if let Some(following) = &self.following {
+            following.unserved.store(unserved.map(Arc::new));
+        }
+    }
+
+    /// Reads a shared store once more after this node is registered there, and returns the state if
+    /// it is newer than the one to start with. From the registration on, other nodes wait for this
+    /// one before they report that all nodes serve a change. So the first table must have every
+    /// change that was made before.
+    pub(super) async fn catch_up(
+        &self,
+        gossip: &ClusterSocket,
+        config: &Config,
+    ) -> Option<Content> {
+        let known = {
+            let feed = self.following.as_ref()?.feed.borrow();
+            // The start has waited for the store already.
+            (feed.sight == Reachability::Current).then_some(feed.content.revision)?
+        };
+        let within = 2 * config.store.as_ref()?.timeout;
+        let reading = async {
+            gossip.registered().await;
+            self.open()?.load().await
+        };
+        match timeout(within, reading).await {
+            Ok(Ok(content)) => (content.revision > known).then_some(content),
+            Ok(Err(StoreError::Failed(why))) => {
+                tracing::warn!(why, "the store was not read again before the start");
+                None
+            }
+            _ => {
+                tracing::warn!(?within, "not registered in the store before the start");
+                None
+            }
+        }
+    }
+
+    /// Validates a state to start with instead of the `present` one. `source` names where it is.
+    pub(super) fn read(
+        &self,
+        source: &str,
+        present: &ValidConfig,
+        state: &Content,
+    ) -> Option<(Document, Config)> {
+        bootstrap::read(source, &present.process, &self.vault, state).ok()
+    }
+
+    /// Records the state of the first table, and returns the newest revision if that is another.
+    pub(super) fn started_with(
+        &self,
+        state: Option<Content>,
+        served: Revision,
+    ) -> Option<Revision> {
+        let following = self.following.as_ref()?;
+        following.served.store(state.map(Arc::new));
+        let newest = following.feed.borrow().content.revision;
+        (newest > served).then_some(newest)
+    }
+
+    /// Closes a store in a file. One in memory cannot be opened by others, and a shared one is open
+    /// to all nodes.
+    pub(super) async fn close_file(&mut self) {
+        if self.path.is_none() {
+            return;
+        }
+        let store = match std::mem::replace(&mut self.access, StoreAccess::Closed) {
+            StoreAccess::Open(store) => Some(store),
+            StoreAccess::Reopening(task) => {
+                task.abort();
+                task.await.ok()
+            }
+            StoreAccess::Closed | StoreAccess::Released => return,
+        };
+        // Closing waits for the disk.
+        let _ = spawn_blocking(move || drop(store)).await;
+    }
+
+    /// Begins to open a closed file again; until then changes are refused.
+    pub(super) fn reopen_file(&mut self, expected: Revision) {
+        if let (StoreAccess::Closed, Some(path)) = (&self.access, &self.path) {
+            self.access = StoreAccess::Reopening(tokio::spawn(reopen(path.clone(), expected)));
+        }
+    }
+
+    /// Leaves the store to the process that has taken over. Returns false if that was done before.
+    pub(super) fn release(&mut self) -> bool {
+        self.following = None;
+        let before = std::mem::replace(&mut self.access, StoreAccess::Released);
+        !matches!(before, StoreAccess::Released)
+    }
+}
+
+/// Opens the store in a file as soon as no other process has it open.
+async fn reopen(path: PathBuf, expected: Revision) -> Arc<dyn Store> {
+    let mut is_logged = false;
+    let (revision, store) = loop {
+        let opening = async {
+            let store = bootstrap::open_embedded(path.clone()).await?;
+            Ok::<_, StoreError>((store.load().await?.revision, store))
+        };
+        match opening.await {
+            Ok(opened) => break opened,
+            Err(error) if !is_logged => {
+                is_logged = true;
+                tracing::error!(%error, "cannot reopen the store yet, trying again");
+            }
+            Err(_) => {}
+        }
+        sleep(REOPEN_AGAIN).await;
+    };
+    if revision != expected {
+        // Changes are refused as conflicts, so that nothing is overwritten.
+        tracing::error!(%revision, %expected, "the store was changed by another process");
+    }
+    tracing::info!(%revision, "store reopened");
+    store
+}
+
+/// Decodes and validates a state of the store.
+pub(super) fn validate_content(
+    content: &Content,
+    vault: &Vault,
+    present: &ValidConfig,
+) -> Result<ValidConfig, String> {
+    let records = content.records.iter();
+    let document = Document::from_records(records.map(|(key, record)| (&**key, &**record)))
+        .map_err(|error| error.to_string())?
+        .opened(vault)
+        .map_err(|error| error.to_string())?;
+    present
+        .followed_by(present.process.clone(), document)
+        .map_err(|mistakes| joined(&mistakes))
+}
+
+/// Logs whether a shared store can be reached.
+pub(crate) struct ReachabilityLog {
+    feed: watch::Receiver<StoreFeed>,
+    /// The last message, and the time of the last one of each kind.
+    sight: Reachability,
+    at: BTreeMap<&'static str, Instant>,
+}
+
+impl ReachabilityLog {
+    pub(crate) fn new(following: &Following) -> ReachabilityLog {
+        ReachabilityLog {
+            feed: following.feed.clone(),
+            sight: Reachability::default(),
+            at: BTreeMap::new(),
+        }
+    }
+
+    /// Logs the reachability if it has changed, each kind at most once a minute: the reason may
+    /// change with each attempt, because it names another member.
+    pub(crate) fn log(&mut self, now: Instant) {
+        let sight = &self.feed.borrow().sight;
+        let kind = match sight {
+            Reachability::Away(_) => "away",
+            Reachability::Current => "current",
+            Reachability::Untrusted(_) => "untrusted",
+        };
+        let last = self.at.get(kind);
+        if *sight == self.sight || last.is_some_and(|at| now < *at + LOG_EVERY) {
+            return;
+        }
+        match sight {
+            Reachability::Away(why) => {
+                tracing::warn!(why, "store unreachable, serving the last configuration");
+            }
+            Reachability::Current => tracing::info!("store reachable again"),
+            Reachability::Untrusted(why) => {
+                tracing::error!(why, "content of the store rejected");
+            }
+        }
+        self.sight.clone_from(sight);
+        self.at.insert(kind, now);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,293 @@
+//! Starts the control side: opens sockets, takes over those of another process, and publishes the
+//! first table.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use weir_config::{Config, StoreConfig};
+use weir_planner::compile::Resolved;
+use weir_runtime::kick_waiter::KickWaiter;
+use weir_telemetry::exposition::BackendDetail;
+use weir_telemetry::stats::ControlStats;
+
+use crate::access_log::LogHandle;
+use crate::admin::{self, ApiContext, Interface, KeyShares, Profile};
+use crate::bootstrap::InitialConfig;
+use crate::certificates::CertificateWatch;
+use crate::change::{ChangeQueue, Snapshot};
+use crate::changes::discovery::Discovery;
+use crate::changes::file::ConfigFile;
+use crate::changes::store_sync::{ReachabilityLog, StoreSync};
+use crate::changes::{Changes, ValidConfig, supervision};
+use crate::cluster::{self, CheckSharing, ClusterSocket, LimitSharing};
+use crate::collector::collect;
+use crate::handle::Handle;
+use crate::health::{HealthHandle, HeartbeatSocket};
+use crate::housekeeping::Housekeeping;
+use crate::monitor::Monitor;
+use crate::notify::Notifier;
+use crate::planning::TablePlanner;
+use crate::publisher::Publisher;
+use crate::setup::ControlSetup;
+use crate::signals::SignalSource;
+use crate::store::Following;
+use crate::supervisor::services::Services;
+use crate::supervisor::upgrading::UpgradeState;
+use crate::supervisor::{LOOK_EVERY, Supervisor};
+use crate::tables::Tables;
+use crate::upgrade::{InheritedState, TakeoverClaim};
+
+/// Maximum time for which the start waits for the addresses of the store's members.
+const STORE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The parts that the others are built from.
+struct CommonParts {
+    tables: Tables,
+    handle: Handle,
+    queue: ChangeQueue,
+    signals: SignalSource,
+    certificates: CertificateWatch,
+    checks: Option<CheckSharing>,
+    /// `Changes` and the admin pages share one subscription: when a revision cannot be served, the
+    /// reason is recorded there, and the pages show it.
+    following: Option<Following>,
+}
+
+/// Creates both halves of the control side, and publishes the first table.
+pub(crate) async fn start(mut setup: ControlSetup) -> io::Result<(Changes, Supervisor)> {
+    let mut claim = setup.claim.take();
+    let mut handed = claim.as_mut().map(TakeoverClaim::take).unwrap_or_default();
+    let mut parts = CommonParts::new(&mut setup, &mut handed).await?;
+    let is_takeover = claim.is_some();
+    if is_takeover {
+        parts.tables.limits.begin_takeover();
+    }
+    let services = parts.open_services(&mut setup, &mut handed).await?;
+    let mut upgrade = UpgradeState::new(setup.upgrades, claim, &handed.state);
+    upgrade.open_socket(&setup.initial.config, handed.socket.take())?;
+    let (link, to_supervisor) = supervision::link(upgrade.mode(), setup.initial.config.clone());
+    let (initial, stats) = (setup.initial, Arc::clone(&parts.tables.stats));
+    let mut resolved = Resolved::default();
+    resolved.tls.tickets = cluster::ticket_keys_of(initial.config.cluster.as_ref())?;
+    let mut changes = Changes {
+        revision: initial.revision,
+        queue: parts.queue,
+        lookups: Default::default(),
+        discovery: Discovery::new(&initial.config, resolved, parts.certificates, stats.clone()),
+        store: store_sync(&initial, parts.following, stats.clone()),
+        file: ConfigFile {
+            path: setup.config_path,
+            split: initial.file,
+            started_with: initial.config.clone(),
+            is_overridden: initial.lasting,
+            reloads: Arc::clone(parts.signals.reloads()),
+            stats,
+        },
+        present: ValidConfig {
+            process: initial.process,
+            document: initial.document,
+            config: initial.config,
+        },
+        tables: Rc::new(RefCell::new(parts.tables)),
+        handle: parts.handle.clone(),
+        supervisor: to_supervisor,
+    };
+    let mut supervisor = Supervisor {
+        changes: link,
+        tables: Rc::clone(&changes.tables),
+        handle: parts.handle,
+        services,
+        signals: parts.signals,
+        kicks: KickWaiter::new(setup.kick)?,
+        look: interval(LOOK_EVERY),
+        upkeep: Housekeeping::new(setup.worker_stats, setup.gauges),
+        upgrade,
+        notifier: Notifier::new(setup.signals),
+        on_ready: setup.on_ready,
+        reloading: false,
+        serves: false,
+        ending: None,
+    };
+    (supervisor.look).set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // During a takeover the old process still answers on these sockets.
+    if !is_takeover {
+        supervisor.services.listen(&supervisor.handle);
+    }
+    let gossip = supervisor.services.gossip.as_ref();
+    changes.start(initial.states, &handed.state, gossip).await?;
+    Ok((changes, supervisor))
+}
+
+impl CommonParts {
+    async fn new(setup: &mut ControlSetup, handed: &mut InheritedState) -> io::Result<Self> {
+        let signals = SignalSource::new(setup.signals, setup.orders.take())?;
+        let publisher = Publisher::new(std::mem::take(&mut setup.ends));
+        let (initial, stats) = (&mut setup.initial, Arc::<ControlStats>::default());
+        let planner = planner_of(&initial.config, &publisher, handed).await;
+        let before = &handed.state;
+        let first = Snapshot::after(
+            before,
+            initial.revision,
+            &initial.process,
+            &initial.document,
+        );
+        let cluster = initial.config.cluster.as_ref();
+        let checks = cluster.map(CheckSharing::of);
+        let from = (initial.config.heartbeat.as_ref(), cluster);
+        let health = HealthHandle::since(&stats, before.origin, checks.clone(), from);
+        let (handle, queue) = Handle::new(first, planner.view(), publisher.watch(), health.clone());
+        let tables = Tables {
+            planner,
+            publisher,
+            monitor: Monitor::new(cluster::name_of(cluster), &setup.worker_stats, &health),
+            health,
+            limits: LimitSharing::default(),
+            log: setup.access_log.take(),
+            stats,
+            marker: std::mem::take(&mut initial.marker),
+            awaited: None,
+            logged_listeners: None,
+        };
+        Ok(CommonParts {
+            tables,
+            handle,
+            queue: ChangeQueue::new(queue),
+            signals,
+            certificates: CertificateWatch::new(setup.certificates.clone()),
+            checks,
+            following: initial.store.follow(),
+        })
+    }
+
+    /// Opens the cluster socket, the admin interface and the heartbeat socket. Sockets that were
+    /// handed over are reused if their addresses are the same.
+    async fn open_services(
+        &mut self,
+        setup: &mut ControlSetup,
+        handed: &mut InheritedState,
+    ) -> io::Result<Services> {
+        let gossip = self.open_gossip(&setup.initial.config, handed).await?;
+        self.tables.planner.cluster = gossip.as_ref().map(ClusterSocket::cluster);
+        let context = self.api_context(setup);
+        let sockets = admin::Sockets {
+            tcp: std::mem::take(&mut handed.admin),
+            unix: handed.admin_unix.take(),
+        };
+        let interface = match &setup.initial.config.admin {
+            Some(admin) => Interface::open(admin, context, sockets)?,
+            None => Interface::default(),
+        };
+        let heartbeats = match &setup.initial.config.heartbeat {
+            Some(socket) => Some(HeartbeatSocket::open(socket, handed.heartbeat.take()).await?),
+            None => None,
+        };
+        Ok(Services {
+            interface,
+            heartbeats,
+            gossip,
+            store: Arc::downgrade(&setup.initial.store),
+            reachability: self.following.as_ref().map(ReachabilityLog::new),
+            health_thread: None,
+            orders: self.certificates.orders.clone(),
+            ordering: None,
+            collector: (setup.collecting.take()).map(|to| tokio::spawn(collect(to))),
+        })
+    }
+
+    /// Opens the connection to the other nodes, if the node is part of a cluster.
+    async fn open_gossip(
+        &self,
+        config: &Config,
+        handed: &mut InheritedState,
+    ) -> io::Result<Option<ClusterSocket>> {
+        let (Some(cluster), Some(checks)) = (&config.cluster, self.checks.clone()) else {
+            return Ok(None);
+        };
+        let own = cluster::OwnState {
+            handle: self.handle.clone(),
+            view: self.tables.planner.view(),
+            store: self.following.clone(),
+        };
+        let socket = ClusterSocket::open(
+            cluster,
+            handed.gossip.take(),
+            own,
+            checks,
+            self.tables.publisher.watch(),
+            self.tables.monitor.clone(),
+            self.tables.limits.clone(),
+        );
+        socket.await.map(Some)
+    }
+
+    /// Collects the state that the admin interface shows.
+    fn api_context(&self, setup: &mut ControlSetup) -> ApiContext {
+        let (tables, store) = (&self.tables, setup.initial.config.store.as_ref());
+        ApiContext {
+            handle: self.handle.clone(),
+            view: tables.planner.view(),
+            progress: tables.publisher.watch(),
+            workers: setup.worker_stats.clone(),
+            control: Arc::clone(&tables.stats),
+            store: self.following.clone(),
+            // Weak, because the store is closed when another process takes over.
+            shared: (self.following.as_ref()).map(|_| Arc::downgrade(&setup.initial.store)),
+            vault: setup.initial.vault.clone(),
+            ready_age_max: store.and_then(|store| store.ready_age_max),
+            cluster: tables.planner.cluster.clone(),
+            monitor: tables.monitor.clone(),
+            log: tables.log.as_ref().map(|log| Arc::clone(log.stats())),
+            access_log: tables.log.as_ref().and_then(LogHandle::output).cloned(),
+            site_logs: setup.initial.config.log.site_directory.clone(),
+            detail: BackendDetail::default(),
+            pages: Arc::default(),
+            dump_requesters: std::mem::take(&mut setup.dump_requesters).into(),
+            shares: KeyShares::default(),
+            profile: Profile::default(),
+            started: SystemTime::now(),
+            config_path: setup.config_path.clone(),
+            certificates: setup.certificates.clone(),
+            reloads: Arc::clone(self.signals.reloads()),
+        }
+    }
+}
+
+fn store_sync(
+    initial: &InitialConfig,
+    following: Option<Following>,
+    stats: Arc<ControlStats>,
+) -> StoreSync {
+    let is_file = initial.lasting && following.is_none();
+    let settings = initial.config.store.as_ref().filter(|_| is_file);
+    let path = settings.map(|store| store.path.clone());
+    let (store, vault) = (Arc::clone(&initial.store), initial.vault.clone());
+    StoreSync::new(store, path, vault, following, stats)
+}
+
+/// Creates the planner, with the listeners that were handed over.
+async fn planner_of(
+    config: &Config,
+    publisher: &Publisher,
+    handed: &mut InheritedState,
+) -> TablePlanner {
+    let listeners = std::mem::take(&mut handed.listeners);
+    let members = config.store.iter().flat_map(StoreConfig::members);
+    let (tell, mut store) = watch::channel(Vec::new());
+    tokio::spawn(cluster::follow_addresses(members.collect(), None, tell));
+    // The planner must know the addresses of the store, because backends that lead to the store are
+    // refused. If DNS does not respond, the start continues without them: backends that are given
+    // by name have no addresses then either, and later a new table is planned.
+    let _ = timeout(STORE_LOOKUP_TIMEOUT, store.changed()).await;
+    // Clients look for a node at the default socket paths, even if this node's admin interface has
+    // only a TCP address. A listener at such a path would get their tokens.
+    let sockets = admin::paths::sockets_of_nodes();
+    let own = sockets.iter().fold(config.own_interfaces(), |own, path| {
+        own.with_socket("admin", Some(path))
+    });
+    TablePlanner::new(publisher.workers(), own, store, listeners)
+}

@@ -1,0 +1,110 @@
+//! Changes after an upgrade, while the old process still has connections. The new process sends it
+//! each configuration, and the old one serves it like a revision of a shared store. So a change
+//! holds for every connection, and `?wait=node` waits for both processes.
+//!
+//! One configuration is on its way at a time, and the next one contains all changes since. Several
+//! old processes form a chain: each sends what it serves to the one before it, and confirms it when
+//! that one has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use weir_base::epoch::Epoch;
+
+use crate::change::Snapshot;
+use crate::publisher::PublishProgress;
+use crate::signals::ControlSignal;
+use crate::upgrade::{FollowedConfig, UpgradeOutbox};
+
+/// The process from before an upgrade, until it has ended.
+pub(crate) struct Predecessor {
+    outbox: UpgradeOutbox,
+    pid: u32,
+    /// The last configuration that it was sent; `None` if it has another one than this process had
+    /// at its start.
+    sent: Option<Arc<Snapshot>>,
+    /// Until when it must serve that configuration; `None` if it does.
+    due: Option<Instant>,
+}
+
+impl Predecessor {
+    /// Creates the state of a process that hands over, and has sent this [`adopted_hash`].
+    pub(crate) fn new(
+        outbox: UpgradeOutbox,
+        pid: u32,
+        present: Arc<Snapshot>,
+        hash: u64,
+    ) -> Predecessor {
+        Predecessor {
+            outbox,
+            pid,
+            sent: Some(present).filter(|present| present.content_hash() == hash),
+            due: None,
+        }
+    }
+
+    /// Returns the epoch that the process serves after the takeover; 0 if that is unknown.
+    pub(crate) fn first_epoch(&self) -> Epoch {
+        self.sent.as_ref().map_or(Epoch(0), |sent| sent.epoch)
+    }
+
+    pub(super) fn signal(&self, signal: ControlSignal) {
+        self.outbox.signal(signal);
+    }
+
+    /// Sends a configuration, unless the process has not served the one before yet.
+    pub(crate) fn lead(&mut self, present: Arc<Snapshot>, within: Duration) {
+        let now = Instant::now();
+        match (self.due, &self.sent) {
+            (Some(due), _) if now < due => {}
+            (Some(_), _) => {
+                tracing::error!(
+                    "the process from before the upgrade does not follow changes: its clients may \
+                     be served by an older configuration until `kill -9 {}`",
+                    self.pid
+                );
+                self.outbox.close();
+                self.due = None;
+            }
+            (None, Some(sent)) if sent.epoch == present.epoch => {}
+            (None, sent) => {
+                let before = sent
+                    .as_ref()
+                    .map(|sent| sent.document.clone())
+                    .unwrap_or_default();
+                let writes = present.document.records_since(&before).into_iter();
+                self.outbox.config(FollowedConfig {
+                    epoch: present.epoch.0,
+                    process: present.process.clone(),
+                    is_whole: sent.is_none(),
+                    writes: writes
+                        .map(|(key, it)| {
+                            (
+                                key,
+                                it.map(|record| String::from_utf8_lossy(&record).into_owned()),
+                            )
+                        })
+                        .collect(),
+                });
+                self.sent = Some(present);
+                self.due = Some(now + within);
+            }
+        }
+    }
+
+    /// Records that the process serves the configuration that it was sent.
+    pub(crate) fn confirmed(&mut self) {
+        self.due = None;
+    }
+}
+
+/// Returns the hash of the content by which all connections of this process and those before it are
+/// served; 0 if some still have an older one, so that the next process sends its own to all.
+pub(crate) fn adopted_hash(present: &Snapshot, progress: &PublishProgress) -> u64 {
+    if progress.is_adopted(present.epoch) {
+        present.content_hash()
+    } else {
+        0
+    }
+}

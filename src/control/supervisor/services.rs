@@ -1,0 +1,77 @@
+//! What a node runs beside its workers: the admin interface, the sockets for heartbeats and other
+//! nodes, health checks, orders of certificates, and the export of spans.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::acme::CertificateOrders;
+use crate::admin::Interface;
+use crate::changes::store_sync::ReachabilityLog;
+use crate::cluster::ClusterSocket;
+use crate::handle::Handle;
+use crate::health::HeartbeatSocket;
+use crate::health_thread::HealthThread;
+use crate::store::Store;
+
+/// Time limit for sending the last spans to the trace collector.
+const SPANS_WITHIN: Duration = Duration::from_secs(1);
+
+/// The sockets and tasks of the control side.
+pub(crate) struct Services {
+    pub(crate) interface: Interface,
+    pub(crate) heartbeats: Option<HeartbeatSocket>,
+    /// The connection to the other nodes of the cluster.
+    pub(crate) gossip: Option<ClusterSocket>,
+    /// The store in which nodes register.
+    pub(crate) store: Weak<dyn Store>,
+    pub(crate) reachability: Option<ReachabilityLog>,
+    /// Checks and measures backends, as long as this process gets new requests.
+    pub(crate) health_thread: Option<HealthThread>,
+    pub(crate) orders: CertificateOrders,
+    /// The task that orders certificates.
+    pub(crate) ordering: Option<JoinHandle<()>>,
+    /// The task that sends spans of traces.
+    pub(crate) collector: Option<JoinHandle<()>>,
+}
+
+impl Services {
+    /// Starts to serve the admin interface, heartbeats and the cluster socket.
+    pub(crate) fn listen(&mut self, handle: &Handle) {
+        self.interface.answer();
+        if let Some(socket) = &mut self.heartbeats {
+            socket.listen(handle.health());
+        }
+        if let Some(gossip) = &mut self.gossip {
+            gossip.listen(self.store.upgrade().as_deref());
+        }
+    }
+
+    pub(super) fn start_ordering(&mut self, handle: &Handle) {
+        let cluster = self.gossip.as_ref().map(ClusterSocket::cluster);
+        self.ordering = Some(self.orders.start(handle, cluster));
+    }
+
+    /// Ends everything that the new process of an upgrade continues.
+    pub(super) fn leave_to_successor(&mut self) {
+        (self.heartbeats, self.gossip, self.reachability) = (None, None, None);
+        if let Some(task) = self.ordering.take() {
+            task.abort();
+        }
+        self.interface.close();
+    }
+
+    pub(super) async fn leave_cluster(&mut self) {
+        if let Some(gossip) = self.gossip.take() {
+            gossip.leave().await;
+        }
+    }
+
+    pub(super) async fn send_last_spans(self) {
+        if let Some(collector) = self.collector {
+            let _ = timeout(SPANS_WITHIN, collector).await;
+        }
+    }
+}
