@@ -18,7 +18,7 @@ HOW_TO_GET = {
     "ab": "apt install apache2-utils",
     "wrk": "apt install wrk",
     "h2load": "apt install nghttp2-client",
-    "tcpkali": "build it: https://github.com/satori-com/tcpkali (it is in no Debian release)",
+    "tcpkali": "build it: https://github.com/satori-com/tcpkali (see benches/README.md)",
 }
 
 
@@ -92,9 +92,10 @@ def h2load(run):
 
 def tcpkali(run):
     path = require("tcpkali")
-    message = "x" * run.bytes
+    # The marker must occur once in a message.
+    message = "ping".ljust(run.bytes, "x")
     command = [path, "-c", run.connections, "-w", run.threads, "-T", f"{run.seconds}s"]
-    command += ["-m", message, "--latency-marker", message[:8]]
+    command += ["-m", message, "--latency-marker", message[:4]]
     command += ["--latency-percentiles", "50,90,95,99,99.9"]
     if run.rate:
         command += ["-r", run.rate / run.connections]
@@ -106,7 +107,7 @@ def tcpkali(run):
         names = re.findall(r"[\d.]+", found[2])
         latency = {f"p{name}": value * 1000 for name, value in zip(names, values)}
     sent = re.search(r"Total data received:.*\((\d+) bytes\)", said)
-    per_second = int(sent[1]) / run.bytes / run.seconds if sent else 0
+    per_second = int(sent[1]) / len(message) / run.seconds if sent else 0
     return result("tcpkali", run, per_second, 0, latency)
 
 

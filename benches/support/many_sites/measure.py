@@ -1,0 +1,198 @@
+"""The measurements. A site is live when a request on a new connection gets 200 from it."""
+
+import asyncio
+import itertools
+import json
+import socket
+import statistics
+import subprocess
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from changing import request_of
+from comparison import cpu
+from comparison.host import BenchError
+
+from .proxies import ADMIN_PORT, GROUPS, PORT, TUNNEL_PORT
+
+SITES = 5_000
+SINGLE_CHANGES = 9
+TUNNELS = 100
+REQUESTS_PER_SECOND = 2_000
+LIVE_SECONDS_MAX = 120
+CLIENTS = 50
+
+COLUMNS = (
+    "5,000 sites live",
+    "one more",
+    "100 a second: live after",
+    "p99 of traffic at rest, meanwhile",
+    "failed requests",
+    "100 changes with open tunnels",
+)
+
+
+def connect(host, fields=""):
+    connection = socket.create_connection(("127.0.0.1", PORT), timeout=LIVE_SECONDS_MAX)
+    connection.sendall(f"GET / HTTP/1.1\r\nHost: {host}\r\n{fields}\r\n".encode())
+    return connection
+
+
+def wait_until_live(host):
+    """Returns the time at which the site is live."""
+    began = time.monotonic()
+    while (waited := time.monotonic() - began) < LIVE_SECONDS_MAX:
+        try:
+            with connect(host) as connection:
+                if connection.recv(4096).startswith(b"HTTP/1.1 200"):
+                    return time.monotonic()
+        except ConnectionError:
+            pass
+        time.sleep(waited / 50)
+    raise BenchError(f"{host} is not live after {LIVE_SECONDS_MAX} s")
+
+
+def seconds_to_add(proxy, host):
+    began = time.monotonic()
+    proxy.add([host])
+    return wait_until_live(host) - began
+
+
+def start_traffic(stage, weir, seconds):
+    command = [weir, "bench", "http", f"http://127.0.0.1:{PORT}/", "-c", 16, "-d", seconds]
+    return stage.start([*command, "-r", REQUESTS_PER_SECOND, "--json"], 1, subprocess.PIPE)
+
+
+def result_of(traffic):
+    """Returns the p99 in milliseconds, and the number of requests that failed."""
+    result = json.loads(traffic.communicate(timeout=LIVE_SECONDS_MAX)[0])
+    requests = result["requests"]
+    statuses = (count for code, count in requests["statuses"].items() if code not in ("0", "200"))
+    failed = sum(requests["errors"].values()) + requests["unsent"] + sum(statuses)
+    return result["latency_us"]["p99"] / 1000, failed
+
+
+def add_at_rate(proxy, per_second, seconds):
+    """Returns for each site the time from when it was due until it was live. The sites that became
+    due while the proxy was busy with one change make the next one together."""
+    began, delays = time.monotonic(), []
+    while (first := len(delays)) < per_second * seconds:
+        time.sleep(max(0, began + first / per_second - time.monotonic()))
+        due = min(int((time.monotonic() - began) * per_second) + 1, per_second * seconds)
+        numbers = range(first, max(due, first + 1))
+        proxy.add([f"rate{n}.example" for n in numbers])
+        live = wait_until_live(f"rate{numbers[-1]}.example")
+        delays += [live - began - n / per_second for n in numbers]
+    return delays
+
+
+def memory_with_tunnels(proxy):
+    """Opens a WebSocket before each change; returns the MiB (PSS) and processes of the proxy."""
+    upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n"
+    with ExitStack() as open_:
+        backend = open_.enter_context(socket.create_server(("127.0.0.1", TUNNEL_PORT)))
+        backend.settimeout(LIVE_SECONDS_MAX)
+        for number in range(TUNNELS):
+            client = open_.enter_context(connect("tunnel.example", upgrade))
+            server = open_.enter_context(backend.accept()[0])
+            server.recv(4096)
+            server.sendall(f"HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\n".encode())
+            if not client.recv(4096).startswith(b"HTTP/1.1 101"):
+                raise BenchError(f"{proxy.name} opens no tunnel")
+            seconds_to_add(proxy, f"tunnel{number}.example")
+        processes = cpu.process_tree(proxy.process.pid)
+        lines = (Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in processes)
+        kib = sum(int(text.partition("\nPss:")[2].split()[0]) for text in lines if text)
+        return kib / 1024, len(processes)
+
+
+def duration(seconds):
+    return f"{seconds:.2f} s" if seconds >= 0.1 else f"{seconds * 1000:.1f} ms"
+
+
+def compare(proxy, weir):
+    """Returns the cells of `COLUMNS` for one proxy."""
+    proxy.start()
+    try:
+        wait_until_live("127.0.0.1")
+        began = time.monotonic()
+        proxy.load(SITES)
+        loaded = wait_until_live("last.example") - began
+        single = [seconds_to_add(proxy, f"single{n}.example") for n in range(SINGLE_CHANGES)]
+        at_rest, _ = result_of(start_traffic(proxy.stage, weir, 10))
+        traffic = start_traffic(proxy.stage, weir, 10)
+        delays = add_at_rate(proxy, 100, 10)
+        meanwhile, failed = result_of(traffic)
+        mib, processes = memory_with_tunnels(proxy)
+    finally:
+        proxy.stop()
+    return (
+        duration(loaded),
+        duration(statistics.median(single)),
+        duration(statistics.median(delays)),
+        f"{at_rest:.1f}, {meanwhile:.1f} ms",
+        str(failed),
+        f"{mib:,.0f} MiB, {processes} process{'es' if processes > 1 else ''}",
+    )
+
+
+def change_of(number):
+    """Adds or moves a backend, adds or moves a site, or changes the group that has the traffic."""
+    turn, kind = divmod(number, 3)
+    place, lap = turn % GROUPS, turn // GROUPS % 2
+    if kind == 0:
+        return request_of("PUT", f"groups/g{place}/backends/new", {"address": f"127.2.0.{lap + 1}:9"})
+    if kind == 1:
+        value = {"hosts": [f"new{place}.example"], "group": f"g{lap}"}
+        return request_of("PUT", f"sites/new{place}", value)
+    return request_of("PATCH", "groups/live", {"retries": 1 + turn % 3})
+
+
+async def send_changes(per_second, seconds):
+    """Returns for each change the time from when it was due until its answer, and its status."""
+    numbers, answers = itertools.count(), []
+    began = time.monotonic()
+
+    async def client():
+        reader, writer = await asyncio.open_connection("127.0.0.1", ADMIN_PORT)
+        while (number := next(numbers)) < per_second * seconds and time.monotonic() < began + 3 * seconds:
+            due = began + number / per_second
+            await asyncio.sleep(due - time.monotonic())
+            writer.write(change_of(number))
+            head = await reader.readuntil(b"\r\n\r\n")
+            await reader.readexactly(int(head.partition(b"content-length: ")[2].split()[0]))
+            answers.append((time.monotonic() - due, int(head.split()[1])))
+        writer.close()
+
+    await asyncio.gather(*(client() for _ in range(CLIENTS)))
+    return answers
+
+
+def high_rate(proxy, weir, seconds=60):
+    """Returns the rows for 1,000 changes a second beside traffic."""
+    proxy.groups |= {f"g{n}": [f"127.1.{n >> 8}.{n & 255}:9"] for n in range(GROUPS)}
+    proxy.sites |= {f"h{n}.example": f"g{n % GROUPS}" for n in range(SITES)}
+    proxy.start()
+    try:
+        wait_until_live("127.0.0.1")
+        at_rest, _ = result_of(start_traffic(proxy.stage, weir, 10))
+        asyncio.run(send_changes(1_000, 5))
+        before = cpu.read_memory(proxy.process.pid).resident
+        traffic = start_traffic(proxy.stage, weir, seconds)
+        answers = asyncio.run(send_changes(1_000, seconds))
+        growth = cpu.read_memory(proxy.process.pid).resident - before
+        meanwhile, failed = result_of(traffic)
+    finally:
+        proxy.stop()
+    centiles = statistics.quantiles((delay * 1000 for delay, _ in answers), n=100)
+    refused = 1_000 * seconds - sum(status < 300 for _, status in answers)
+    return [
+        {"what": "ms until the answer at 1,000 changes a second, median", "value": centiles[49], "limit": 20},
+        {"what": "the same, p99", "value": centiles[98], "limit": 100},
+        {"what": "changes refused or not sent", "value": refused, "limit": 0},
+        {"what": "failed requests", "value": failed, "limit": 0},
+        {"what": "p99 ms of traffic at rest", "value": at_rest},
+        {"what": "p99 meanwhile, against that at rest", "value": meanwhile / at_rest, "limit": 1.2},
+        {"what": "growth of resident MiB", "value": growth / 2**20},
+    ]
