@@ -86,17 +86,11 @@ pub fn changed_part<'t, T>(
     before: &'t [Arc<T>],
     after: &'t [Arc<T>],
 ) -> (&'t [Arc<T>], &'t [Arc<T>]) {
-    let start = shared(before.iter().zip(after));
-    let (before, after) = (&before[start..], &after[start..]);
-    let end = shared(before.iter().rev().zip(after.iter().rev()));
-    (&before[..before.len() - end], &after[..after.len() - end])
-}
-
-/// Counts the pairs until the first that is not the same object.
-fn shared<'t, T: 't>(pairs: impl Iterator<Item = (&'t Arc<T>, &'t Arc<T>)>) -> usize {
-    pairs
-        .take_while(|(one, other)| Arc::ptr_eq(one, other))
-        .count()
+    let (start, end) = weir_config::common_ends(before, after);
+    (
+        &before[start..before.len() - end],
+        &after[start..after.len() - end],
+    )
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ section! {
         /// Unique; used in metrics and logs.
         name: Arc<str>, as text::name, like "app";
         /// How a backend is chosen.
-        policy: PolicyKind = PolicyKind::RoundRobin;
+        policy: PolicyKind = PolicyKind::Adaptive;
         /// Number of backends that "least_request" compares for each request.
         choices: u8 = 2, in 2..=16;
         /// Maximum load of a backend, in percent of its share; beyond that, its clients go to the
@@ -166,7 +166,7 @@ choices! {
         /// The backend with the lowest product of response time and requests in flight (over all
         /// workers, relative to its weight). In a group of up to 16 backends all are compared, in a
         /// larger one 7 drawn at random. Backends that are slow or that fail fast get less traffic.
-        /// The best choice if the backends differ in speed.
+        /// Equal ones take turns by weight, and so do TCP connections, which have no response time.
         Adaptive = "adaptive",
         /// By a hash of the client's address (or see hash_on), with the most even shares. If the
         /// backend drains, is full or was already tried, the hashing policies take the next one, in

@@ -27,6 +27,7 @@ mod logs;
 mod macros;
 mod manual;
 mod members;
+mod object_list;
 mod own;
 mod print;
 pub mod problem;
@@ -91,6 +92,7 @@ pub use logs::{
 };
 pub use manual::{manual, reference};
 pub use members::{Clash, Members, MembersForm, load_members};
+pub use object_list::{ObjectList, common_ends};
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use print::sections_to_toml;
 pub use problem::{ConfigErrors, Problem};
@@ -177,7 +179,7 @@ section! {
         dns: Dns;
         tls: TlsConfig;
         acme: AcmeConfig;
-        certificates["certificate"]: Vec<Arc<CertificateConfig>>;
+        certificates["certificate"]: ObjectList<CertificateConfig>;
         listeners["listener"]: Vec<Arc<ListenerConfig>>;
         /// Settings for all sites that do not say otherwise: every key of [[site]] except name,
         /// hosts, listeners and the destination. Responses that weir sends before it knows the site
@@ -185,9 +187,9 @@ section! {
         /// each site, and have the same keys: one with return is a maintenance page for everything,
         /// or a robots.txt.
         site_defaults: SiteDefaults;
-        sites["site"]: Vec<Arc<SiteConfig>>;
-        shards["shard"]: Vec<Arc<ShardConfig>>;
-        groups["group"]: Vec<Arc<GroupConfig>>;
+        sites["site"]: ObjectList<SiteConfig>;
+        shards["shard"]: ObjectList<ShardConfig>;
+        groups["group"]: ObjectList<GroupConfig>;
         warnings: Derived<Vec<Problem>>;
         index: Derived<Option<ObjectIndex>>;
     }

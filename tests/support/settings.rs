@@ -427,6 +427,10 @@ impl Group {
         if !self.keys.iter().any(|(key, _)| key == "check") {
             let _ = writeln!(out, "check = false");
         }
+        // Most tests expect each backend in turn, however fast it happens to respond.
+        if !self.keys.iter().any(|(key, _)| key == "policy") {
+            let _ = writeln!(out, "policy = \"round_robin\"");
+        }
         // All clients of a test have one address, so each failure must count.
         let has_outlier = self.keys.iter().any(|(key, _)| key == "outlier");
         if !has_outlier {

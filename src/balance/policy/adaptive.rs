@@ -2,15 +2,19 @@
 //! backends it takes the one with the least product of requests in flight, including the new
 //! request, and expected response time.
 //!
-//! In a small group all backends are compared. In a large one only a few are: the group is divided
-//! into equal parts, beginning at a random position, and one backend is drawn from each. So the
-//! drawn backends are distinct, and all are equally likely. With unequal weights backends are drawn
-//! by weight instead, and drawing one twice does no harm. If scores are equal, the backend drawn
-//! first wins.
+//! In a small group all backends are compared, and those with equal scores take turns by weight. In
+//! a large one only a few are: the group is divided into equal parts, beginning at a random
+//! position, and one backend is drawn from each. So the drawn backends are distinct, and all are
+//! equally likely. With unequal weights backends are drawn by weight instead, and drawing one twice
+//! does no harm. If scores are equal, the backend drawn first wins.
+//!
+//! Until a worker has seen a response of the group, the requests in flight from this node do not
+//! count. So relayed TCP connections, which have no responses and may last for days, take turns;
+//! otherwise a backend that has just started would get every new one.
 //!
 //! The expected time comes from [`crate::latency`]. Within `tolerance` of the group's
 //! usual time it counts as usual: among equal backends the difference is noise, and following it
-//! would make the queues longer than ignoring it. Requests to an idle group then go to random
+//! would make the queues longer than ignoring it. Requests to an idle group then go to all
 //! backends, and a backend that looked slow is tried again once its time has decayed into the
 //! tolerance. A difference of less than a millisecond always counts as noise: the schedulers of the
 //! machines cause such delays, and following them would send nearly all requests of a second to one
@@ -38,7 +42,8 @@ use weir_config::Adaptive;
 use super::alias::below;
 use super::external_load::Outside;
 use super::least_load::EXACT_MAX;
-use super::{CHOICES_MAX, Choice, Lottery, PickState, Policy};
+use super::weighted_schedule::Cycle;
+use super::{CHOICES_MAX, Choice, Lottery, PickState, Policy, around};
 use crate::latency::{CONCURRENCY_BUCKETS, Decay, GroupBaseline, GroupTraffic, bucket_of};
 use crate::load::stamp;
 use crate::table::Group;
@@ -85,6 +90,8 @@ pub(crate) struct AdaptiveRule {
     /// The number of nodes that send to the same backends, this one included.
     nodes: u32,
     pub(super) lottery: Lottery,
+    /// The turns of backends with equal scores; empty in a large group.
+    pub(super) cycle: Cycle,
     /// The start of each part of the group, and the end of the last.
     parts: [u32; CHOICES_MAX + 1],
     /// The reciprocal of the mean weight, if the weights differ.
@@ -104,6 +111,7 @@ impl AdaptiveRule {
             failure_penalty: f32::from(adaptive.failure_penalty),
             nodes: u32::from(adaptive.nodes),
             lottery,
+            cycle: Cycle::new(if count <= EXACT_MAX { weights } else { &[] }),
             parts: std::array::from_fn(|part| (part.min(choices) * count / choices) as u32),
             per_weight: (!is_even && total > 0).then(|| count as f32 / total as f32),
             outside: Outside::default(),
@@ -121,6 +129,8 @@ struct Scale {
     beside: f32,
     /// True if the requests in flight of other nodes are taken into account.
     crowded: bool,
+    /// True if a response was observed.
+    has_times: bool,
 }
 
 impl AdaptiveRule {
@@ -153,8 +163,10 @@ impl AdaptiveRule {
         let own = traffic.map_or(1.0, |traffic| traffic.under_way);
         let busy = crowded.unwrap_or(own);
         let within = 1.0 + self.tolerance * busy.clamp(TOLERANCE_LEAST, 1.0);
+        let usual = group.norm.usual(worker);
         Scale {
-            usual: group.norm.usual(worker).unwrap_or(UNSEEN),
+            usual: usual.unwrap_or(UNSEEN),
+            has_times: usual.is_some(),
             fading: self.fading(now_micros, traffic),
             within,
             beside: 1.0 + (ADDED_SHARE * busy).min(ADDED_MAX),
@@ -213,6 +225,9 @@ pub fn estimate(
 
 pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRule) -> Option<u32> {
     let ready = &choice.policy.ready;
+    if let [only] = **ready {
+        return choice.is_eligible(only).then_some(only);
+    }
     let (group, now_micros) = (choice.group, choice.ask.now_micros);
     let scale = rule.scale(group, state.worker(), now_micros);
     let mut found = EligibleBackends::default();
@@ -227,7 +242,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
     }
     match &rule.lottery {
         _ if found.count >= PROBED_LEAST => {}
-        _ if ready.len() <= EXACT_MAX => all(choice, state, rule, &mut found)?,
+        _ if ready.len() <= EXACT_MAX => return best_of_all(choice, state, rule, &scale),
         Lottery::Even => each_part(choice, state, rule, &mut found),
         Lottery::Weighted(alias) => {
             for _ in 0..rule.choices {
@@ -238,7 +253,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
         }
     }
     let best = found.best(|index| score(choice.policy, rule, &scale, index));
-    if best.is_some() || ready.len() <= EXACT_MAX {
+    if best.is_some() {
         return best;
     }
     let start = below(state.random(), ready.len()) as u32;
@@ -280,28 +295,26 @@ impl EligibleBackends {
     }
 }
 
-/// Finds all eligible backends, beginning with a random one.
-fn all(
+/// Compares all eligible backends. Of equal ones, it returns the one whose turn is next.
+fn best_of_all(
     choice: &Choice<'_>,
     state: &mut PickState,
     rule: &AdaptiveRule,
-    found: &mut EligibleBackends,
-) -> Option<()> {
-    let ready = &choice.policy.ready;
-    let random = state.random();
-    let start = match &rule.lottery {
-        Lottery::Even => below(random, ready.len()),
-        // If scores are equal the first backend wins, so the first one is drawn by weight.
-        Lottery::Weighted(alias) => {
-            let first = alias.draw(random)?;
-            ready.binary_search(&first).unwrap_or(0)
-        }
-    };
-    let (before, from) = ready.split_at(start);
+    scale: &Scale,
+) -> Option<u32> {
+    let (ready, cycle) = (&choice.policy.ready, &rule.cycle);
+    let turn = state.start(cycle.len());
+    let (before, from) = ready.split_at(cycle.at(turn) as usize);
+    let mut found = EligibleBackends::default();
     let all = from.iter().chain(before).copied();
     all.filter(|index| choice.is_eligible(*index))
         .for_each(|index| found.add(index));
-    Some(())
+    let best = found.best(|index| score(choice.policy, rule, scale, index))?;
+    // Turns that were passed over are not made up for, or they would all go to the next backend.
+    let mut turns = around(turn, cycle.len()).take(EXACT_MAX);
+    let taken = turns.find(|turn| ready[cycle.at(*turn) as usize] == best);
+    state.advance(taken.unwrap_or(turn), cycle.len());
+    Some(best)
 }
 
 /// Finds one eligible backend in each part of the group.
@@ -334,7 +347,7 @@ fn each_part(
 #[inline]
 fn score(policy: &Policy, rule: &AdaptiveRule, scale: &Scale, index: u32) -> f32 {
     let slot = policy.candidates[index as usize].slot;
-    let handed = policy.board.in_flight(slot);
+    let handed = policy.board.in_flight(slot) * u32::from(scale.has_times);
     let others = policy.others(index, scale);
     let bucket = bucket_of(rule.under_way(handed, others).saturating_add(1));
     let latencies = policy.board.latencies();

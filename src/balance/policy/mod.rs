@@ -221,6 +221,7 @@ impl Policy {
         let backups = self.backups.as_ref();
         let is_scaled = match &self.rule {
             Rule::LeastConnections(cycle, _) | Rule::RoundRobin(cycle) => cycle.scaled,
+            Rule::Adaptive(rule) => rule.cycle.scaled,
             _ => false,
         };
         is_scaled || backups.is_some_and(|policy| policy.has_scaled_weights())
@@ -230,7 +231,7 @@ impl Policy {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let rule = match &self.rule {
-            Rule::Adaptive(rule) => rule.lottery.memory_bytes(),
+            Rule::Adaptive(rule) => rule.lottery.memory_bytes() + rule.cycle.memory_bytes(),
             Rule::Draw { lottery, .. } | Rule::PeakEwma(lottery) => lottery.memory_bytes(),
             Rule::LeastConnections(cycle, backends) => {
                 cycle.memory_bytes() + backends.memory_bytes()

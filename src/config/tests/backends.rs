@@ -185,7 +185,7 @@ fn how_adaptive_chooses_and_what_picks_beside() {
     );
     let wrong = [
         (
-            "[group.adaptive]\nnodes = 2\n",
+            "policy = \"random\"\n[group.adaptive]\nnodes = 2\n",
             "only to the adaptive policy",
         ),
         ("shadow_every = 4\n", "applies only with shadow"),
@@ -232,7 +232,10 @@ fn weights_that_move_belong_to_policies_that_go_by_weights_alone() {
     assert_eq!(moves(""), None);
     assert_eq!(moves("dynamic_weights = \"none\"\n"), None);
     let each = Some(Duration::from_secs(2));
-    assert_eq!(moves("dynamic_weights = \"2s\"\n"), each);
+    assert_eq!(
+        moves("policy = \"round_robin\"\ndynamic_weights = \"2s\"\n"),
+        each
+    );
     assert_eq!(
         moves("policy = \"random\"\ndynamic_weights = \"2s\"\n"),
         each
@@ -244,7 +247,9 @@ fn weights_that_move_belong_to_policies_that_go_by_weights_alone() {
                     random; fix: remove it, or write policy = \"round_robin\"";
     assert_eq!(found, [expected]);
     for (wrong, range) in [("2m", "from 200ms to 1m"), ("1ms", "from 200ms")] {
-        let found = group_errors(&format!("dynamic_weights = \"{wrong}\"\n{one}"));
+        let found = group_errors(&format!(
+            "policy = \"random\"\ndynamic_weights = \"{wrong}\"\n{one}"
+        ));
         assert!(found[0].contains(range), "{found:?}");
     }
 }

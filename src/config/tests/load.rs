@@ -41,7 +41,7 @@ fn probes_and_metrics_have_defaults_that_serve() {
 fn invalid_probe_and_scrape_settings_are_reported() {
     for (keys, mistake) in [
         (
-            "probe = { rate = 1 }\n",
+            "policy = \"random\"\nprobe = { rate = 1 }\n",
             "group[app].probe: applies only to the adaptive policy",
         ),
         (

@@ -101,7 +101,7 @@ fn defaults_are_filled_in() {
     assert_eq!(listener.limits.head_bytes, Bytes(16384));
     assert_eq!(config.sites[0].limits.body_bytes, None);
     let group = &config.groups[0];
-    assert_eq!(group.policy, PolicyKind::RoundRobin);
+    assert_eq!(group.policy, PolicyKind::Adaptive);
     assert_eq!(group.timeouts.connect, Duration::from_secs(5).into());
     assert!(config.warnings.is_empty());
 }

@@ -13,7 +13,7 @@ const SETTINGS: [&str; 7] = [
     "check.kind = \"tcp\"\ncheck.interval = \"1s\"\ncheck.slow_start = \"5s\"\n",
     "check.kind = \"tcp\"\ncheck.interval = \"3s\"\n",
     "check = false\npolicy = \"adaptive\"\n",
-    "check = false\ndynamic_weights = \"10s\"\n",
+    "policy = \"random\"\ncheck = false\ndynamic_weights = \"10s\"\n",
     "check = false\nscrape = { path = \"/metrics\", active = \"requests\" }\n",
 ];
 

@@ -372,6 +372,6 @@ fn routes_that_lead_elsewhere_are_listed_and_others_are_not() {
     let part = part.expect("the part of a that is required now");
     assert_eq!(
         (part.policy_before, part.policy_after),
-        (None, Some("round_robin"))
+        (None, Some("adaptive"))
     );
 }

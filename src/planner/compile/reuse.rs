@@ -8,10 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::Vector;
+use weir_config::{ObjectList, common_ends};
 
 /// The objects of one kind in the order of the configuration.
 #[derive(Clone)]
-pub(super) struct CompiledList<C, T>(Vector<ListEntry<C, T>>);
+pub(super) struct CompiledList<C, T> {
+    entries: Vector<ListEntry<C, T>>,
+    /// The same objects, to find quickly which of the next ones differ.
+    source: ObjectList<C>,
+}
 
 #[derive(Clone)]
 struct ListEntry<C, T> {
@@ -38,7 +43,10 @@ pub(super) struct Outdated<C, T> {
 
 impl<C, T> Default for CompiledList<C, T> {
     fn default() -> Self {
-        CompiledList(Vector::new())
+        CompiledList {
+            entries: Vector::new(),
+            source: ObjectList::default(),
+        }
     }
 }
 
@@ -55,21 +63,23 @@ impl<C, T> Outdated<C, T> {
 
 impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
     /// Takes over the objects of the next configuration.
-    pub(super) fn follow(&mut self, next: &[Arc<C>], name: fn(&C) -> &Arc<str>) -> Outdated<C, T> {
-        let is_same = |(old, new): &(&ListEntry<C, T>, &Arc<C>)| Arc::ptr_eq(&old.config, new);
-        let start = self.0.iter().zip(next).take_while(is_same).count();
-        let shorter = self.0.len().min(next.len()) - start;
-        let ends = self.0.iter().rev().zip(next.iter().rev());
-        let end = ends.take(shorter).take_while(is_same).count();
+    pub(super) fn follow(
+        &mut self,
+        next: &ObjectList<C>,
+        name: fn(&C) -> &Arc<str>,
+    ) -> Outdated<C, T> {
+        let (start, end) = common_ends(&self.source, next);
+        self.source.clone_from(next);
         let mut outdated = Outdated {
             changed: BTreeMap::new(),
             removed: Vec::new(),
-            has_moved: self.0.len() > next.len() || self.0.len() < next.len() && end > 0,
+            has_moved: self.entries.len() > next.len()
+                || self.entries.len() < next.len() && end > 0,
         };
-        if start == self.0.len() && start == next.len() {
+        if start == self.entries.len() && start == next.len() {
             return outdated;
         }
-        let mut middle = self.0.split_off(start);
+        let mut middle = self.entries.split_off(start);
         let rest = middle.split_off(middle.len() - end);
         let names = middle.iter().zip(&next[start..]);
         outdated.has_moved |= names
@@ -90,14 +100,14 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
                 let former = former.and_then(ListEntry::into_former);
                 outdated.changed.insert(position, former);
             }
-            self.0.push_back(ListEntry {
+            self.entries.push_back(ListEntry {
                 config: Arc::clone(config),
                 compiled: kept,
             });
         }
         let removed = known.into_values().filter_map(ListEntry::into_former);
         outdated.removed.extend(removed);
-        self.0.append(rest);
+        self.entries.append(rest);
         outdated
     }
 
@@ -108,7 +118,7 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
         outdated: &mut Outdated<C, T>,
         is_outdated: impl Fn(usize, &C, &T) -> bool,
     ) {
-        let entries = self.0.iter().enumerate();
+        let entries = self.entries.iter().enumerate();
         let found: Vec<usize> = entries
             .filter(|(at, entry)| {
                 let compiled = entry.compiled.as_ref();
@@ -117,7 +127,7 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
             .map(|(at, _)| at)
             .collect();
         for at in found {
-            let entry = &mut self.0[at];
+            let entry = &mut self.entries[at];
             let former = entry.compiled.take().map(|compiled| Former {
                 config: Arc::clone(&entry.config),
                 compiled,
@@ -128,17 +138,19 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
 
     /// Stores what the object at this position was compiled to.
     pub(super) fn set(&mut self, position: usize, compiled: T) {
-        self.0[position].compiled = Some(compiled);
+        self.entries[position].compiled = Some(compiled);
     }
 
     /// Returns the objects that are compiled.
     pub(super) fn compiled(&self) -> impl Iterator<Item = &T> {
-        self.0.iter().filter_map(|entry| entry.compiled.as_ref())
+        self.entries
+            .iter()
+            .filter_map(|entry| entry.compiled.as_ref())
     }
 
     /// Returns all objects.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&C, Option<&T>)> {
-        let entries = self.0.iter();
+        let entries = self.entries.iter();
         entries.map(|entry| (&*entry.config, entry.compiled.as_ref()))
     }
 }

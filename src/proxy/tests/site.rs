@@ -52,10 +52,16 @@ pub(super) fn site(count: u8, settings: &str, group: &str) -> String {
     let (of_site, of_listener) = (of_site.join("\n"), of_listener.join("\n"));
     let is_tcp = of_listener.contains("protocol = \"tcp\"");
     let site = if is_tcp { "" } else { "[[site]]\n" };
+    // Most tests expect each backend in turn, however fast it responds.
+    let policy = if group.contains("policy = ") {
+        ""
+    } else {
+        "policy = \"round_robin\"\n"
+    };
     let mut text = format!(
         "[[listener]]\nname = \"web\"\naddress = \"{WEB}\"\n{of_listener}\n\
          {site}group = \"app\"\n{of_site}\n{sections}\n\
-         [[group]]\nname = \"app\"\n{group}\n"
+         [[group]]\nname = \"app\"\n{policy}{group}\n"
     );
     for number in 1..=count {
         text += &format!("[[group.backend]]\naddress = \"10.0.0.{number}:80\"\n");

@@ -30,6 +30,26 @@ fn picks_at(group: &Group, now: u64, count: usize) -> Vec<usize> {
 }
 
 #[test]
+fn equal_backends_take_turns_beside_a_slow_one() {
+    let group = even(ADAPTIVE, 4);
+    for step in 0..400 {
+        // The slow one gets few requests once it is known to be slow.
+        let backends = (0..4).zip([5000, 300_000, 5000, 5000]);
+        for (backend, took) in backends.filter(|(backend, _)| *backend != 1 || step == 20) {
+            answered(&group, backend, took, SECOND + step);
+        }
+    }
+    assert_eq!(picks_at(&group, SECOND + 500, 30), [10, 0, 10, 10]);
+}
+
+#[test]
+fn new_backend_gets_only_its_share_of_connections_without_responses() {
+    let group = even(ADAPTIVE, 3);
+    (1..3).for_each(|backend| load(&group, backend, 1000));
+    assert_eq!(picks_at(&group, SECOND, 30), [10, 10, 10]);
+}
+
+#[test]
 fn backend_four_times_slower_gets_a_quarter_of_the_queue() {
     for backends in [4, 40] {
         let group = even(ADAPTIVE, backends);

@@ -365,7 +365,7 @@ fn why_of(policy: &PolicySettings, choice: &BackendChoice) -> String {
     match policy.kind {
         PolicyKind::Adaptive => format!(
             "lowest score (requests in flight times expected latency) of {} backends drawn, or of \
-             all in a small group",
+             all in a small group; equal ones take turns",
             policy.adaptive.choices
         ),
         PolicyKind::LeastConnections => "fewest requests in flight for its weight".to_owned(),

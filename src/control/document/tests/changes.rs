@@ -329,19 +329,20 @@ fn changes_of_sites_and_groups_read_nothing_else() {
     }
 }
 
-/// Returns the shortest time of several runs in which a site and a backend are added to this number
-/// of sites.
-fn time_with(sites: usize) -> Duration {
+#[test]
+fn change_among_many_sites_takes_a_small_part_of_the_time_to_validate_all() {
     let process = Section::new();
     let mut file = FILE.to_owned();
-    for number in 0..sites {
+    for number in 0..5000 {
         file += &format!(
             "[[site]]\nhosts = \"h{number}.example\"\ngroup = \"h{number}\"\n\
              [[group]]\nname = \"h{number}\"\nbackends = [\"127.0.0.1:9001\"]\n"
         );
     }
     let document = split(&file).unwrap().document;
+    let start = Instant::now();
     let config = validate(&process, &document).unwrap();
+    let all = start.elapsed();
     let ops = [
         put("sites/new", json!({"hosts": "new.example", "group": "g1"})),
         put("groups/h7/backends/b", json!({"address": "127.0.0.1:9003"})),
@@ -353,11 +354,6 @@ fn time_with(sites: usize) -> Duration {
         let _config = validate_change(&process, (&document, &config), &next).unwrap();
         start.elapsed()
     });
-    times.min().unwrap()
-}
-
-#[test]
-fn cost_of_a_change_hardly_grows_with_the_number_of_sites() {
-    let [few, many] = [500, 5000].map(time_with);
-    assert!(many < 4 * few, "{few:?} with 500 sites, {many:?} with 5000");
+    let one = times.min().unwrap();
+    assert!(one < all / 20, "{one:?} for a change, {all:?} for all");
 }

@@ -4,7 +4,7 @@ use weir_base::id::WorkerId;
 
 use super::*;
 
-const MOVING: &str = "dynamic_weights = \"1s\"\n";
+const MOVING: &str = "policy = \"round_robin\"\ndynamic_weights = \"1s\"\n";
 
 /// Lets each backend send 20 responses a second for `seconds`, with these response times in
 /// microseconds.
