@@ -16,7 +16,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether the backends of a group accept connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reachability {
+pub enum RestartPhase {
     /// A backend may accept them, or none is unusable because it refuses them.
     Normal,
     /// All usable backends refuse them, since less than the timeout of the queue.
@@ -25,14 +25,14 @@ pub enum Reachability {
     Outage,
 }
 
-impl Reachability {
+impl RestartPhase {
     /// Returns the state of a group. Takes constant time while its first backend is healthy.
     #[must_use]
-    pub fn of(group: &Group, unix_micros: u64) -> Reachability {
+    pub fn of(group: &Group, unix_micros: u64) -> RestartPhase {
         let mut latest = None;
         for backend in &group.backends {
             if may_accept(backend) {
-                return Reachability::Normal;
+                return RestartPhase::Normal;
             }
             if backend.weight > 0 && backend.standing.word().state() == BackendState::Ready {
                 latest = latest.max(backend.standing.refusing_since());
@@ -40,9 +40,9 @@ impl Reachability {
         }
         let lasted = latest.map(|since| Duration::from_micros(unix_micros.saturating_sub(since)));
         match lasted {
-            None => Reachability::Normal,
-            Some(lasted) if lasted < group.queue.limits.timeout => Reachability::Restarting,
-            Some(_) => Reachability::Outage,
+            None => RestartPhase::Normal,
+            Some(lasted) if lasted < group.queue.limits.timeout => RestartPhase::Restarting,
+            Some(_) => RestartPhase::Outage,
         }
     }
 }

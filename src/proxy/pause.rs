@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::restart::{PROBE_INTERVAL, Reachability};
+use weir_balance::restart::{PROBE_INTERVAL, RestartPhase};
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
@@ -43,16 +43,16 @@ pub(super) fn is_refusal(error: Errno) -> bool {
     matches!(error, Errno::CONNREFUSED | Errno::NOENT | Errno::CONNRESET)
 }
 
-fn reachability(placement: &Placement, now: LoopTime) -> Reachability {
-    placement.group().map_or(Reachability::Normal, |group| {
-        Reachability::of(group, now.unix_micros())
+fn phase_of(placement: &Placement, now: LoopTime) -> RestartPhase {
+    placement.group().map_or(RestartPhase::Normal, |group| {
+        RestartPhase::of(group, now.unix_micros())
     })
 }
 
 /// Returns whether the group has refused connections for so long that new requests do not wait.
 #[cold]
 pub(super) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
-    reachability(placement, now) == Reachability::Outage
+    phase_of(placement, now) == RestartPhase::Outage
 }
 
 /// Returns whether the last attempt of a request was refused.
@@ -84,12 +84,12 @@ pub(super) fn begin<D: Driver>(
         return Err(fault);
     }
     let pause = exchange.pause;
-    let (pause, fault) = match reachability(placement, parts.conns.clock.now) {
-        Reachability::Restarting => (pause.unwrap_or_default(), Fault::NoBackend),
-        Reachability::Outage => (pause.ok_or(Fault::NoBackend)?, Fault::NoBackend),
+    let (pause, fault) = match phase_of(placement, parts.conns.clock.now) {
+        RestartPhase::Restarting => (pause.unwrap_or_default(), Fault::NoBackend),
+        RestartPhase::Outage => (pause.ok_or(Fault::NoBackend)?, Fault::NoBackend),
         // A group can have more backends than a request has retries. Whether all of them refuse
         // shows only if the request goes on to the others.
-        Reachability::Normal => {
+        RestartPhase::Normal => {
             let has_retried = pause.is_some() || placement.attempts.retries() > 0;
             let mut pause = pause.unwrap_or_default();
             if !has_retried || !was_refused(placement) || pause.refusals == REFUSALS_MAX {
@@ -110,7 +110,7 @@ pub(super) fn begin<D: Driver>(
 /// one. Returns whether the group refuses connections.
 pub(super) fn watch<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
     let now = parts.conns.clock.now;
-    let is_refusing = reachability(&exchange.placement, now) != Reachability::Normal;
+    let is_refusing = phase_of(&exchange.placement, now) != RestartPhase::Normal;
     if is_refusing {
         exchange.pause.get_or_insert_default();
     }
@@ -179,9 +179,9 @@ pub(super) fn due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exchange
     };
     let left = time_left(exchange, now);
     if left.is_zero() {
-        let fault = match reachability(&exchange.placement, now) {
-            Reachability::Normal => Fault::GroupFull,
-            Reachability::Restarting | Reachability::Outage => Fault::NoBackend,
+        let fault = match phase_of(&exchange.placement, now) {
+            RestartPhase::Normal => Fault::GroupFull,
+            RestartPhase::Restarting | RestartPhase::Outage => Fault::NoBackend,
         };
         return http.respond(parts, id, Reply::from(fault));
     }
