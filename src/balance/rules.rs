@@ -19,11 +19,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weir_base::address::ShownClient;
-use weir_config::{CertificateField, HeaderLine, TemplatePart, Variable};
+use weir_config::{CertificateField, HeaderLine, ResponseCondition, TemplatePart, Variable};
 use weir_tls::ClientCertificate;
 
+use self::addresses::AddressRules;
+use self::head::HeadText;
 use self::path::PathChange;
 
+pub mod addresses;
+pub mod compression;
+pub mod cors;
+pub mod head;
+pub mod page;
 pub mod path;
 #[cfg(test)]
 mod tests;
@@ -39,9 +46,21 @@ const CACHING: [&str; 4] = ["edge-control", "etag", "last-modified", "surrogate-
 #[derive(Debug)]
 pub struct MessageRules {
     pub request: RequestChanges,
-    pub response: FieldChanges,
+    /// The changes to responses, in their order.
+    pub response: Box<[ResponseChanges]>,
+    addresses: AddressRules,
+    /// True if the rules need the head of the request: for a variable, or to reverse its changes.
+    pub needs_request: bool,
+}
+
+/// Changes to the responses that meet a condition.
+#[derive(Debug)]
+pub struct ResponseChanges {
+    /// `None` for all responses.
+    pub when: Option<ResponseCondition>,
+    pub fields: FieldChanges,
     /// The changes to errors: those to other responses, without headers for caches.
-    error_response: FieldChanges,
+    of_errors: FieldChanges,
 }
 
 impl MessageRules {
@@ -56,36 +75,65 @@ impl MessageRules {
             let dropped: Vec<Arc<str>> = removed.iter().chain(set_names).cloned().collect();
             FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
         };
-        let response = fields(
+        let addresses = AddressRules::new(response);
+        let first = fields(
             &response.remove_header,
             &response.set_header,
             &response.add_header,
         );
-        let rules = MessageRules {
-            request: RequestChanges {
-                path: request.replace_path.as_ref().map(PathChange::new),
-                host: request.host.clone(),
-                fields: fields(
-                    &request.remove_header,
-                    &request.set_header,
-                    &request.add_header,
-                ),
-            },
-            error_response: response.without_caching(),
-            response,
+        let further = response.rules.iter().map(|rule| {
+            let changes = fields(&rule.remove_header, &rule.set_header, &rule.add_header);
+            (&rule.when, changes)
+        });
+        let response: Box<[ResponseChanges]> = std::iter::once((&response.when, first))
+            .chain(further)
+            .filter(|(_, fields)| !fields.is_empty())
+            .map(|(when, fields)| ResponseChanges {
+                when: when.clone(),
+                of_errors: fields.without_caching(),
+                fields,
+            })
+            .collect();
+        let request = RequestChanges {
+            path: request.replace_path.as_ref().map(PathChange::new),
+            host: request.host.clone(),
+            fields: fields(
+                &request.remove_header,
+                &request.set_header,
+                &request.add_header,
+            ),
         };
-        let is_empty = rules.request.is_empty() && rules.response.is_empty();
-        (!is_empty).then(|| Arc::new(rules))
+        if request.is_empty() && response.is_empty() && addresses.is_empty() {
+            return None;
+        }
+        let needs_request = request.path.is_some()
+            || request.host.is_some()
+            || !addresses.is_empty()
+            || request.fields.has_request_headers()
+            || response.iter().any(|it| it.fields.has_request_headers());
+        Some(Arc::new(MessageRules {
+            request,
+            response,
+            addresses,
+            needs_request,
+        }))
     }
 
-    /// Returns the changes to a response.
-    #[must_use]
-    pub fn response_changes(&self, is_error: bool) -> &FieldChanges {
-        if is_error {
-            &self.error_response
-        } else {
-            &self.response
-        }
+    /// Returns the changes to a response with this status, in their order.
+    pub fn response_changes(
+        &self,
+        status: u16,
+        is_error: bool,
+    ) -> impl Iterator<Item = &FieldChanges> {
+        self.response
+            .iter()
+            .filter_map(move |changes| match &changes.when {
+                Some(when) if !when.holds_for(status) => None,
+                // A rule that names the status of an error is meant for it.
+                Some(_) if status >= 400 => Some(&changes.fields),
+                _ if is_error => Some(&changes.of_errors),
+                _ => Some(&changes.fields),
+            })
     }
 }
 
@@ -137,11 +185,7 @@ impl FieldChanges {
     fn without_caching(&self) -> FieldChanges {
         let is_other = |name: &str| {
             let name = name.to_ascii_lowercase().replace('_', "-");
-            // This includes CDN-Cache-Control and X-Accel-Expires.
-            let is_for_caches = ["cache-control", "expires"]
-                .iter()
-                .any(|end| name.ends_with(end));
-            !is_for_caches && !CACHING.contains(&&*name)
+            !is_for_caches(name.as_bytes())
         };
         let dropped = self.dropped.iter().filter(|name| is_other(name));
         let added = self.added.iter().filter(|line| is_other(&line.name));
@@ -153,6 +197,12 @@ impl FieldChanges {
 
     fn is_empty(&self) -> bool {
         self.dropped.is_empty() && self.added.is_empty()
+    }
+
+    /// Reports whether a value contains a header of the request.
+    fn has_request_headers(&self) -> bool {
+        let mut parts = self.added.iter().flat_map(|line| &line.value);
+        parts.any(|part| matches!(part, TemplatePart::Header(_)))
     }
 
     /// Returns the names of the fields that are removed and not replaced.
@@ -193,9 +243,22 @@ pub struct Variables<'v> {
     pub group: &'v str,
     pub shard: &'v str,
     pub backend: &'v str,
+    /// The status of the response; 0 before there is one.
+    pub status: u16,
+    /// The head of the request as the client sent it.
+    pub request: HeadText<'v>,
 }
 
 impl Variables<'_> {
+    /// Appends a text, or the value of a variable.
+    fn write(&self, part: &TemplatePart, out: &mut Vec<u8>) {
+        match part {
+            TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+            TemplatePart::Variable(variable) => write_variable(out, *variable, self),
+            TemplatePart::Header(name) => write_joined(out, name, self.request.values(name)),
+        }
+    }
+
     fn certificate(&self, field: CertificateField) -> &[u8] {
         let certificate = self.certificate;
         certificate.map_or(b"", |certificate| certificate.field(field).as_bytes())
@@ -292,20 +355,30 @@ fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
     out.extend_from_slice(b": ");
     let value = out.len();
     for part in &line.value {
-        match part {
-            TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
-            TemplatePart::Variable(variable) => write_variable(out, *variable, variables),
-        }
+        variables.write(part, out);
     }
     while let Some(b' ' | b'\t') = out[value..].last() {
         out.pop();
     }
-    let is_valid = |byte: &u8| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f);
-    match &out[value..] {
-        [] | [b' ' | b'\t', ..] => out.truncate(before),
-        text if !text.iter().all(is_valid) => out.truncate(before),
-        _ => out.extend_from_slice(b"\r\n"),
+    if is_field_value(&out[value..]) {
+        out.extend_from_slice(b"\r\n");
+    } else {
+        out.truncate(before);
     }
+}
+
+/// Reports whether a text can be sent as the value of a field.
+fn is_field_value(text: &[u8]) -> bool {
+    let is_valid = |byte: &u8| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f);
+    !matches!(text, [] | [b' ' | b'\t', ..]) && text.iter().all(is_valid)
+}
+
+/// Reports whether the header with this name in lower case lets a cache keep a response.
+fn is_for_caches(name: &[u8]) -> bool {
+    // This includes CDN-Cache-Control and X-Accel-Expires.
+    name.ends_with(b"cache-control")
+        || name.ends_with(b"expires")
+        || CACHING.iter().any(|known| known.as_bytes() == name)
 }
 
 fn write_variable(out: &mut Vec<u8>, variable: Variable, variables: &Variables<'_>) {
@@ -329,5 +402,20 @@ fn write_variable(out: &mut Vec<u8>, variable: Variable, variables: &Variables<'
         (Variable::RequestId, _) => out.write_all(variables.request_id),
         (Variable::Scheme, _) => out.write_all(variables.scheme.as_bytes()),
         (Variable::Shard, _) => out.write_all(variables.shard.as_bytes()),
+        (Variable::Status, _) => write!(out, "{}", variables.status),
     };
+}
+
+/// Appends the values of all headers with this name in lower case, as one value.
+pub(crate) fn write_joined<'v>(
+    out: &mut Vec<u8>,
+    name: &str,
+    values: impl Iterator<Item = &'v [u8]>,
+) {
+    for (number, value) in values.enumerate() {
+        if number > 0 {
+            out.extend_from_slice(if name == "cookie" { b"; " } else { b", " });
+        }
+        out.extend_from_slice(value);
+    }
 }

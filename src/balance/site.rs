@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_base::cold::unlikely;
 use weir_base::id::RouteSerial;
 use weir_base::ticks::Timeout;
-use weir_config::{RouteAction, RouteTimeouts, SiteConfig};
+use weir_config::{Compression, Cors, RouteAction, RouteTimeouts, SiteConfig};
 use weir_telemetry::access_log::SiteLog;
 use weir_telemetry::stats::{PerWorker, StatusCounts};
 
@@ -16,7 +16,7 @@ use crate::access::AccessRules;
 use crate::authentication::AuthRules;
 use crate::matcher::{Destination, RouteSet, has_parent_segment};
 use crate::redirect::RedirectTarget;
-use crate::rules::MessageRules;
+use crate::rules::{MessageRules, cors};
 use crate::shard::key::RequestView;
 
 /// Everything that holds for the requests to some host names.
@@ -34,13 +34,14 @@ pub struct Site {
     /// The rules for all requests to this site.
     pub rules: Option<Arc<MessageRules>>,
     /// True if the site or one of its routes has rules. Authentication counts as a rule, because
-    /// its result can change the heads of messages.
+    /// its result can change the heads of messages, and so does [`RouteResponses`].
     pub has_rules: bool,
     /// The access log for its requests.
     pub log: SiteLog,
     /// The clients that may use the site.
     pub access: Option<AccessRules>,
-    /// True if the site or one of its routes has access rules or authentication.
+    /// True if the site or one of its routes has access rules or authentication, or CORS, whose
+    /// preflights are answered between the two.
     pub has_access_rules: bool,
     /// True if weir and the backends must read paths alike, because the path decides what a client
     /// may do.
@@ -57,6 +58,7 @@ pub struct Route {
     /// The target, if the route redirects.
     pub redirect: Option<RedirectTarget>,
     pub rules: Option<Arc<MessageRules>>,
+    pub responses: RouteResponses,
     pub limits: Option<RouteLimits>,
     /// Maximum size of a request body.
     pub body_bytes_max: u64,
@@ -65,6 +67,16 @@ pub struct Route {
     pub access: Option<AccessRules>,
     pub authentication: Option<Arc<AuthRules>>,
     pub account: RouteAccount,
+}
+
+/// The settings of a route or its site that change responses, apart from the rules for headers.
+#[derive(Default)]
+pub struct RouteResponses {
+    pub compression: Option<Arc<Compression>>,
+    pub cors: Option<Arc<Cors>>,
+    /// True if one of these settings is in use, or a page has variables or replaces errors of
+    /// backends. The head of the request is then kept until the response begins.
+    pub needs_request: bool,
 }
 
 /// The position of a site among those of a listener, and of a route in it.
@@ -89,6 +101,14 @@ pub struct RouteAccount {
     pub serial: RouteSerial,
     /// Requests that reached no backend, counted by status.
     pub unplaced: PerWorker<StatusCounts>,
+}
+
+impl Route {
+    /// Reports whether a request is a preflight of CORS to which weir itself responds.
+    #[must_use]
+    pub fn answers_preflight(&self, request: &impl RequestView) -> bool {
+        self.responses.cors.is_some() && cors::is_preflight(request)
+    }
 }
 
 impl Site {

@@ -256,7 +256,7 @@ impl Listener {
         }
     }
 
-    /// Returns the pages for errors that weir reports itself.
+    /// Returns the pages for the errors of a route.
     #[must_use]
     pub fn error_pages(&self, at: Option<RoutePosition>) -> &[ErrorPage] {
         let Some(at) = at else {

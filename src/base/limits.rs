@@ -9,6 +9,17 @@ pub const BUFFER_BYTES: usize = 16 * 1024;
 /// decides to pause reading or to change to splice.
 pub const RECEIVE_BYTES_MAX: usize = 4 * BUFFER_BYTES;
 
+/// Maximum number of bytes of a response that are compressed at once. A worker handles other events
+/// after as many bytes of all responses, which take about 200 us with gzip.
+pub const COMPRESSION_TURN_BYTES: usize = 2 * BUFFER_BYTES;
+
+/// Number of bytes that wait for their turn in a worker, from which on new responses are not
+/// compressed: about 25 ms of work.
+pub const COMPRESSION_BACKLOG_BYTES: usize = 4 * 1024 * 1024;
+
+/// Maximum number of unfinished zstd responses of a worker; each holds about 300 KB.
+pub const ZSTD_STREAMS_MAX: usize = 32;
+
 /// Maximum number of workers of a node. Counters are allocated for each worker.
 pub const WORKERS_MAX: usize = 256;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::declare::{Field, Names, Section as _, Shown, wrong_type};
 use super::expression::RegexText;
-use super::fields::{DAY, MILLISECOND, SECOND, Secret};
+use super::fields::{DAY, MILLISECOND, SECOND, Secret, parse};
 use super::macros::{choices, section, texts};
 use super::problem::Reader;
 use super::rules::{HeaderLine, TemplatePart, header_line};
@@ -158,20 +158,61 @@ choices! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct StatusRange(pub u16, pub u16);
 
-texts! {
-    StatusRange: statuses, |range| format!("{}-{}", range.0, range.1), StatusRange(200, 399);
+impl Field for StatusRange {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        if let Data::Integer(_) = value.data {
+            return u16::read(value, Some(&(100..=599)), reader).map(|it| StatusRange(it, it));
+        }
+        if reader.key().name == "expect" {
+            parse(value, expected_statuses, reader)
+        } else {
+            parse(value, statuses, reader)
+        }
+    }
+
+    fn show(&self, _: &Names<'_>) -> Option<Shown> {
+        Some(Shown::text(self.to_string()))
+    }
+
+    fn placeholder() -> Self {
+        StatusRange(200, 399)
+    }
+}
+
+impl std::fmt::Display for StatusRange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.0 == self.1 {
+            write!(f, "{}", self.0)
+        } else {
+            write!(f, "{}-{}", self.0, self.1)
+        }
+    }
 }
 
 fn statuses(text: &str) -> Result<StatusRange, Refusal> {
+    if let [class @ b'1'..=b'5', b'x', b'x'] = text.as_bytes() {
+        let first = u16::from(class - b'0') * 100;
+        return Ok(StatusRange(first, first + 99));
+    }
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (status(first), status(last)) {
         (Some(first), Some(last)) if first <= last => Ok(StatusRange(first, last)),
-        _ => {
-            let fix =
-                "write \"200\" or \"200-399\"; a text belongs into body (HTTP) or dialogue (TCP)";
-            refuse("is neither a status nor a range", fix)
-        }
+        _ => refuse(
+            "is neither a status nor a range",
+            "write \"200\" or \"200-399\"",
+        ),
     }
+}
+
+fn expected_statuses(text: &str) -> Result<StatusRange, Refusal> {
+    statuses(text).map_err(|(what, fix)| {
+        (
+            what,
+            fix + "; a text belongs into body (HTTP) or dialogue (TCP)",
+        )
+    })
 }
 
 fn status(text: &str) -> Option<u16> {

@@ -28,6 +28,21 @@ listener.connections_max_per_client: limit_conn
 listener.forwarded: option forwardfor
 site.group: backend, cluster, default_backend, pool, proxy_pass, reverse_proxy, service, upstream
 site.error_page: errorfile, handle_errors, http-error, local_reply_config
+site.error_page.intercept: intercept, proxy_intercept_errors
+site.compression: compress, compressor, encode, gzip, zstd
+site.compression.algorithms: encodings
+site.compression.length_min: gzip_min_length, min_length, minsize-res
+site.compression.types: gzip_types
+site.cors.origins: allow_origin, allow_origins, allowed_origins
+site.cors.methods: allow_methods, allowed_methods
+site.cors.headers: allow_headers, allowed_headers
+site.cors.credentials: allow_credentials
+site.response.replace_location: proxy_redirect
+site.response.replace_cookie_path: proxy_cookie_path
+site.response.replace_cookie_domain: proxy_cookie_domain
+site.route.compression: compress, gzip
+site.route.response.replace_location: proxy_redirect
+site.route.response.replace_cookie_path: proxy_cookie_path
 site.redirect: redir, redirectregex, redirectscheme
 site.return: direct_response, respond
 site.route: handle, handle_path, locations, routes
@@ -115,10 +130,11 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
         "http3, quic",
         "let clients use HTTP/2, which listeners with tls offer",
     ),
+    ("caching", "cache, proxy_cache", "let a CDN do it"),
     (
-        "compression and caching",
-        "brotli, cache, compression, gzip, proxy_cache",
-        "let the backends do it",
+        "Brotli",
+        "brotli",
+        "write compression = true in a [[site]], for zstd and gzip",
     ),
 ];
 

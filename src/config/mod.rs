@@ -12,6 +12,8 @@ mod change;
 mod check;
 mod cluster;
 mod compiled;
+mod compression;
+mod cors;
 pub(crate) mod declare;
 mod expression;
 pub(crate) mod fields;
@@ -34,6 +36,7 @@ mod process;
 mod ranges;
 mod references;
 mod replies;
+mod response_rules;
 mod route;
 mod rules;
 mod shard;
@@ -45,6 +48,8 @@ mod socket_file;
 mod source;
 mod sticky;
 mod store;
+mod switch;
+mod template;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -70,6 +75,8 @@ pub use check::{
 };
 pub use cluster::Cluster;
 pub use compiled::{Capacity, Shortage, TableSpace};
+pub use compression::{Compression, ContentCoding};
+pub use cors::{Cors, OriginPattern};
 pub use declare::{Shown, ShownKey};
 pub use expression::{RegexText, compile_regex};
 pub use fields::{Bytes, Secret};
@@ -98,6 +105,7 @@ pub use process::{Dns, DnsResolver, IoChoice, Overload, RefuseWith, Shutdown, Up
 pub use ranges::{Bound, KeyRange};
 pub use references::{GroupRef, ListenerRef, ShardRef};
 pub use replies::{ErrorPage, FixedResponse, Redirect, Scheme};
+pub use response_rules::{Replacements, ResponseCondition, TextPart, TextReplacement};
 pub use route::{
     CertificateCondition, ExcludedRequests, HeaderCondition, HeaderTest, HostPattern,
     QueryCondition, RouteAction, RouteConfig, RouteTimeouts,
@@ -118,6 +126,8 @@ pub use socket_file::{FileMode, SocketFile};
 pub use source::{Opened, Source};
 pub use sticky::{Queue, SameSite, StickyConfig};
 pub use store::{Password, StoreConfig};
+pub use switch::Switch;
+pub use template::Template;
 pub use tls::{
     CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerTls,
     TlsConfig, TlsVersion, default_certificate_name,

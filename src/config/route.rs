@@ -13,6 +13,8 @@ use weir_base::ticks::Timeout;
 use super::access::RateLimit;
 use super::address::Network;
 use super::authentication::{self, Authentication};
+use super::compression::Compression;
+use super::cors::{self, Cors};
 use super::declare::Section as _;
 use super::expression::RegexText;
 use super::group::RETRIES_MAX;
@@ -23,6 +25,7 @@ use super::references::{GroupRef, ShardRef, unique};
 use super::replies::{ErrorPage, FixedResponse, Redirect};
 use super::rules::{RequestRules, ResponseRules};
 use super::site::{SiteConfig, SiteLimits};
+use super::switch::Switch;
 use super::text::{
     field_value, header_name, host_name, label, method, name, parameter_name, refuse,
 };
@@ -98,6 +101,10 @@ section! {
         error_pages["error_page"]: Vec<ErrorPage>, distinct 64, like [
             { status = 503, body = "{\"error\": \"unavailable\"}" }
         ];
+        /// Compression, instead of that of the site; false turns it off.
+        compression: Option<Switch<Compression>>, like false;
+        /// CORS, instead of that of the site; false leaves it to the backends.
+        cors: Option<Switch<Cors>>, like { origins = "*" };
         /// With false, clients need no authentication, although the site asks for one.
         needs_authentication["authentication"]: bool = true;
         authentication: Option<Authentication>;
@@ -301,6 +308,7 @@ impl RouteConfig {
 
 fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     route.require.sort_unstable();
+    cors::check_route(route, keys, reader);
     refuse_empty_conditions(keys, reader);
     authentication::check(
         route.needs_authentication,
@@ -381,7 +389,7 @@ pub(super) fn check_all(site: &SiteConfig, keys: &Value<'_>, reader: &mut Reader
     unreachable::check(site, written, reader);
 }
 
-fn host_pattern(text: &str) -> Result<HostPattern, Refusal> {
+pub(super) fn host_pattern(text: &str) -> Result<HostPattern, Refusal> {
     const FIX: &str = "write it like \"api.example.org\" or \"*.example.org\"";
     if text == "*" {
         let fix = "remove host: a route without it matches every host";

@@ -11,10 +11,12 @@ use super::expression::RegexText;
 use super::fields::parse;
 use super::macros::{choices, one_of, section};
 use super::problem::{Reader, nearest};
+use super::response_rules::{self, Replacements, ResponseCondition, ResponseRule};
 use super::route::plain_path;
+use super::template::{Template, names_in_braces, refuse_foreign_variables};
 use super::text::{authority, field_name, field_value, refuse};
 use super::units::Refusal;
-use super::value::Value;
+use super::value::{Place, Value};
 
 section! {
     /// Changes to requests on their way to the backends. They are made in the order of these keys,
@@ -28,16 +30,18 @@ section! {
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["cookie"];
         /// Headers to set, each replacing those of the same name. A value may contain variables:
         /// {client_address}, {client_port}, {scheme}, {host}, {request_id}, {group}, {shard} (the
-        /// shard rule), {client_subject} and {client_fingerprint} (of the client's certificate); {{
-        /// stands for {. A header whose value is empty is not sent. The values of Authorization,
-        /// Cookie and headers whose names end with "-key", "-token", "-secret" or "-password" are
-        /// secrets: they are not shown.
+        /// shard rule), {client_subject} and {client_fingerprint} (of the client's certificate),
+        /// and {http_NAME} for a header as the client sent it, such as {http_user_agent}; {{ stands
+        /// for {. A header whose value is empty is not sent. The values of Authorization, Cookie
+        /// and headers whose names end with "-key", "-token", "-secret" or "-password" are secrets:
+        /// they are not shown.
         set_header: Vec<HeaderLine>, as request_header, distinct 64, like [
             "X-Client-Address: {client_address}"
         ];
         /// Headers to add to those of the same name.
         add_header: Vec<HeaderLine>, as request_header, distinct 64, like ["X-Via: {shard}"];
     }
+    then check_request
 }
 
 section! {
@@ -45,18 +49,38 @@ section! {
     /// made in the order of these keys, first those of the group, then those of the route, then
     /// those of the listener. Headers for caches (Cache-Control, Expires, ETag, Last-Modified and
     /// those for CDNs) are left alone in errors, that is from status 400 on, except by the rules of
-    /// a route with `return`.
+    /// a route with `return`, and by those whose `when` has the status.
     pub struct ResponseRules {
+        /// Changes the address in Location and Refresh, like proxy_redirect in nginx. By default
+        /// (true), what request.host and request.replace_path with a prefix have changed is changed
+        /// back. With false nothing is changed, and with a list the first replacement that matches
+        /// is made. Only one level counts: the group, else the route, else the site.
+        replace_location: Option<Replacements>, distinct 64, like [
+            { prefix = "http://localhost:8000/", with = "/app/" }
+        ];
+        /// The same for the Path of cookies.
+        replace_cookie_path: Option<Replacements>, distinct 64, like false;
+        /// The same for the Domain of cookies, without a leading dot.
+        replace_cookie_domain: Option<Replacements>, distinct 64, like [
+            { prefix = "app.internal", with = "example.org" }
+        ];
+        /// The responses for which the next three keys hold. Default: all.
+        when: Option<ResponseCondition>, like { status = [200, "3xx"] };
         /// Headers to remove.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["server"];
         /// Headers to set, each replacing those of the same name. A value may contain the same
-        /// variables as in a request, and {backend}.
+        /// variables as in a request, and {backend} and {status}.
         set_header: Vec<HeaderLine>, distinct 64, like [
             "Strict-Transport-Security: max-age=31536000"
         ];
         /// Headers to add to those of the same name.
         add_header: Vec<HeaderLine>, distinct 64, like ["X-Served-By: {backend}"];
+        /// Further changes, each with a condition of its own. They are made in their order.
+        rules["rule"]: Vec<ResponseRule>, distinct 64, like [
+            { when = { status = 503 }, set_header = "Retry-After: 30" }
+        ];
     }
+    then response_rules::check
 }
 
 section! {
@@ -100,6 +124,8 @@ choices! {
         Scheme = "scheme",
         /// The name of the shard rule.
         Shard = "shard",
+        /// The status of the response.
+        Status = "status",
     }
 }
 
@@ -117,6 +143,8 @@ pub struct HeaderLine {
 pub enum TemplatePart {
     Text(Box<str>),
     Variable(Variable),
+    /// The header of the request with this name, which is in lower case.
+    Header(Box<str>),
 }
 
 impl HeaderLine {
@@ -135,7 +163,7 @@ impl HeaderLine {
     pub fn fixed_value(&self) -> String {
         let texts = self.value.iter().filter_map(|part| match part {
             TemplatePart::Text(text) => Some(&**text),
-            TemplatePart::Variable(_) => None,
+            TemplatePart::Variable(_) | TemplatePart::Header(_) => None,
         });
         texts.collect()
     }
@@ -206,10 +234,13 @@ pub(super) fn header_line(text: &str) -> Result<HeaderLine, Refusal> {
 
 fn request_header(text: &str) -> Result<HeaderLine, Refusal> {
     let line = header_line(text)?;
-    if line
-        .value
-        .contains(&TemplatePart::Variable(Variable::Backend))
-    {
+    let has = |variable| line.value.contains(&TemplatePart::Variable(variable));
+    if has(Variable::Status) {
+        refuse(
+            "has {status}, which is not known yet",
+            "write it into a header of the response",
+        )
+    } else if has(Variable::Backend) {
         refuse(
             "has {backend}, which may change when a request is sent again",
             "write it into a header of the response",
@@ -219,7 +250,7 @@ fn request_header(text: &str) -> Result<HeaderLine, Refusal> {
     }
 }
 
-fn removed_header(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn removed_header(text: &str) -> Result<Arc<str>, Refusal> {
     changeable(&text.to_ascii_lowercase())
 }
 
@@ -257,10 +288,16 @@ pub(super) fn changeable(name: &str) -> Result<Arc<str>, Refusal> {
     }
 }
 
-fn template(text: &str) -> Result<Vec<TemplatePart>, Refusal> {
-    split_template(text, TemplatePart::Text, |name| {
-        Ok(TemplatePart::Variable(variable(name)?))
-    })
+pub(super) fn template(text: &str) -> Result<Vec<TemplatePart>, Refusal> {
+    refuse_foreign_variables(text)?;
+    for (_, name) in names_in_braces(text) {
+        let plain = name.to_ascii_lowercase().replace('-', "_");
+        if plain != name && plain.starts_with("http_") {
+            let what = format!("has {{{name}}}, which is not a variable");
+            return refuse(what, format!("write {{{plain}}}"));
+        }
+    }
+    split_template(text, TemplatePart::Text, variable)
 }
 
 /// Splits a text with variables such as `{host}` into its parts.
@@ -304,17 +341,28 @@ fn is_variable_name(text: &str) -> bool {
             .all(|byte| byte == b'_' || byte.is_ascii_lowercase() || byte.is_ascii_digit())
 }
 
-fn variable(name: &str) -> Result<Variable, Refusal> {
-    let mut all = Variable::ALL.iter();
-    if let Some(found) = all.find(|variable| variable.name() == name) {
-        return Ok(*found);
+/// Returns the variable with this name, if there is one.
+pub(super) fn known_variable(name: &str) -> Option<TemplatePart> {
+    if let Some(header) = name.strip_prefix("http_") {
+        let is_name = !header.is_empty() && is_variable_name(name);
+        return is_name.then(|| TemplatePart::Header(header.replace('_', "-").into()));
+    }
+    let mut all = Variable::ALL.iter().copied();
+    all.find(|variable| variable.name() == name)
+        .map(TemplatePart::Variable)
+}
+
+fn variable(name: &str) -> Result<TemplatePart, Refusal> {
+    if let Some(found) = known_variable(name) {
+        return Ok(found);
     }
     let names = Variable::ALL.iter().map(|variable| variable.name());
     let fix = match nearest(name, names.clone()) {
         Some(known) => format!("write {{{known}}}"),
         None => {
             let names: Vec<String> = names.map(|name| format!("{{{name}}}")).collect();
-            format!("write one of {}, or {{{{ for a brace", names.join(", "))
+            let names = names.join(", ");
+            format!("write one of {names}, {{http_NAME}} for a header, or {{{{ for a brace")
         }
     };
     refuse(format!("has the unknown variable {{{name}}}"), fix)
@@ -327,6 +375,15 @@ fn new_path(text: &str) -> Result<String, Refusal> {
         Ok(text.to_owned())
     } else {
         refuse("is not a path", "write a path such as \"/v2/\"")
+    }
+}
+
+fn check_request(rules: &mut RequestRules, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if let (Some(rule), Some(written)) = (&rules.replace_path, keys.get("replace_path"))
+        && Template::new(&rule.with).variables().next().is_some()
+    {
+        let what = "the path for a backend cannot have variables";
+        reader.error(written.place, what, "send the value in a header");
     }
 }
 
@@ -345,19 +402,21 @@ fn check_replacement(rule: &mut PathReplacement, keys: &Value<'_>, reader: &mut 
                 reader.error(place, what, format!("write with = \"{}/\"", rule.with));
             }
         }
-        PathPart::Regex(pattern) => {
-            let groups = regex::bytes::Regex::new(pattern).map_or(1, |it| it.captures_len());
-            let mut digits = rule
-                .with
-                .split('$')
-                .skip(1)
-                .filter_map(|rest| rest.chars().next());
-            let highest = digits.by_ref().filter_map(|digit| digit.to_digit(10)).max();
-            if let Some(number) = highest.filter(|number| *number as usize >= groups) {
-                let what = format!("${number} names no group of the expression");
-                let fix = "put a part of the expression in parentheses";
-                reader.error(place, what, fix);
-            }
-        }
+        PathPart::Regex(pattern) => check_groups(pattern, &rule.with, place, reader),
+    }
+}
+
+/// Checks that an expression has the groups which its replacement names.
+pub(super) fn check_groups(pattern: &str, with: &str, place: Place, reader: &mut Reader<'_>) {
+    let groups = regex::bytes::Regex::new(pattern).map_or(1, |it| it.captures_len());
+    let digits = with
+        .split('$')
+        .skip(1)
+        .filter_map(|rest| rest.chars().next());
+    let highest = digits.filter_map(|digit| digit.to_digit(10)).max();
+    if let Some(number) = highest.filter(|number| *number as usize >= groups) {
+        let what = format!("${number} names no group of the expression");
+        let fix = "put a part of the expression in parentheses";
+        reader.error(place, what, fix);
     }
 }

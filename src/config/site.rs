@@ -15,6 +15,8 @@ use super::access::RateLimit;
 use super::address::Network;
 use super::authentication::{self, Authentication};
 use super::chains::Chains;
+use super::compression::Compression;
+use super::cors::Cors;
 use super::fields::{Bytes, SECOND};
 use super::listener::{ListenerConfig, Protocol};
 use super::logs::SiteAccessLog;
@@ -27,6 +29,7 @@ use super::rules::{RequestRules, ResponseRules};
 use super::site_certificate::SiteCertificate;
 use super::site_defaults::SITE_DEFAULTS;
 use super::site_tls::{self, SiteTls};
+use super::switch::Switch;
 use super::text::site_name;
 use super::value::{Data, Place, TableEntry, Value};
 
@@ -68,10 +71,20 @@ section! {
         rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
             requests = 100, burst = 200
         };
-        /// Pages for errors that weir reports itself, such as 503 if no backend is available.
+        /// Pages for errors that weir reports itself, such as 503 if no backend is available, and
+        /// with intercept for those of the backends.
         error_pages["error_page"]: Vec<ErrorPage>, distinct 64, like [
             { status = [502, 503], body = "${file:/etc/weir/503.html}" }
         ];
+        /// Compress the responses of backends for clients that accept it: true, or a table. Nothing
+        /// is held back, so streams of events arrive at once. With TLS, do not compress pages that
+        /// repeat a part of the request next to a secret (BREACH): write compression = false in
+        /// their route.
+        compression: Option<Switch<Compression>>, like true;
+        /// Let the pages of other sites read responses (CORS). weir answers preflights itself,
+        /// before it asks for authentication, and sets the Access-Control headers of all responses,
+        /// in place of those of the backends.
+        cors: Option<Switch<Cors>>, like { origins = ["https://app.example.org"] };
         /// The access log for requests to the site: false for none, a path for a file of its own,
         /// to which the settings of [access_log] do not apply. Default: true, the log of
         /// [access_log].

@@ -6,7 +6,7 @@
 //! extensions are never forwarded (RFC 9112 7.1.1); their total size is limited in proportion to
 //! the data, because the limit for bodies does not include them.
 
-use super::chunk::{SizeLine, write_size};
+use super::chunk::{SizeLine, write_chunk};
 use super::framing::Framing;
 use super::refusal::{Refusal, RefusalReason};
 use super::trailers;
@@ -16,6 +16,8 @@ use super::trailers;
 pub enum BodyFraming {
     /// Chunked transfer coding.
     Chunked,
+    /// None: the content is taken out of its framing, to be changed before it is sent.
+    Content,
     /// The bytes unchanged. The body ends by Content-Length or when the connection closes.
     Raw,
 }
@@ -132,6 +134,11 @@ impl Body {
         self.drops_trailers = true;
     }
 
+    /// Makes a body that has not begun yield its content without framing, always by `transcode`.
+    pub fn extract_content(&mut self) {
+        self.output = BodyFraming::Content;
+    }
+
     /// Accepts padded chunk sizes and bare LF, as old servers send them.
     pub fn accept_legacy(&mut self) {
         self.legacy = Legacy::Accepted;
@@ -199,7 +206,7 @@ impl Body {
     }
 
     /// Returns the trailer fields of a complete body if its output framing cannot carry them.
-    pub(super) fn take_trailers(&mut self) -> Option<Vec<u8>> {
+    pub fn take_trailers(&mut self) -> Option<Vec<u8>> {
         let section = self.trailers.take_if(|_| matches!(self.state, State::Done));
         section.map(|section| section.bytes)
     }
@@ -421,10 +428,7 @@ impl Body {
             return;
         }
         if self.output == BodyFraming::Chunked {
-            out.reserve(data.len() + 32);
-            write_size(out, data.len());
-            out.extend_from_slice(data);
-            out.extend_from_slice(b"\r\n");
+            write_chunk(out, data);
         } else {
             out.extend_from_slice(data);
         }

@@ -131,6 +131,15 @@ fn extension(place: SizeLineState, byte: u8) -> Result<SizeLineState, Refusal> {
     })
 }
 
+/// Appends a chunk. `data` must not be empty, because an empty chunk ends the body.
+#[inline]
+pub fn write_chunk(out: &mut Vec<u8>, data: &[u8]) {
+    out.reserve(data.len() + 32);
+    write_size(out, data.len());
+    out.extend_from_slice(data);
+    out.extend_from_slice(b"\r\n");
+}
+
 /// Appends `size` as a canonical chunk-size line.
 #[inline]
 pub(super) fn write_size(out: &mut Vec<u8>, size: usize) {

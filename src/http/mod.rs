@@ -34,6 +34,7 @@ mod trailers;
 mod unreadable;
 
 pub use body::{Body, BodyFraming, BodyLimits};
+pub use chunk::write_chunk;
 pub use encode::{
     Forwarding, OwnField, RequestEdits, ResponseEdits, TraceEdit, write_request, write_response,
 };

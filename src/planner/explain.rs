@@ -15,7 +15,8 @@ use weir_balance::policy::{
     AttemptedBackends, Estimate, NoPick, PickRequest, PickState, estimate, pick, sticky_pick,
 };
 use weir_balance::redirect::without_port;
-use weir_balance::rules::Variables;
+use weir_balance::rules::head::{HeadText, copy_request};
+use weir_balance::rules::{Variables, cors};
 use weir_balance::shard::body::BodyKey;
 use weir_balance::shard::chain::FormerOwner;
 use weir_balance::shard::key::{Extracted, KeyRoom, RequestView};
@@ -30,6 +31,7 @@ use weir_tls::ClientCertificate;
 
 mod access;
 mod changes;
+mod responses;
 #[cfg(test)]
 mod tests;
 
@@ -254,16 +256,19 @@ pub fn explain(
         Some(at) => listener.route(at).destination,
         None => listener.relay_to,
     };
-    let access = if is_own {
+    let mut access = if is_own {
         AccessExplanation::default()
     } else {
         access::explain(listener, route, sketch.client)
     };
+    let is_preflight = route.is_some_and(|at| listener.route(at).answers_preflight(sketch));
+    access.authentication.take_if(|_| is_preflight);
     let now = Duration::from_micros(now_micros);
     let (mut rulings, mut former) = (Vec::new(), None);
     let outcome = match destination {
         _ if is_misdirected => RouteOutcome::Misdirected,
         _ if access.denied_by.is_some() => RouteOutcome::Denied,
+        _ if is_preflight => RouteOutcome::Local,
         None if is_ambiguous => RouteOutcome::Ambiguous,
         None => RouteOutcome::NoRoute,
         Some(Destination::Group(group)) => RouteOutcome::Group(group),
@@ -305,6 +310,9 @@ pub fn explain(
 
 /// Returns the status and the `Location` of weir's own answer.
 fn local_answer(route: Option<&Route>, sketch: &HypotheticalRequest) -> (u16, Option<String>) {
+    if route.is_some_and(|route| route.answers_preflight(sketch)) {
+        return (cors::PREFLIGHT_STATUS, None);
+    }
     let location = route
         .and_then(|route| route.redirect.as_ref()?.location(sketch))
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -347,6 +355,9 @@ fn changes_of(
     let backend = group
         .zip(pick)
         .map(|(group, at)| &*group.backends[at.index()].id);
+    let fields = sketch.fields.iter();
+    let fields = fields.map(|(name, value)| (&**name, value.as_bytes()));
+    let request = copy_request(sketch.target(), sketch.authority(), fields);
     let variables = Variables {
         client: sketch.client.map(|client| (client, 0).into()),
         certificate: sketch.certificate.as_ref(),
@@ -356,9 +367,22 @@ fn changes_of(
         group: group.map_or("", |group| &group.name),
         shard: explanation.rulings.last().map_or("", |last| &last.rule),
         backend: backend.unwrap_or(""),
+        status: explanation.answer.as_ref().map_or(200, |it| it.0),
+        request: HeadText(&request),
     };
     let levels = [of_site, of_route, of_group];
-    changes::changes(levels.into_iter().flatten(), sketch, &variables)
+    let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| *rules).collect();
+    let mut changes = changes::changes(levels.into_iter().flatten(), sketch, &variables);
+    if let Some(at) = explanation.route {
+        let route = listener.route(at);
+        changes.extend(responses::of_cors(route, sketch, &variables));
+        if group.is_some() {
+            changes.extend(responses::of_addresses(&rules, &variables));
+            changes.extend(responses::of_compression(route, &variables));
+        }
+        changes.extend(responses::of_error_pages(listener.error_pages(Some(at))));
+    }
+    changes
 }
 
 /// Follows shard rules, beginning with `first`, and returns the decision of each.

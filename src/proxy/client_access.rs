@@ -60,6 +60,11 @@ pub(super) fn check_request<D: Driver>(
             return (Passage::Refused(RouteDecision::Denied(denial)), matched);
         }
     }
+    // Browsers send no credentials with a preflight.
+    let view = HeadView::new(request, &parts.conns);
+    if route.is_some_and(|at| request.listener.route(at).answers_preflight(&view)) {
+        return (Passage::Refused(RouteDecision::Local), matched);
+    }
     (authentication::check(parts, request, route), matched)
 }
 

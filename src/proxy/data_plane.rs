@@ -41,7 +41,9 @@ impl<D: Driver> DataPlane<D> {
     /// Returns how long the worker may sleep without being late for anything, at most `most`.
     pub(super) fn time_to_next_task(&mut self, most: Duration) -> Duration {
         let parts = &self.parts;
-        let is_idle = !parts.authentications.has_results() && parts.upstreams.calls.may_sleep();
+        let is_idle = !parts.authentications.has_results()
+            && !parts.compressor.has_work()
+            && parts.upstreams.calls.may_sleep();
         let most = if is_idle { most } else { Duration::ZERO };
         let to_deadline = parts.conns.time_to_next_deadline(most);
         exchange_events::time_to_next_hedge(

@@ -52,6 +52,7 @@ use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
+use crate::changed_body::ChangedBody;
 use crate::clock::LoopTime;
 use crate::connections::is_worth_splicing;
 use crate::grpc::GrpcCall;
@@ -123,6 +124,8 @@ pub(super) struct Exchange {
     pub(super) grpc: Option<GrpcCall>,
     pub(super) request: Body,
     pub(super) response: Body,
+    /// What the client gets in place of the content of `response`, if that differs.
+    pub(super) changed_body: Option<Box<ChangedBody>>,
     /// Number of interim responses so far.
     pub(super) interims: u32,
     /// Number of times that it was sent again to the same backend, which is no retry.
@@ -336,6 +339,7 @@ impl Exchange {
             grpc: None,
             request: empty_body(),
             response: empty_body(),
+            changed_body: None,
             interims: 0,
             reconnects: 0,
             persistence: Persistence::KeepAlive,

@@ -18,6 +18,7 @@ use weir_telemetry::access_log::{
 use weir_telemetry::stats::WorkerStats;
 use weir_tls::ClientCertificate;
 
+use crate::changed_body;
 use crate::clock::LoopTime;
 use crate::exchange::Exchange;
 use crate::incoming_request::IncomingRequest;
@@ -308,7 +309,7 @@ impl Exchange {
             retries: self.placement.attempts.retries(),
             bytes_received: self.bytes_received,
             bytes_sent: self.bytes_sent,
-            body_bytes_sent: self.response.bytes(),
+            body_bytes_sent: changed_body::bytes_sent(self),
             duration_micros,
             upstream_micros: match self.times.answered {
                 // The backend has not responded.

@@ -8,14 +8,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weir_balance::authentication::{AuthRefusal, AuthResult};
-use weir_balance::rules::{self, MessageRules, Variables};
+use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
+use weir_balance::rules::head::{HeadText, copy_request};
+use weir_balance::rules::{self, MessageRules, Variables, compression, cors};
+use weir_balance::site::Route;
 use weir_base::cold::unlikely;
 use weir_base::hex;
 use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
 use crate::exchange::Exchange;
-use crate::incoming_request::{IncomingRequest, RequestSource};
+use crate::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::parts::Parts;
 
 /// Maximum length of an id from a trusted proxy.
@@ -26,6 +29,10 @@ pub(super) struct RequestFacts {
     client: Option<SocketAddr>,
     host: Box<[u8]>,
     scheme: &'static str,
+    /// A copy of its head; empty unless something needs it.
+    head: Vec<u8>,
+    /// True if it is a preflight of CORS to which weir responds.
+    is_preflight: bool,
     /// The name and not the index, because the table may be replaced before the response begins.
     shard: Option<Arc<str>>,
     /// The result of its authentication, if its route has one.
@@ -42,13 +49,28 @@ impl RequestFacts {
     pub(super) fn of<D: Driver>(
         parts: &mut Parts<D>,
         request: &IncomingRequest<'_, '_, '_>,
+        exchange: &Exchange,
         shard: Option<&Arc<str>>,
     ) -> Box<RequestFacts> {
         let IncomingRequest { source, head, .. } = *request;
         let peer = parts.conns.remember_address(request.client);
         let client = parts.conns.client(request.client);
         let authentication = client.and_then(|client| client.authentication.take());
+        let route = route_of(exchange);
+        // Without a site, the error pages of the defaults may need it.
+        let needs_head = route.is_none_or(|route| route.responses.needs_request)
+            || levels_of(exchange)
+                .iter()
+                .flatten()
+                .any(|it| it.needs_request);
+        let view = HeadView::new(request, &parts.conns);
         Box::new(RequestFacts {
+            head: if needs_head {
+                copy_request(head.target(), head.authority(), head.fields())
+            } else {
+                Vec::new()
+            },
+            is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),
             client: source.client.or(peer),
             host: head.host().into(),
             scheme: source.scheme(head),
@@ -78,7 +100,8 @@ pub(super) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exch
         ..
     } = *request;
     let group = exchange.placement.group();
-    let has_rules = listener.has_rules || group.is_some_and(|group| group.rules.is_some());
+    let has_rules = listener.has_rules && exchange.site().is_none_or(|site| site.has_rules)
+        || group.is_some_and(|group| group.rules.is_some());
     has_rules || source.is_trusted && trusted_id(source, head).is_some()
 }
 
@@ -110,7 +133,14 @@ pub(super) fn id_of<'e>(exchange: &'e Exchange, digits: &'e mut [u8; 16]) -> &'e
 
 /// Applies the request rules to a head; returns the new head.
 #[cold]
-pub(super) fn edit_request(exchange: &Exchange, facts: &RequestFacts, head: Vec<u8>) -> Vec<u8> {
+pub(super) fn edit_request(
+    exchange: &Exchange,
+    facts: &RequestFacts,
+    mut head: Vec<u8>,
+) -> Vec<u8> {
+    if route_of(exchange).is_some_and(|route| route.responses.compression.is_some()) {
+        head = compression::restore_if_match(head);
+    }
     let levels = levels_of(exchange);
     let of_authentication = match &facts.authentication {
         Some(AuthResult::Admitted(changes)) => Some(changes),
@@ -123,14 +153,38 @@ pub(super) fn edit_request(exchange: &Exchange, facts: &RequestFacts, head: Vec<
     if levels.is_empty() {
         return head;
     }
-    with_variables(exchange, facts, |variables| {
+    with_variables(exchange, |variables| {
         rules::edit_request(&head, &levels, variables)
     })
 }
 
-/// Applies the response rules to a head; returns the new head.
+/// Changes the addresses in the head of a backend's response; returns the new head.
+pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
+    let levels = levels_of(exchange).into_iter().flatten();
+    if !levels.clone().any(|rules| rules.needs_request) || !AddressChanges::concern(&head) {
+        return head;
+    }
+    let backend = exchange.placement.backend().map(|backend| BackendOrigin {
+        is_tls: backend.tls.is_some(),
+        port: backend.address.socket_addr().map(|address| address.port()),
+    });
+    let levels: Vec<_> = levels.collect();
+    with_variables(exchange, |variables| {
+        AddressChanges::new(&levels, variables, backend.unwrap_or_default()).apply(&head)
+    })
+}
+
+/// Applies CORS and the response rules to a head; returns the new head.
 #[cold]
-pub(super) fn edit_response(exchange: &Exchange, facts: &RequestFacts, head: Vec<u8>) -> Vec<u8> {
+pub(super) fn edit_response(
+    exchange: &Exchange,
+    facts: &RequestFacts,
+    mut head: Vec<u8>,
+) -> Vec<u8> {
+    let settings = route_of(exchange).and_then(|route| route.responses.cors.as_ref());
+    if let Some(settings) = settings {
+        head = cors::apply(settings, request_of(exchange), facts.is_preflight, &head);
+    }
     let [listener, route, group] = levels_of(exchange);
     // If weir refuses a request, the response may also be a redirect to a login.
     let is_refused = exchange.fault.is_some();
@@ -145,21 +199,34 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &RequestFacts, head: Vec
     let of_authentication = facts.refusal().map(|refusal| &refusal.fields);
     let levels = levels
         .into_iter()
-        .filter_map(|(rules, is_error)| Some(rules?.response_changes(is_error)));
+        .filter_map(|(rules, is_error)| Some(rules?.response_changes(exchange.status, is_error)))
+        .flatten();
     let levels: Vec<_> = of_authentication.into_iter().chain(levels).collect();
     if levels.is_empty() {
         return head;
     }
-    with_variables(exchange, facts, |variables| {
+    let mut head = with_variables(exchange, |variables| {
         rules::edit_response(&head, &levels, variables)
-    })
+    });
+    if let Some(settings) = settings {
+        // A rule may have replaced Vary.
+        cors::vary_by_origin(settings, &mut head);
+    }
+    head
+}
+
+fn route_of(exchange: &Exchange) -> Option<&Route> {
+    Some(exchange.listener()?.route(exchange.route?))
+}
+
+/// Returns the head of the request as the client sent it; it is empty unless something needs it.
+pub(super) fn request_of(exchange: &Exchange) -> HeadText<'_> {
+    HeadText(exchange.facts.as_ref().map_or(&[], |facts| &facts.head))
 }
 
 /// Returns the rules of site, route and group.
 fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
-    let route = exchange
-        .route
-        .and_then(|at| Some(exchange.listener()?.route(at)));
+    let route = route_of(exchange);
     [
         exchange.site().and_then(|site| site.rules.as_deref()),
         route.and_then(|route| route.rules.as_deref()),
@@ -170,20 +237,20 @@ fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
     ]
 }
 
-fn with_variables<T>(
-    exchange: &Exchange,
-    facts: &RequestFacts,
-    edit: impl FnOnce(&Variables<'_>) -> T,
-) -> T {
-    let placement = &exchange.placement;
+/// Calls `edit` with the values of the variables. Of a request that could not be read, little is
+/// known.
+pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variables<'_>) -> T) -> T {
+    let (placement, facts) = (&exchange.placement, exchange.facts.as_deref());
     edit(&Variables {
-        client: facts.client,
+        client: facts.and_then(|facts| facts.client),
         certificate: exchange.certificate.as_deref(),
-        scheme: facts.scheme,
-        host: &facts.host,
+        scheme: facts.map_or("", |facts| facts.scheme),
+        host: facts.map_or(&[], |facts| &facts.host),
         request_id: id_of(exchange, &mut [0; 16]),
         group: placement.group().map_or("", |group| &group.name),
-        shard: facts.shard.as_deref().unwrap_or_default(),
+        shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
         backend: placement.backend().map_or("", |backend| &backend.id),
+        status: exchange.status,
+        request: request_of(exchange),
     })
 }

@@ -13,9 +13,11 @@
 mod arrivals;
 mod authentication;
 mod body_key;
+mod changed_body;
 mod client;
 mod client_access;
 mod clock;
+mod compression;
 mod connection_dump;
 mod connections;
 mod data_plane;

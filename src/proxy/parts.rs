@@ -12,6 +12,7 @@ use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
 use crate::authentication::Authentications;
+use crate::compression::Compressor;
 use crate::connections::carrier::{self, CarrierStep};
 use crate::connections::{Connections, Role, tls};
 use crate::exchange::Exchange;
@@ -32,6 +33,7 @@ pub(super) struct Parts<D> {
     pub(super) journal: Journal,
     pub(super) pressure: Pressure,
     pub(super) authentications: Authentications,
+    pub(super) compressor: Compressor,
 }
 
 impl<D: Driver> Parts<D> {

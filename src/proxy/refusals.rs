@@ -5,9 +5,9 @@ use weir_base::slab::Key;
 use weir_http::{LegacyHead, RefusalReason, rewrite_response};
 use weir_runtime::driver::Driver;
 
+use crate::changed_body::finish_head;
 use crate::exchange::{Event, ExchangeId};
 use crate::exchange_events::on_event;
-use crate::message_rules::edit_response;
 use crate::parts::Parts;
 use crate::read_buffer::{Input, ReadBuffer};
 use crate::relay::Tunnel;
@@ -77,10 +77,8 @@ pub(super) fn read_again<D: Driver>(
                     // `more` belongs before the empty line that ends the head.
                     let end = head.len() - 2;
                     head.splice(end..end, more);
-                    if let Some(exchange) = http.exchanges.at(id)
-                        && let Some(facts) = exchange.facts.as_deref()
-                    {
-                        head = edit_response(exchange, facts, head);
+                    if let Some(exchange) = http.exchanges.at(id) {
+                        head = finish_head(parts, exchange, head);
                     }
                     let input = Input::Gathered(ReadBuffer::of(&bytes));
                     http.forward_response(parts, id, key, head, input, length);

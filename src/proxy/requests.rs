@@ -23,6 +23,7 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
 use crate::authentication;
+use crate::changed_body::compressed;
 use crate::client::{
     Client, announce_end_if_due, begin_http2, buffer, check_certificate, close_idle_client,
     keep_partial, keep_rest, request_progress, resume_client, take_body,
@@ -270,7 +271,7 @@ impl Http {
         }
         if unlikely(keeps_facts(request, exchange)) {
             let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
-            exchange.facts = Some(RequestFacts::of(parts, request, shard));
+            exchange.facts = Some(RequestFacts::of(parts, request, exchange, shard));
         }
         if unlikely(exchange.facts.is_some() || !listener.trusted_proxies.is_empty()) {
             exchange.request.drop_trailers();
@@ -449,7 +450,9 @@ impl Http {
         };
         if matches!(exchange.phase, Phase::Done) {
             self.finish(parts, id);
-        } else if let Some(upstream) = exchange.placement.upstream() {
+        } else if let Some(upstream) = exchange.placement.upstream()
+            && !compressed(exchange).is_some_and(|body| body.is_full())
+        {
             parts.conns.resume_reading(upstream);
         }
     }

@@ -6,24 +6,28 @@
 //! even while tables change. They are off by default. The cookie that makes a client stick to its
 //! backend is set if the client did not send it.
 
+use std::borrow::Cow;
+
 use weir_balance::availability::{ExchangeResult, Return};
 use weir_balance::response_observer::ResponseSample;
 use weir_balance::retry_after::retry_after;
+use weir_balance::rules::{Variables, cors, page};
 use weir_balance::shard::key::RequestView;
-use weir_balance::site::RoutePosition;
-use weir_balance::table::{ErrorPage, Listener, RouteAction};
+use weir_balance::table::{Listener, RouteAction};
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
 use weir_base::fault::Fault;
+use weir_config::Template;
 use weir_http::{
     self as http, Body, Framing, LocalReply, Method, OwnField, RefusalReason, ResponseEdits,
     ResponseHead, Version,
 };
 use weir_runtime::driver::Driver;
 
+use crate::changed_body::finish_head;
 use crate::exchange::{Exchange, Persistence, Phase, response_limits};
 use crate::grpc;
-use crate::message_rules::{edit_response, id_of};
+use crate::message_rules::{edit_response, id_of, with_variables};
 use crate::parts::Parts;
 use crate::request_head::{NO_URL, Reply};
 use crate::upstreams::private;
@@ -70,7 +74,11 @@ pub(super) fn interim_response<D: Driver>(
         exchange.status = 101;
         parts.journal.capture(&mut exchange.record, head);
         parts.record_result(exchange, ExchangeResult::Answered);
-        return ResponseOutcome::Switched(write_head(exchange, head, true, &date), length);
+        let mut written = write_head(exchange, head, true, &date);
+        if let Some(facts) = exchange.facts.as_deref() {
+            written = edit_response(exchange, facts, written);
+        }
+        return ResponseOutcome::Switched(written, length);
     }
     exchange.interims += 1;
     if exchange.interims > INTERIMS_MAX {
@@ -163,11 +171,16 @@ pub(super) fn begin_response<D: Driver>(
         }
     }
     let date = parts.conns.clock.date();
-    write_head(exchange, head, false, &date)
+    let written = write_head(exchange, head, false, &date);
+    if unlikely(exchange.facts.is_some()) {
+        finish_head(parts, exchange, written)
+    } else {
+        written
+    }
 }
 
-/// Returns the head of a backend's response as the client gets it; `upgrade` if the connection is a
-/// tunnel from here on.
+/// Returns the head of a backend's response before rules change it; `upgrade` if the connection is
+/// a tunnel from here on.
 #[inline(always)]
 fn write_head(
     exchange: &Exchange,
@@ -195,24 +208,19 @@ fn write_head(
     };
     let mut written = Vec::with_capacity(head.head_len() + ADDED_BYTES);
     http::write_response(&mut written, head, &edits);
-    match unlikely(exchange.facts.as_deref()) {
-        Some(facts) if !head.is_interim() && !facts.defers_response_rules => {
-            edit_response(exchange, facts, written)
-        }
-        _ => written,
-    }
+    written
 }
 
 /// The response that the configuration gives to a request.
 pub(super) struct ConfiguredReply<'l> {
     pub(super) status: u16,
     /// Media type and text of its body.
-    pub(super) page: Option<(&'l str, &'l str)>,
+    pub(super) page: Option<(&'l str, Cow<'l, str>)>,
     location: Option<Vec<u8>>,
 }
 
 impl ConfiguredReply<'_> {
-    /// Returns the response to a request of this route. Without a route, the request is from a
+    /// Returns the response to the request of `exchange`. Without a route, the request is from a
     /// monitor or an ACME authority.
     ///
     /// # Errors
@@ -220,17 +228,29 @@ impl ConfiguredReply<'_> {
     #[cold]
     pub(super) fn of<'l>(
         listener: &'l Listener,
-        route: Option<RoutePosition>,
+        exchange: &Exchange,
         request: &impl RequestView,
     ) -> Result<ConfiguredReply<'l>, Reply> {
-        let route = route.map(|at| listener.route(at));
+        let route = exchange.route.map(|at| listener.route(at));
+        if route.is_some_and(|route| route.answers_preflight(request)) {
+            return Ok(ConfiguredReply {
+                status: cors::PREFLIGHT_STATUS,
+                page: None,
+                location: None,
+            });
+        }
         let (status, page) = match route.and_then(|route| route.action.as_ref()) {
             Some(RouteAction::Redirect(redirect)) => (redirect.status, None),
-            Some(RouteAction::Return(fixed)) => (fixed.status, fixed.page()),
+            Some(RouteAction::Return(fixed)) => {
+                let page = fixed
+                    .page()
+                    .map(|(kind, text)| (kind, render(exchange, fixed.status, kind, text)));
+                (fixed.status, page)
+            }
             _ => {
                 let own = listener.own_paths.as_ref();
                 let response = own.and_then(|own| own.response(request.path()));
-                (200, response.map(|text| ("text/plain", text)))
+                (200, response.map(|text| ("text/plain", text.into())))
             }
         };
         let redirect = route.and_then(|route| route.redirect.as_ref());
@@ -246,7 +266,7 @@ impl ConfiguredReply<'_> {
     #[cold]
     pub(super) fn write(&self, exchange: &Exchange, date: &[u8; 29]) -> Vec<u8> {
         let reply = LocalReply {
-            page: self.page,
+            page: self.page.as_ref().map(|(kind, text)| (*kind, &**text)),
             location: self.location.as_deref(),
             ..LocalReply::new(self.status, "")
         };
@@ -267,12 +287,16 @@ pub(super) fn write_reply(
         let mut pages = listener.error_pages(exchange.route).iter();
         pages.find(|page| page.status.contains(&reply.status))
     });
+    let page = page.map(|page| {
+        let (kind, text) = page.page();
+        (kind, render(exchange, reply.status, kind, text))
+    });
     let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
     let page_of_refusal = refusal.and_then(|refusal| refusal.page.as_ref());
     let reply = LocalReply {
         page: page_of_refusal
             .map(|(kind, text)| (&**kind, &**text))
-            .or(page.map(ErrorPage::page)),
+            .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
         grpc_status: exchange.grpc.map(|_| grpc::status_of(reply)),
         retry_after: reply.retry_after.or_else(|| {
             (reply.status == 503)
@@ -281,6 +305,20 @@ pub(super) fn write_reply(
         ..LocalReply::new(reply.status, &reply.detail)
     };
     write_local(exchange, reply, date)
+}
+
+/// Returns the text of a page of this media type, with the values of its variables.
+fn render<'p>(exchange: &Exchange, status: u16, kind: &str, text: &'p Template) -> Cow<'p, str> {
+    with_variables(exchange, |variables| {
+        page::render(
+            kind,
+            text,
+            &Variables {
+                status,
+                ..*variables
+            },
+        )
+    })
 }
 
 /// Returns a local response with the fields that all responses of its exchange have.

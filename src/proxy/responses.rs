@@ -31,6 +31,7 @@ use crate::requests::Http;
 use crate::response_head::{
     ConfiguredReply, ResponseOutcome, begin_response, interim_response, write_reply,
 };
+use crate::{changed_body, compression};
 
 impl Http {
     /// Handles bytes from a backend. Returns a tunnel if they open one.
@@ -242,6 +243,9 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
+        if unlikely(exchange.changed_body.is_some()) {
+            return changed_body::relay(self, parts, id, key, out, input);
+        }
         let result = exchange.response.transcode(input, &mut out);
         let legacy = exchange.response.was_legacy();
         if unlikely(exchange.grpc.is_some()) {
@@ -286,14 +290,18 @@ impl Http {
         }
     }
 
-    /// Handles a response that is fully queued: its backend's connection may serve the next
-    /// request.
+    /// Handles a response that needs nothing more of its backend, whose connection may serve the
+    /// next request.
     #[inline(always)]
-    fn response_done<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, is_clean: bool) {
+    pub(super) fn response_done<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        is_clean: bool,
+    ) {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
-        exchange.phase = Phase::Done;
         if let Some(attempt) = &exchange.placement.attempt
             && let Some(group) = exchange.placement.group()
         {
@@ -309,15 +317,12 @@ impl Http {
                 .upstreams
                 .take_back(&mut parts.conns, upstream, placement, is_reusable);
         }
-        let client = exchange.client;
-        if can_finish_early(parts, exchange) {
-            return self.finish(parts, id);
+        if unlikely(exchange.changed_body.is_some()) && compression::content_ended(parts, exchange)
+        {
+            return;
         }
-        parts.conns.set_deadline(client, exchange.client_timeout());
-        if parts.conns.is_flushed(client) {
-            self.finish(parts, id)
-        } else {
-            parts.conns.driver.expedite_completions()
+        if response_queued(parts, exchange) {
+            self.finish(parts, id);
         }
     }
 
@@ -399,7 +404,7 @@ impl Http {
             return;
         };
         let view = HeadView::new(request, &parts.conns);
-        let mut reply = match ConfiguredReply::of(request.listener, exchange.route, &view) {
+        let mut reply = match ConfiguredReply::of(request.listener, exchange, &view) {
             Ok(reply) => reply,
             Err(refusal) => return self.respond(parts, id, refusal),
         };
@@ -430,6 +435,7 @@ impl Http {
             return;
         };
         let key = exchange.client;
+        compression::send_waiting_head(parts, &mut exchange);
         end_attempts(parts, &mut exchange, fault);
         exchange.end_wait(parts.conns.clock.now.micros);
         exchange.fault = Some(fault);
@@ -532,4 +538,21 @@ impl Http {
             early,
         }))
     }
+}
+
+/// Handles a response whose last byte is queued. Returns true if its exchange can end now, and need
+/// not wait until that is sent.
+#[inline(always)]
+pub(super) fn response_queued<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+    exchange.phase = Phase::Done;
+    if can_finish_early(parts, exchange) {
+        return true;
+    }
+    let client = exchange.client;
+    parts.conns.set_deadline(client, exchange.client_timeout());
+    let is_sent = parts.conns.is_flushed(client);
+    if !is_sent {
+        parts.conns.driver.expedite_completions();
+    }
+    is_sent
 }

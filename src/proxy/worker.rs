@@ -18,6 +18,7 @@ use weir_telemetry::stats::WorkerStats;
 
 use crate::WorkerSetup;
 use crate::authentication::Authentications;
+use crate::compression::{self, Compressor};
 use crate::connection_dump::list_connections;
 use crate::connections::{Connections, streams};
 use crate::data_plane::DataPlane;
@@ -71,6 +72,7 @@ impl<D: Driver> Worker<D> {
                     pressure: Pressure::new(worker, Arc::clone(&stats), setup.gauges, &driver),
                     conns: Connections::new(driver, Arc::clone(&stats)),
                     authentications,
+                    compressor: Compressor::default(),
                 },
                 http: Http::new(),
                 relays: Relays::default(),
@@ -264,6 +266,11 @@ impl<D: Driver> EventLoop for Worker<D> {
         self.housekeeping();
         self.continue_drain();
         if unlikely(streams::has_work(&self.data_plane.parts.conns)) {
+            self.data_plane.serve_streams();
+        }
+        if unlikely(self.data_plane.parts.compressor.has_work()) {
+            // Streams bring content, and send it.
+            compression::take_turns(&mut self.data_plane.http, &mut self.data_plane.parts);
             self.data_plane.serve_streams();
         }
         let parts = &self.data_plane.parts;

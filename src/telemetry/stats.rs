@@ -240,6 +240,20 @@ pub struct WorkerStats {
     pub not_ready: Gauge,
     pub overload: OverloadStats,
     pub http2: Http2Stats,
+    pub compression: CompressionStats,
+}
+
+/// Counters of the responses that weir compresses.
+#[derive(Default)]
+pub struct CompressionStats {
+    pub gzip: Counter,
+    pub zstd: Counter,
+    /// Responses that were sent plain, because the worker had too much to compress.
+    pub skipped: Counter,
+    /// Bytes of bodies before compression.
+    pub bytes_in: Counter,
+    /// Bytes of bodies after compression.
+    pub bytes_out: Counter,
 }
 
 /// Counters of misuse and errors on HTTP/2 connections to clients and to backends.

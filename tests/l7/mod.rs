@@ -5,6 +5,7 @@ mod adaptive;
 mod authentication;
 mod bodies;
 mod bulk;
+mod compression;
 mod decisions;
 mod early;
 mod expect;

@@ -353,10 +353,11 @@ impl Settings {
 }
 
 /// Keys that an http listener of these settings leaves to its site, which has the same name.
-const OF_SITE: [&str; 9] = [
+const OF_SITE: [&str; 10] = [
     "basic_auth",
     "body",
     "body_bytes",
+    "compression",
     "error_page",
     "forward_auth",
     "limits.body_bytes",

@@ -55,17 +55,30 @@ impl PathChange {
         }
     }
 
+    /// Returns the prefix and its replacement; `None` for an expression.
+    pub(super) fn prefixes(&self) -> Option<(&str, &str)> {
+        match &self.from {
+            From::Prefix(prefix) => Some((prefix, &self.with)),
+            From::Regex(_) => None,
+        }
+    }
+
     /// Returns the new target of a request, or `None` if it stays as it is.
     #[must_use]
     pub fn apply(&self, target: &[u8]) -> Option<Vec<u8>> {
+        self.apply_with(&self.with, target)
+    }
+
+    /// Does the same as [`PathChange::apply`] with another replacement.
+    pub(crate) fn apply_with(&self, with: &str, target: &[u8]) -> Option<Vec<u8>> {
         if !target.starts_with(b"/") {
             return None;
         }
         let end = memchr::memchr(b'?', target).unwrap_or(target.len());
         let (path, query) = target.split_at(end);
         let mut new = match &self.from {
-            From::Prefix(prefix) => self.replace_prefix(path, prefix.as_bytes())?,
-            From::Regex(regex) => self.replace_whole(path, regex.as_ref()?)?,
+            From::Prefix(prefix) => Self::replace_prefix(path, prefix.as_bytes(), with)?,
+            From::Regex(regex) => Self::replace_whole(path, regex.as_ref()?, with)?,
         };
         if !is_resolved(&new) {
             return None;
@@ -80,26 +93,26 @@ impl PathChange {
         Some(new)
     }
 
-    fn replace_prefix(&self, path: &[u8], prefix: &[u8]) -> Option<Vec<u8>> {
+    fn replace_prefix(path: &[u8], prefix: &[u8], with: &str) -> Option<Vec<u8>> {
         let mut rest = match prepare(path) {
             Prepared::Plain(path) => Cow::Borrowed(path.strip_prefix(prefix)?),
             Prepared::Unusual(path) => Cow::Owned(rest_after(path, prefix)?),
         };
         // "/api" of "/api/x" replaced by "/" gives "/x".
-        if self.with.ends_with('/')
+        if with.ends_with('/')
             && let Some((b'/', after)) = decode_first(&rest)
         {
             rest = Cow::Owned(after.to_vec());
         }
-        Some([self.with.as_bytes(), &rest].concat())
+        Some([with.as_bytes(), &rest].concat())
     }
 
-    fn replace_whole(&self, path: &[u8], regex: &Regex) -> Option<Vec<u8>> {
+    fn replace_whole(path: &[u8], regex: &Regex, with: &str) -> Option<Vec<u8>> {
         let mut view = vec![0; path.len()];
         let path = normalise(path, &mut view)?;
         let groups = regex.captures(path)?;
-        let mut new = Vec::with_capacity(path.len() + self.with.len());
-        let mut parts = self.with.split('$');
+        let mut new = Vec::with_capacity(path.len() + with.len());
+        let mut parts = with.split('$');
         new.extend_from_slice(parts.next().unwrap_or_default().as_bytes());
         for part in parts {
             let rest = match part.as_bytes() {
@@ -125,13 +138,18 @@ impl PathChange {
 
 /// Appends a capture group, percent-encoded for the path or for the query.
 fn write_group(out: &mut Vec<u8>, groups: &Captures<'_>, group: usize) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     let others: &[u8] = if out.contains(&b'?') {
         b"-._~"
     } else {
         b"-._~!$&'()*+,;=:@/"
     };
     let bytes = groups.get(group).map_or(&b""[..], |found| found.as_bytes());
+    write_encoded(out, bytes, others);
+}
+
+/// Appends bytes percent-encoded, apart from letters, digits and `others`.
+pub(crate) fn write_encoded(out: &mut Vec<u8>, bytes: &[u8], others: &[u8]) {
+    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for byte in bytes {
         if byte.is_ascii_alphanumeric() || others.contains(byte) {
             out.push(*byte)

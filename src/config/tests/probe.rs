@@ -109,8 +109,8 @@ fn mistakes_are_named() {
          expect = [\"200-399\"]",
     );
     check_error(
-        "kind = \"http\"\nexpect = [\"2xx\"]\n",
-        "11:11: group[app].check.expect[#1]: \"2xx\" is neither a status nor a range; fix: write \
+        "kind = \"http\"\nexpect = [\"two\"]\n",
+        "11:11: group[app].check.expect[#1]: \"two\" is neither a status nor a range; fix: write \
          \"200\" or \"200-399\"; a text belongs into body (HTTP) or dialogue (TCP)",
     );
     check_error(

@@ -1,6 +1,6 @@
 //! Mistakes in rules for requests and responses, and in responses of weir itself.
 
-use super::{Source, errors, load_source};
+use super::{Source, errors, load_source, sound};
 
 /// Returns the mistakes in a site with these lines.
 fn mistakes(lines: &str) -> Vec<String> {
@@ -80,7 +80,7 @@ fn each_mistake_in_a_rule_has_a_fix() {
         ),
         (
             "[[site.route]]\nredirect = { status = 304, host = \"a\" }",
-            "write 301, 302, 307",
+            "write 301, 302, 303, 307",
         ),
         (
             "[[site.route]]\nreturn = { status = 700 }",
@@ -111,4 +111,102 @@ fn expression_may_ignore_letter_case() {
     let found = mistakes("[[site.route]]\npath_regex = \"(?i)^/chat$\"\nreturn = { status = 99 }");
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].contains("99 is out of range"));
+}
+
+#[test]
+fn first_mistakes_with_compression_cors_and_variables_have_a_fix() {
+    for (lines, wanted) in [
+        ("gzip = true", "write compression"),
+        ("compression = \"gzip\"", "write compression = true"),
+        ("compression.algorithms = \"br\"", "\"zstd\", \"gzip\""),
+        ("compression.types = \"text/html text/css\"", "write a list"),
+        ("compression.types = []", "nothing is compressed"),
+        ("cors = true", "write cors = { origins = ["),
+        ("cors.origins = \"a.org\"", "write \"https://a.org\""),
+        (
+            "cors.origins = \"https://a.org/\"",
+            "write \"https://a.org\"",
+        ),
+        ("cors.origins = \"https://*a.org\"", "has a '*' outside"),
+        (
+            "cors = { origins = \"*\", credentials = true }",
+            "list the origins",
+        ),
+        ("cors.allow_origins = \"*\"", "write origins"),
+        (
+            "request.set_header = \"X-A: $http_origin\"",
+            "write {http_origin}",
+        ),
+        (
+            "request.set_header = \"X-A: %[src]\"",
+            "write {client_address}",
+        ),
+        (
+            "request.set_header = \"X-A: {http_X-B}\"",
+            "write {http_x_b}",
+        ),
+        ("request.set_header = \"X-A: {status}\"", "is not known yet"),
+        (
+            "request.replace_path = { prefix = \"/\", with = \"/{host}/\" }",
+            "cannot have variables",
+        ),
+        (
+            "[[site.route]]\nredirect.host = \"$host:8443\"",
+            "write {host}",
+        ),
+        (
+            "[[site.route]]\nredirect.host = \":8443\"",
+            "write \"{host}:8443\"",
+        ),
+        (
+            "[[site.route]]\nredirect.host = \"{host}/a\"",
+            "write it like",
+        ),
+        (
+            "[[site.route]]\nredirect.host = \"{backend}\"",
+            "use {host} or",
+        ),
+        ("proxy_redirect = false", "write response.replace_location"),
+        (
+            "response.replace_location = { prefix = \"http://a/\", with = \"/b\" }",
+            "write with = \"/b/\"",
+        ),
+        ("response.rule = { when.status = 404 }", "add set_header"),
+        (
+            "response = { when.status = 4040, set_header = \"A: b\" }",
+            "out of range",
+        ),
+        (
+            "response = { when = 404, set_header = \"A: b\" }",
+            "write when = { status",
+        ),
+    ] {
+        let found = mistakes(lines);
+        assert!(
+            found.len() == 1 && found[0].contains(wanted),
+            "{lines}: {found:#?}"
+        );
+    }
+}
+
+#[test]
+fn settings_for_responses_that_probably_do_not_work_are_warnings() {
+    for (lines, wanted) in [
+        (
+            "error_page = { status = 502, body = \"{request-id}\" }",
+            "write {request_id}",
+        ),
+        ("response.when.status = 404", "holds only for"),
+        (
+            "[[site.route]]\nmethod = \"PUT\"\ncors.origins = \"*\"",
+            "add \"OPTIONS\"",
+        ),
+    ] {
+        let config = sound(&format!("[[site]]\nbackends = \"[::1]:2\"\n{lines}"));
+        let mut texts = config
+            .warnings
+            .iter()
+            .map(|it| format!("{} {}", it.what, it.fix));
+        assert!(texts.any(|text| text.contains(wanted)), "{lines}");
+    }
 }

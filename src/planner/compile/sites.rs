@@ -6,11 +6,11 @@ use weir_balance::authentication::AuthRules;
 use weir_balance::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::redirect::RedirectTarget;
 use weir_balance::rules::MessageRules;
-use weir_balance::site::{Route, RouteLimits, Site};
+use weir_balance::site::{Route, RouteLimits, RouteResponses, Site};
 use weir_config::{
     Config, DestinationRef, FixedResponse, GroupRef, ListenerConfig, Protocol, Redirect,
     RequestRules, RouteAction, RouteConfig, RouteTimeouts, Scheme, ShardKeySource, SiteAccessLog,
-    SiteCertificate, SiteConfig,
+    SiteCertificate, SiteConfig, Switch,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
@@ -178,6 +178,7 @@ fn closed(site: &Site) -> Site {
         destination: None,
         redirect: None,
         rules: None,
+        responses: RouteResponses::default(),
         limits: None,
         access: None,
         authentication: None,
@@ -247,14 +248,17 @@ fn site_of(
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
     let access = access::of_site(site, &registry.client_limits);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
+    let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
     Site {
         config: Arc::clone(site),
         matcher: RouteSet::new(None, &rules),
         has_rules: authenticates
             || of_site.is_some()
-            || routes.iter().any(|route| route.rules.is_some()),
+            || routes
+                .iter()
+                .any(|route| route.rules.is_some() || route.responses.needs_request),
         rules: of_site,
-        has_access_rules: authenticates || restricts,
+        has_access_rules: authenticates || restricts || has_cors,
         log: match (&site.access_log, routes.last()) {
             (Some(SiteAccessLog::Off), _) => SiteLog::Off,
             (Some(SiteAccessLog::File(_)), Some(rest)) => SiteLog::Own(rest.account.serial),
@@ -285,6 +289,7 @@ fn https_redirect(
         redirect: Some(RedirectTarget::to_https(port)),
         // Passwords must not be asked for without TLS.
         authentication: None,
+        responses: RouteResponses::default(),
         ..route_of(site, &route, name, Some(&action), subsets, registry)
     }
 }
@@ -318,6 +323,7 @@ fn route_of(
             _ => None,
         },
         rules: MessageRules::new(&route.request, &route.response),
+        responses: responses_of(site, route, action),
         limits: (limits != RouteLimits::default()).then_some(limits),
         body_bytes_max: route.limits.unwrap_or(site.limits).body_bytes_max(),
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
@@ -325,6 +331,24 @@ fn route_of(
         authentication: authentication.map(|method| Arc::new(AuthRules::new(method, shared))),
         account: registry.claim_route(&site.name, &name),
         name,
+    }
+}
+
+fn responses_of(
+    site: &SiteConfig,
+    route: &RouteConfig,
+    action: Option<&RouteAction>,
+) -> RouteResponses {
+    let compression = Switch::in_effect(route.compression.as_ref(), site.compression.as_ref());
+    let cors = Switch::in_effect(route.cors.as_ref(), site.cors.as_ref());
+    let mut pages = route.error_pages.iter().chain(&site.error_pages);
+    RouteResponses {
+        compression: compression.cloned(),
+        cors: cors.cloned(),
+        needs_request: compression.is_some()
+            || cors.is_some()
+            || pages.any(|page| page.intercept || page.body.parts().is_some())
+            || matches!(action, Some(RouteAction::Return(fixed)) if fixed.body.parts().is_some()),
     }
 }
 

@@ -1,9 +1,11 @@
 //! What rules change in a request and in its response.
 
-use weir_balance::rules::{MessageRules, Variables, edit_request, edit_response};
+use weir_balance::rules::{MessageRules, ResponseChanges, Variables, edit_request, edit_response};
 use weir_config::without_credential;
 
 use super::HypotheticalRequest;
+
+pub(super) const EMPTY_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 
 /// What the rules of a listener, a route or a group change in a request and its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +14,8 @@ pub struct RuleChanges {
     pub by: String,
     /// Lines of the head that are removed (`- ...`) and added (`+ ...`).
     pub request: Vec<String>,
-    /// The same for the response, of which only the names of removed headers are known.
+    /// The same for the response, of which only the names of removed headers are known. Other
+    /// lines describe changes that depend on the response.
     pub response: Vec<String>,
 }
 
@@ -38,20 +41,38 @@ pub(super) fn changes<'r>(
         let after = edit_request(&head, &[&rules.request], variables);
         let request = difference(&head, &after);
         head = after;
-        let empty = b"HTTP/1.1 200 OK\r\n\r\n";
-        let added = edit_response(empty, &[&rules.response], variables);
-        let removed = rules.response.removed().map(|name| format!("- {name}"));
+        let response = rules.response.iter();
         RuleChanges {
             by,
             request,
-            response: removed.chain(difference(empty, &added)).collect(),
+            response: response.flat_map(|it| lines_of(it, variables)).collect(),
         }
     });
     changes.collect()
 }
 
+/// Returns the lines that a rule removes from a response and adds to it, with its condition.
+fn lines_of(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec<String> {
+    let ranges = changes.when.as_ref().map_or(&[][..], |when| &when.status);
+    let variables = Variables {
+        status: ranges.first().map_or(variables.status, |range| range.0),
+        ..*variables
+    };
+    let added = edit_response(EMPTY_RESPONSE, &[&changes.fields], &variables);
+    let removed = changes.fields.removed().map(|name| format!("- {name}"));
+    let lines = removed.chain(difference(EMPTY_RESPONSE, &added));
+    if ranges.is_empty() {
+        return lines.collect();
+    }
+    let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+    let ranges = ranges.join(", ");
+    lines
+        .map(|line| format!("{line} (for status {ranges})"))
+        .collect()
+}
+
 /// Returns the lines that are only in one of two heads, without the credentials that rules add.
-fn difference(before: &[u8], after: &[u8]) -> Vec<String> {
+pub(super) fn difference(before: &[u8], after: &[u8]) -> Vec<String> {
     let [before, after] = [before, after].map(|head| {
         let text = String::from_utf8_lossy(head).into_owned();
         text.lines().map(str::to_owned).collect::<Vec<_>>()

@@ -171,10 +171,57 @@ fn explanation_shows_what_each_rule_changes_and_what_weir_answers() {
         .into_iter()
         .map(|it| (it.by, it.request, it.response));
     let wanted = wanted.map(|(by, request, response)| (by.to_owned(), request, response));
-    assert_eq!(found.collect::<Vec<_>>(), wanted);
+    let found: Vec<_> = found.collect();
+    assert_eq!(found[..3], wanted);
+    let restored = [
+        "Location and Refresh: / becomes /api/",
+        "Path of cookies: / becomes /api/",
+    ];
+    assert!(matches!(&found[3..], [(_, _, lines)] if *lines == restored));
     let moved = on(&table, "web", &to("a", "/old"));
     assert_eq!(moved.outcome, RouteOutcome::Local);
     assert_eq!(moved.answer, Some((302, Some("http://b/old".to_owned()))));
+}
+
+#[test]
+fn explanation_shows_cors_compression_pages_and_conditions() {
+    let text = r#"
+        [[listener]]
+        name = "web"
+        address = "127.0.0.1:80"
+        [[site]]
+        backends = "10.0.0.1:80"
+        compression.types = "text/*"
+        cors = { origins = "https://b", methods = "PUT", headers = "X-A" }
+        error_page = { status = 502, body = "later", intercept = true }
+        response = { when.status = [404, "5xx"], set_header = "X-From: {http_origin}" }
+    "#;
+    let config = weir_config::load(text, "test").unwrap();
+    let mut registry = Registry::new(1);
+    let table = plan(&config, &Resolved::default(), Epoch(1), &mut registry).table;
+    let mut sketch = to("a", "/");
+    let fields = [
+        ("Origin", "https://b"),
+        ("Accept-Encoding", "gzip"),
+        ("Access-Control-Request-Method", "PUT"),
+    ];
+    sketch.fields = fields.map(|(name, it)| (name.into(), it.into())).into();
+    let changes = on(&table, "web", &sketch).changes.into_iter();
+    let lines: Vec<_> = changes.flat_map(|it| it.response).collect();
+    let expected = [
+        "+ X-From: https://b (for status 404, 500-599)",
+        "+ Vary: Origin",
+        "+ Access-Control-Allow-Origin: https://b",
+        "+ Vary: Accept-Encoding (for text/*)",
+        "+ Content-Encoding: gzip (for these types, from 1024 bytes on)",
+        "replaces the body of 502 of weir, and of backends unless it is JSON",
+    ];
+    assert_eq!(lines, expected);
+    sketch.method = "OPTIONS".into();
+    let preflight = on(&table, "web", &sketch);
+    assert_eq!(preflight.answer, Some((204, None)));
+    let allowed = "+ Access-Control-Allow-Methods: PUT".to_owned();
+    assert!(preflight.changes[1].response.contains(&allowed));
 }
 
 #[test]

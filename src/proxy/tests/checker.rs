@@ -9,6 +9,7 @@ use weir_balance::limit::Limited;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_runtime::driver::Driver;
 
+use crate::tests::decoder::decoded;
 use crate::tests::message::Message;
 use crate::tests::network::Link;
 use crate::tests::peers::Client;
@@ -151,9 +152,10 @@ fn check_response(request: &Request, response: &Message) {
         _ => response_bytes(request.id),
     };
     let expected = content(request.id, !request.is_upgrade, length);
-    let is_complete = response.body.len() == length;
+    let body = decoded(response);
+    let is_complete = body.len() == length;
     assert!(is_complete || !response.is_whole, "{request:?} was cut");
-    let is_same = expected.starts_with(&response.body);
+    let is_same = expected.starts_with(&body);
     assert!(is_same, "{request:?}: other bytes");
 }
 

@@ -1,10 +1,10 @@
 //! Random schedules: clients, backends, network and tables are drawn from a seed.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use weir_config::{Config, GroupProtocol};
+use weir_config::{Bytes, Compression, Config, GroupProtocol, Switch};
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_http::h2::Http2Settings;
 
@@ -62,6 +62,20 @@ fn configs(listener: &str, protocol: &str) -> Vec<Config> {
     let all = all.iter().chain(&limited);
     all.map(|(backends, limits, more)| load(&config((listener, protocol), backends, limits, more)))
         .collect()
+}
+
+/// Returns the same configurations with compression, except for one.
+fn compressing(configs: &[Config]) -> Vec<Config> {
+    let compression = Arc::new(Compression {
+        length_min: Bytes(1),
+        ..Compression::default()
+    });
+    let mut configs = configs.to_vec();
+    for (_, config) in configs.iter_mut().enumerate().filter(|(at, _)| *at != 2) {
+        let site = Arc::make_mut(&mut config.sites[0]);
+        site.compression = Some(Switch::On(Arc::clone(&compression)));
+    }
+    configs
 }
 
 /// Number of configurations, at the beginning of the list, without limits that make requests wait.
@@ -251,6 +265,25 @@ fn simulated_http_with_closed_connections_repeats_requests() {
 fn simulated_http_with_faults_mixes_and_repeats_nothing() {
     for_seeds("simulated_http_with_faults", 200, |seed| {
         run_http(seed, Rule::FOUL, Failures::Any, &CONFIGS);
+    });
+}
+
+#[test]
+fn simulated_compression_changes_no_content_and_no_promise() {
+    let configs = [&CONFIGS, &HTTP2, &SECURE].map(|configs| compressing(configs));
+    let cases = [
+        (Rule::ROUGH, Failures::None, 0),
+        (Rule::FAIR, Failures::None, 0),
+        (Rule::ROUGH, Failures::Unrepeatable, 0),
+        (Rule::ROUGH, Failures::Unanswered, 0),
+        (Rule::FOUL, Failures::Any, 0),
+        (Rule::ROUGH, Failures::None, 1),
+        (Rule::FOUL, Failures::Any, 1),
+        (Rule::FOUL, Failures::Any, 2),
+    ];
+    for_seeds("simulated_compression", 320, |seed| {
+        let (rule, may_fail, kind) = cases[seed as usize % cases.len()];
+        run_http(seed, rule, may_fail, &configs[kind]);
     });
 }
 

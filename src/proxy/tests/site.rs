@@ -25,8 +25,10 @@ pub(super) fn millis(count: u64) -> Duration {
 }
 
 /// Keys that belong to the site and not to its listener.
-const OF_SITE: [&str; 8] = [
+const OF_SITE: [&str; 10] = [
     "basic_auth",
+    "compression",
+    "cors",
     "error_page",
     "forward_auth",
     "limits.body_bytes",

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use weir_http::h2::{Connection, ErrorCode, Http2Settings, Room, StreamEvent, StreamId};
 
+use crate::tests::message::{Message, Reader};
 use crate::tests::peers::{Act, Ending};
 use crate::tests::site::{
     Caller, WEB, ending, millis, reply, request, request_with, respond, send, text,
@@ -20,7 +21,7 @@ pub(super) struct Browser {
     /// Number of received bytes that were read.
     read: usize,
     /// The HTTP/1.1 form of what arrived on each stream, and whether it is complete.
-    responses: BTreeMap<StreamId, (String, bool)>,
+    responses: BTreeMap<StreamId, (Vec<u8>, bool)>,
     /// The order in which responses were completed.
     order: Vec<StreamId>,
     resets: Vec<ErrorCode>,
@@ -109,7 +110,7 @@ impl Browser {
                         is_end,
                     } => {
                         let response = self.responses.entry(stream).or_default();
-                        response.0 += std::str::from_utf8(bytes).expect("text");
+                        response.0.extend_from_slice(bytes);
                         response.1 = is_end;
                         if is_end {
                             self.order.push(stream);
@@ -131,9 +132,22 @@ impl Browser {
 
     /// Returns a complete response in its HTTP/1.1 form.
     pub(super) fn text(&self, id: StreamId) -> &str {
-        let (text, is_end) = &self.responses[&id];
+        let (bytes, is_end) = &self.responses[&id];
+        let text = std::str::from_utf8(bytes).expect("text");
         assert!(is_end, "{text}");
         text
+    }
+
+    /// Returns a complete response whose body need not be text.
+    pub(super) fn message(&self, id: StreamId) -> Message {
+        let mut reader = Reader::default();
+        reader.feed(&self.responses[&id].0);
+        while reader.next(0).is_some() {}
+        reader
+            .messages
+            .pop()
+            .filter(|it| it.is_whole)
+            .expect("a whole response")
     }
 
     /// Returns status and body of a complete response.

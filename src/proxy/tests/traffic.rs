@@ -94,7 +94,9 @@ fn request(rng: &mut SeededRng, next_id: &mut u64) -> Request {
 /// Returns how a client sends a request.
 fn send(rng: &mut SeededRng, request: &mut Request, number: usize) -> Vec<Act> {
     let (method, target) = (request.method, request.target());
-    let mut head = format!("{method} {target} HTTP/1.1\r\nHost: h\r\n");
+    let coding = ["gzip", "zstd", "identity"][request.id as usize % 3];
+    let mut head =
+        format!("{method} {target} HTTP/1.1\r\nHost: h\r\nAccept-Encoding: {coding}\r\n");
     if request.is_upgrade {
         request.body_bytes = rng.below(40_000) as usize;
         head.push_str("Connection: upgrade\r\nUpgrade: echo\r\n\r\n");
@@ -175,7 +177,7 @@ pub(super) fn respond(
             b"HTTP/1.1 103 Early Hints\r\nLink: </x>\r\n\r\n".to_vec(),
         ));
     }
-    let mut head = format!("HTTP/1.1 200 OK\r\nx-id: {id}\r\n");
+    let mut head = format!("HTTP/1.1 200 OK\r\nx-id: {id}\r\nContent-Type: text/plain\r\n");
     let body = content(id, true, response_bytes(id));
     let closes = rng.percent(10);
     let is_until_close = closes && rng.percent(50);

@@ -10,6 +10,7 @@
 //! whole microseconds, and a value equal to a bound counts in the next bucket.
 
 mod cluster;
+mod compression;
 mod control;
 mod entities;
 mod groups;
@@ -28,6 +29,7 @@ use weir_state::{Backend, Group, Listener};
 
 pub use crate::exposition::cluster::ClusterFacts;
 use crate::exposition::cluster::cluster;
+use crate::exposition::compression::compression;
 use crate::exposition::control::node;
 use crate::exposition::entities::{LISTENER_BOUNDS, backends, lines_of, listeners};
 use crate::exposition::groups::groups;
@@ -180,6 +182,7 @@ pub fn render(facts: &MetricsSnapshot<'_>, parts: PageParts) {
     phases(&mut page, facts.workers);
     overload(&mut page, facts.workers);
     http2(&mut page, facts.workers);
+    compression(&mut page, facts.workers);
     listeners(&mut page, &facts.listeners);
     groups(&mut page, &facts.groups);
     let lines = lines_of(&facts.backends, facts.detail);

@@ -102,6 +102,13 @@ const LEFT_OUT: [(&str, &[&str]); 7] = [
         &["weir_worker_io_uring"],
     ),
     (
+        "what compression saves; a busy worker shows in its CPU time",
+        &[
+            "weir_compression_bytes_total",
+            "weir_compression_responses_total",
+        ],
+    ),
+    (
         "details of HTTP/2, for troubleshooting",
         &[
             "weir_http2_abuse_total",

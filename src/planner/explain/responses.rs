@@ -1,0 +1,67 @@
+//! What CORS, compression, error pages and changed addresses do to the response to a request.
+
+use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
+use weir_balance::rules::{MessageRules, Variables, compression, cors};
+use weir_balance::site::Route;
+use weir_config::ErrorPage;
+
+use super::HypotheticalRequest;
+use super::changes::{EMPTY_RESPONSE, RuleChanges, difference};
+
+pub(super) fn of_cors(
+    route: &Route,
+    sketch: &HypotheticalRequest,
+    variables: &Variables<'_>,
+) -> Option<RuleChanges> {
+    let settings = route.responses.cors.as_ref()?;
+    let is_preflight = route.answers_preflight(sketch);
+    let head = cors::apply(settings, variables.request, is_preflight, EMPTY_RESPONSE);
+    let mut lines = difference(EMPTY_RESPONSE, &head);
+    if !lines.iter().any(|line| line.contains("Allow-Origin")) {
+        lines.push("no Access-Control headers: the request has no Origin among origins".into());
+    }
+    of_response("cors", lines)
+}
+
+pub(super) fn of_addresses(
+    levels: &[&MessageRules],
+    variables: &Variables<'_>,
+) -> Option<RuleChanges> {
+    let changes = AddressChanges::new(levels, variables, BackendOrigin::default());
+    of_response("the replacement of addresses", changes.describe())
+}
+
+pub(super) fn of_compression(route: &Route, variables: &Variables<'_>) -> Option<RuleChanges> {
+    let settings = route.responses.compression.as_ref()?;
+    let types = settings.types.join(", ");
+    let encoding = match compression::accepted(settings, variables.request).first() {
+        Some(coding) => {
+            let (name, length) = (coding.name(), settings.length_min.0);
+            format!("+ Content-Encoding: {name} (for these types, from {length} bytes on)")
+        }
+        None => "not compressed: the request has no Accept-Encoding among algorithms".to_owned(),
+    };
+    let vary = format!("+ Vary: Accept-Encoding (for {types})");
+    of_response("compression", vec![vary, encoding])
+}
+
+pub(super) fn of_error_pages(pages: &[ErrorPage]) -> Option<RuleChanges> {
+    let lines = pages.iter().map(|page| {
+        let statuses: Vec<String> = page.status.iter().map(u16::to_string).collect();
+        let origin = if page.intercept {
+            "of weir, and of backends unless it is JSON"
+        } else {
+            "of weir, but not of backends"
+        };
+        format!("replaces the body of {} {origin}", statuses.join(", "))
+    });
+    of_response("error_page", lines.collect())
+}
+
+fn of_response(by: &str, response: Vec<String>) -> Option<RuleChanges> {
+    (!response.is_empty()).then(|| RuleChanges {
+        by: by.to_owned(),
+        request: Vec::new(),
+        response,
+    })
+}

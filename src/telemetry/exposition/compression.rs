@@ -1,0 +1,38 @@
+//! Metrics of the compression of responses.
+
+use std::sync::Arc;
+
+use crate::counter::Counter;
+use crate::exposition::page::{MetricKind, MetricsWriter};
+use crate::stats::{CompressionStats, WorkerStats};
+
+type CompressionCount = fn(&CompressionStats) -> &Counter;
+
+pub(super) fn compression(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
+    let mut family = |name, help, label, counts: &[(&str, CompressionCount)]| {
+        page.family(name, MetricKind::Counter, help);
+        for (value, count) in counts {
+            let each = workers.iter().map(|it| count(&it.compression).read());
+            page.sample_by("", label, value, each.sum());
+        }
+    };
+    family(
+        "weir_compression_responses_total",
+        "Responses that were compressed, or skipped because a worker had too much to compress.",
+        "result",
+        &[
+            ("gzip", |stats| &stats.gzip),
+            ("skipped", |stats| &stats.skipped),
+            ("zstd", |stats| &stats.zstd),
+        ],
+    );
+    family(
+        "weir_compression_bytes_total",
+        "Bytes of response bodies before and after compression.",
+        "side",
+        &[
+            ("in", |stats| &stats.bytes_in),
+            ("out", |stats| &stats.bytes_out),
+        ],
+    );
+}
