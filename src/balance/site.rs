@@ -104,6 +104,12 @@ pub struct RouteAccount {
 }
 
 impl Route {
+    /// Reports whether it has rules, or other settings that change messages.
+    #[must_use]
+    pub fn changes_messages(&self) -> bool {
+        self.rules.is_some() || self.responses.needs_request
+    }
+
     /// Reports whether a request is a preflight of CORS to which weir itself responds.
     #[must_use]
     pub fn answers_preflight(&self, request: &impl RequestView) -> bool {

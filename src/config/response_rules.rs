@@ -34,7 +34,7 @@ section! {
     then check_rule
 }
 
-/// How an address in the responses of a backend is changed.
+/// The changes to one kind of address in the responses of a backend.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Replacements {
     /// The changes that rules have made to the request are reversed.

@@ -165,7 +165,7 @@ mod tests {
             ("id {request_id}, {http_x_a}.", "id *, *."),
             ("a{color:red} {{x}} {x} {", "a{color:red} {{x}} {x} {"),
             ("const {{host} = location", "const {host} = location"),
-            ("{host}{host}é{", "**é{"),
+            ("{host}{host}\u{e9}{", "**\u{e9}{"),
             ("{\"id\":\"{request_id}\"}", "{\"id\":\"*\"}"),
             ("{http_} {Host}", "{http_} {Host}"),
         ] {
@@ -176,7 +176,15 @@ mod tests {
 
     #[test]
     fn dollar_and_percent_alone_are_no_foreign_variables() {
-        for text in ["$", "%", "5$é", "%é", "100% $hostile", "$2y$10$abc", "%[é"] {
+        for text in [
+            "$",
+            "%",
+            "5$\u{e9}",
+            "%\u{e9}",
+            "100% $hostile",
+            "$2y$10$abc",
+            "%[\u{e9}",
+        ] {
             assert_eq!(refuse_foreign_variables(text), Ok(()), "{text}");
         }
     }

@@ -256,13 +256,8 @@ pub fn explain(
         Some(at) => listener.route(at).destination,
         None => listener.relay_to,
     };
-    let mut access = if is_own {
-        AccessExplanation::default()
-    } else {
-        access::explain(listener, route, sketch.client)
-    };
     let is_preflight = route.is_some_and(|at| listener.route(at).answers_preflight(sketch));
-    access.authentication.take_if(|_| is_preflight);
+    let access = access_of(listener, route, sketch);
     let now = Duration::from_micros(now_micros);
     let (mut rulings, mut former) = (Vec::new(), None);
     let outcome = match destination {
@@ -306,6 +301,22 @@ pub fn explain(
         explanation.changes = changes_of(table, listener, &explanation, sketch);
     }
     explanation
+}
+
+/// Returns the access rules that a request must pass.
+fn access_of(
+    listener: &Listener,
+    route: Option<RoutePosition>,
+    sketch: &HypotheticalRequest,
+) -> AccessExplanation {
+    if listener.owns_path(sketch.path()) {
+        return AccessExplanation::default();
+    }
+    let mut access = access::explain(listener, route, sketch.client);
+    if route.is_some_and(|at| listener.route(at).answers_preflight(sketch)) {
+        access.authentication = None;
+    }
+    access
 }
 
 /// Returns the status and the `Location` of weir's own answer.

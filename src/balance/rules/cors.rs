@@ -12,7 +12,7 @@ use crate::shard::key::RequestView;
 /// The status of the response to a preflight.
 pub const PREFLIGHT_STATUS: u16 = 204;
 
-/// Reports whether a browser asks with this request whether it may send another one.
+/// Reports whether a request is a preflight, in which a browser asks for permission.
 pub(crate) fn is_preflight(request: &impl RequestView) -> bool {
     request.method() == b"OPTIONS"
         && request.field("origin").is_some()

@@ -7,7 +7,7 @@ use super::split_line;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HeadText<'h>(pub &'h [u8]);
 
-/// What [`HeadText::edit`] does with a field.
+/// The change that [`HeadText::edit`] makes to a field.
 pub(super) enum FieldEdit {
     Keep,
     Remove,

@@ -114,8 +114,8 @@ fn expression_may_ignore_letter_case() {
 }
 
 #[test]
-fn first_mistakes_with_compression_cors_and_variables_have_a_fix() {
-    for (lines, wanted) in [
+fn first_mistakes_with_compression_and_cors_have_a_fix() {
+    check_fixes(&[
         ("gzip = true", "write compression"),
         ("compression = \"gzip\"", "write compression = true"),
         ("compression.algorithms = \"br\"", "\"zstd\", \"gzip\""),
@@ -133,6 +133,12 @@ fn first_mistakes_with_compression_cors_and_variables_have_a_fix() {
             "list the origins",
         ),
         ("cors.allow_origins = \"*\"", "write origins"),
+    ]);
+}
+
+#[test]
+fn first_mistakes_with_variables_and_conditions_have_a_fix() {
+    check_fixes(&[
         (
             "request.set_header = \"X-A: $http_origin\"",
             "write {http_origin}",
@@ -180,7 +186,12 @@ fn first_mistakes_with_compression_cors_and_variables_have_a_fix() {
             "response = { when = 404, set_header = \"A: b\" }",
             "write when = { status",
         ),
-    ] {
+    ]);
+}
+
+/// Checks that each site has one mistake, whose message contains the text.
+fn check_fixes(cases: &[(&str, &str)]) {
+    for (lines, wanted) in cases {
         let found = mistakes(lines);
         assert!(
             found.len() == 1 && found[0].contains(wanted),

@@ -249,14 +249,11 @@ fn site_of(
     let access = access::of_site(site, &registry.client_limits);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
     let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
+    let edits = routes.iter().any(Route::changes_messages);
     Site {
         config: Arc::clone(site),
         matcher: RouteSet::new(None, &rules),
-        has_rules: authenticates
-            || of_site.is_some()
-            || routes
-                .iter()
-                .any(|route| route.rules.is_some() || route.responses.needs_request),
+        has_rules: authenticates || of_site.is_some() || edits,
         rules: of_site,
         has_access_rules: authenticates || restricts || has_cors,
         log: match (&site.access_log, routes.last()) {

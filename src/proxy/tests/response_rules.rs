@@ -27,7 +27,7 @@ fn ask(world: &mut World, line: &str, fields: &str) -> Message {
     world.ask(&client, &request).unwrap()
 }
 
-/// Checks what becomes of fields in the response to a request for `path`; "" stands for no change.
+/// Checks how a field changes in the response to a request for `path`; "" stands for no change.
 fn check_changes(world: &mut World, path: &str, name: &str, cases: &[(&str, &str)]) {
     for (sent, expected) in cases {
         let response = ask(
@@ -208,7 +208,8 @@ fn prefixes_of_several_levels_are_changed_back_and_never_into_another_host() {
 
 #[test]
 fn listed_replacements_take_the_place_of_the_automatic_ones() {
-    let settings = "request.replace_path.prefix = \"/shop/\"\nresponse.replace_cookie_path = false\n\
+    let settings = "request.replace_path.prefix = \"/shop/\"\n\
+        response.replace_cookie_path = false\n\
         response.replace_cookie_domain = { prefix = \"local\", with = \"{http_x_reply}\" }\n\
         response.replace_location = [{ prefix = \"http://b:1/\", with = \"{scheme}://{host}/\" }, \
         { regex = \"^http:(.*)\", with = \"https:$1\" }]";
