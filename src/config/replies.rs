@@ -98,7 +98,8 @@ fn check_redirect(redirect: &mut Redirect, keys: &Value<'_>, reader: &mut Reader
         let what = format!("{} is not a redirect to one address", redirect.status);
         reader.error(place, what, "write 301, 302, 303, 307 or 308");
     }
-    if redirect.scheme.is_none() && redirect.host.is_none() && redirect.replace_path.is_none() {
+    let parts = ["scheme", "host", "replace_path"];
+    if parts.iter().all(|part| keys.get(part).is_none()) {
         let fix = "write scheme = \"https\", host or replace_path";
         reader.error(keys.place, "leads back to the same address", fix);
     }

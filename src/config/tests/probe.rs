@@ -104,9 +104,9 @@ fn mistakes_are_named() {
          kind = \"http\"",
     );
     check_error(
-        "kind = \"http\"\nexpect = [200]\n",
-        "11:11: group[app].check.expect[#1]: expected a string, found an integer; fix: write \
-         expect = [\"200-399\"]",
+        "kind = \"http\"\nexpect = [600]\n",
+        "11:11: group[app].check.expect[#1]: 600 is out of range; fix: write a value from 100 to \
+         599",
     );
     check_error(
         "kind = \"http\"\nexpect = [\"two\"]\n",
