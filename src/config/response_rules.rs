@@ -121,6 +121,36 @@ pub(super) fn check(rules: &mut ResponseRules, keys: &Value<'_>, reader: &mut Re
     }
 }
 
+/// The fix for a `when` that would hold for headers which are written elsewhere.
+const AS_RULE: &str = "write it with its headers as rule = { when = ..., set_header = ... }";
+
+/// Refuses `when` in the settings for all sites, because sites take over each key by itself.
+pub(super) fn check_defaults(defaults: &Value<'_>, reader: &mut Reader<'_>) {
+    if let Some(when) = defaults.get("response").and_then(|keys| keys.get("when")) {
+        let what = "would hold for the headers that sites set themselves, too";
+        reader.error(when.place, what, AS_RULE);
+    }
+}
+
+/// Refuses the `when` of a site that has taken over headers from the settings for all sites.
+pub(super) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &mut Reader<'_>) {
+    let Some(keys) = site.get("response") else {
+        return;
+    };
+    let counts = [
+        ("remove_header", rules.remove_header.len()),
+        ("set_header", rules.set_header.len()),
+        ("add_header", rules.add_header.len()),
+    ];
+    let inherited = counts
+        .iter()
+        .find(|(key, count)| *count > 0 && keys.get(key).is_none());
+    if let (Some(when), Some((key, _))) = (keys.get("when"), inherited) {
+        let what = format!("would hold for {key} of [site_defaults], too");
+        reader.error(when.place, what, AS_RULE);
+    }
+}
+
 fn changes_headers(keys: &Value<'_>) -> bool {
     let names = ["remove_header", "set_header", "add_header"];
     names.iter().any(|name| keys.get(name).is_some())

@@ -24,6 +24,7 @@ use super::macros::section;
 use super::problem::Reader;
 use super::references::ListenerRef;
 use super::replies::ErrorPage;
+use super::response_rules;
 use super::route::{self, HostPattern, RouteAction, RouteConfig};
 use super::rules::{RequestRules, ResponseRules};
 use super::site_certificate::SiteCertificate;
@@ -275,6 +276,7 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         }
     }
     if reader.key().name == SITE_DEFAULTS {
+        response_rules::check_defaults(keys, reader);
         return route::check_all(site, keys, reader);
     }
     if *site.name == *SITE_DEFAULTS {
@@ -305,6 +307,7 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     route::check_all(site, keys, reader);
     if let Some(defaults) = reader.site_defaults.clone() {
         defaults.complete(site, keys, reader);
+        response_rules::check_inherited(&site.response, keys, reader);
     }
 }
 

@@ -194,7 +194,15 @@ pub(super) fn check_relaying(
 ) {
     const HTTP: &str = "route redirect return error_page basic_auth forward_auth limits request \
                         response timeouts compression cors";
+    let defaults = &config.site_defaults;
     let without_idle = SiteConfig {
+        // A printed site has the keys of the defaults as well.
+        compression: own(&site.compression, &defaults.compression),
+        cors: own(&site.cors, &defaults.cors),
+        error_pages: own(&site.error_pages, &defaults.error_pages),
+        limits: own(&site.limits, &defaults.limits),
+        request: own(&site.request, &defaults.request),
+        response: own(&site.response, &defaults.response),
         timeouts: SiteTimeouts {
             idle: None,
             ..site.timeouts
@@ -212,5 +220,14 @@ pub(super) fn check_relaying(
         let fix = "add hosts = \"db.example.org\"; for all other connections, write group in the \
                    tcp listener";
         reader.missing(keys.place, "hosts", fix);
+    }
+}
+
+/// Returns a setting of a site, or that of an omitted key if all sites have it.
+fn own<T: Clone + Default + PartialEq>(setting: &T, of_all_sites: &T) -> T {
+    if setting == of_all_sites {
+        T::default()
+    } else {
+        setting.clone()
     }
 }

@@ -152,6 +152,8 @@ impl<'c> AddressChanges<'c> {
         let hosts = self
             .inner_host
             .map(|it| (text(it), text(self.outer_host())));
+        let domain = text(without_port(self.outer_host()));
+        let domains = self.inner_host.map(|it| (text(without_port(it)), domain));
         let paths = self.prefixes.iter();
         let paths = paths.map(|(prefix, with)| (text(with), text(prefix)));
         let mut lines = Vec::new();
@@ -164,7 +166,7 @@ impl<'c> AddressChanges<'c> {
                 (AddressRule::Listed(list), _) => list.iter().map(Substitution::texts).collect(),
                 (_, AddressKind::Location) => hosts.iter().cloned().chain(paths.clone()).collect(),
                 (_, AddressKind::CookiePath) => paths.clone().collect(),
-                (_, AddressKind::CookieDomain) => hosts.iter().cloned().collect(),
+                (_, AddressKind::CookieDomain) => domains.iter().cloned().collect(),
             };
             let pairs = pairs.iter();
             lines.extend(pairs.map(|(from, to)| format!("{name}: {from} becomes {to}")));

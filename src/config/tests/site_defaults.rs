@@ -128,3 +128,28 @@ fn route_overrides_limits_timeouts_and_pages_and_excludes_requests() {
         "{found:?}"
     );
 }
+
+#[test]
+fn condition_on_the_status_never_holds_for_headers_of_another_level() {
+    let conditional = "response = { when.status = 200, add_header = \"A: b\" }";
+    for (defaults, site, expected) in [
+        (conditional, "", "that sites set themselves"),
+        (
+            "response.set_header = \"C: d\"",
+            conditional,
+            "set_header of [site_defaults]",
+        ),
+    ] {
+        let text = format!("[site_defaults]\n{defaults}\n[[site]]\nbackends = \"[::1]:2\"\n{site}");
+        let found = errors(&text);
+        assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    }
+}
+
+#[test]
+fn relayed_site_may_repeat_the_http_keys_of_the_defaults_as_its_printed_form_does() {
+    let keys = "compression = true\nerror_page = { status = 503, body = \"a\" }";
+    let site = "[[site]]\nhosts = \"a.test\"\ntls = \"passthrough\"\nbackends = \"[::1]:2\"";
+    sound(&format!("[site_defaults]\n{keys}\n{site}\n{keys}"));
+    assert_eq!(errors(&format!("{site}\n{keys}")).len(), 2);
+}
