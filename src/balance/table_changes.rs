@@ -86,7 +86,7 @@ pub fn changed_part<'t, T>(
     before: &'t [Arc<T>],
     after: &'t [Arc<T>],
 ) -> (&'t [Arc<T>], &'t [Arc<T>]) {
-    let (start, end) = weir_config::common_ends(before, after);
+    let (start, end) = weir_config::shared_ends(before, after);
     (
         &before[start..before.len() - end],
         &after[start..after.len() - end],

@@ -99,7 +99,7 @@ pub use logs::{
 };
 pub use manual::{manual, reference};
 pub use members::{Clash, Members, MembersForm, load_members};
-pub use object_list::{ObjectList, common_ends};
+pub use object_list::{ObjectList, shared_ends};
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use print::sections_to_toml;
 pub use problem::{ConfigErrors, Problem};

@@ -16,7 +16,7 @@ pub struct ObjectList<T>(Arc<Vec<Arc<T>>>);
 /// Returns the number of objects at the start, and then at the end, that are the same `Arc` in both
 /// lists. Takes constant time for a list and its clone.
 #[must_use]
-pub fn common_ends<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (usize, usize) {
+pub fn shared_ends<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (usize, usize) {
     if std::ptr::eq(one, other) {
         return (one.len(), 0);
     }
@@ -40,7 +40,7 @@ impl<T> Clone for ObjectList<T> {
 
 impl<T: PartialEq> PartialEq for ObjectList<T> {
     fn eq(&self, other: &Self) -> bool {
-        let (start, _) = common_ends(self, other);
+        let (start, _) = shared_ends(self, other);
         self[start..] == other[start..]
     }
 }

@@ -30,7 +30,7 @@ use crate::handle::Handle;
 use crate::planning::{PlanError, PreparedTable};
 use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::store::{Content, Revision, StoreError};
-use crate::tables::Tables;
+use crate::tables::NodeTables;
 use crate::upgrade::FollowedConfig;
 use crate::yield_cpu::yield_to_workers;
 
@@ -42,9 +42,9 @@ mod lookups;
 pub(crate) mod store_sync;
 pub(crate) mod supervision;
 
-use batch::Batch;
+use batch::ChangeBatch;
 use discovery::Discovery;
-use file::ConfigFile;
+use file::ReloadedFile;
 use lookups::{EarlierLookup, Lookups};
 use store_sync::StoreSync;
 use supervision::SupervisorLink;
@@ -55,10 +55,10 @@ pub(crate) struct Changes {
     pub(crate) revision: Revision,
     pub(crate) queue: ChangeQueue,
     pub(crate) lookups: Lookups,
-    pub(crate) file: ConfigFile,
+    pub(crate) file: ReloadedFile,
     pub(crate) discovery: Discovery,
     pub(crate) store: StoreSync,
-    pub(crate) tables: Rc<RefCell<Tables>>,
+    pub(crate) tables: Rc<RefCell<NodeTables>>,
     pub(crate) handle: Handle,
     pub(crate) supervisor: SupervisorLink,
 }
@@ -76,7 +76,7 @@ pub(crate) struct ValidConfig {
 /// The origin of a change, with what it asks for.
 enum ChangeOrigin {
     /// Requests of the API.
-    Api(Batch),
+    Api(ChangeBatch),
     /// The configuration file was read again.
     Reload(Split),
     /// Another node has stored this content.
@@ -421,7 +421,7 @@ impl Changes {
     /// Answers requests that have changed nothing. If an answer depends on the content of a store
     /// that other nodes write too, the request is first evaluated against a revision that was the
     /// newest after it was received.
-    async fn reply_unchanged(&mut self, batch: Batch) {
+    async fn reply_unchanged(&mut self, batch: ChangeBatch) {
         let unsure = batch.reply_unchanged(&self.handle.snapshot(), |change| {
             !self.store.is_shared() || change.newest.is_some_and(|newest| newest <= self.revision)
         });

@@ -21,7 +21,7 @@ use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateWatch;
 use crate::change::{ChangeQueue, Snapshot};
 use crate::changes::discovery::Discovery;
-use crate::changes::file::ConfigFile;
+use crate::changes::file::ReloadedFile;
 use crate::changes::store_sync::{ReachabilityLog, StoreSync};
 use crate::changes::{Changes, ValidConfig, supervision};
 use crate::cluster::{self, CheckSharing, ClusterSocket, LimitSharing};
@@ -36,18 +36,18 @@ use crate::publisher::Publisher;
 use crate::setup::ControlSetup;
 use crate::signals::SignalSource;
 use crate::store::Following;
-use crate::supervisor::services::Services;
+use crate::supervisor::services::ControlServices;
 use crate::supervisor::upgrading::UpgradeState;
 use crate::supervisor::{LOOK_EVERY, Supervisor};
-use crate::tables::Tables;
+use crate::tables::NodeTables;
 use crate::upgrade::{InheritedState, TakeoverClaim};
 
 /// Maximum time for which the start waits for the addresses of the store's members.
 const STORE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The parts that the others are built from.
-struct CommonParts {
-    tables: Tables,
+struct StartingParts {
+    tables: NodeTables,
     handle: Handle,
     queue: ChangeQueue,
     signals: SignalSource,
@@ -62,7 +62,7 @@ struct CommonParts {
 pub(crate) async fn start(mut setup: ControlSetup) -> io::Result<(Changes, Supervisor)> {
     let mut claim = setup.claim.take();
     let mut handed = claim.as_mut().map(TakeoverClaim::take).unwrap_or_default();
-    let mut parts = CommonParts::new(&mut setup, &mut handed).await?;
+    let mut parts = StartingParts::new(&mut setup, &mut handed).await?;
     let is_takeover = claim.is_some();
     if is_takeover {
         parts.tables.limits.begin_takeover();
@@ -80,7 +80,7 @@ pub(crate) async fn start(mut setup: ControlSetup) -> io::Result<(Changes, Super
         lookups: Default::default(),
         discovery: Discovery::new(&initial.config, resolved, parts.certificates, stats.clone()),
         store: store_sync(&initial, parts.following, stats.clone()),
-        file: ConfigFile {
+        file: ReloadedFile {
             path: setup.config_path,
             split: initial.file,
             started_with: initial.config.clone(),
@@ -123,7 +123,7 @@ pub(crate) async fn start(mut setup: ControlSetup) -> io::Result<(Changes, Super
     Ok((changes, supervisor))
 }
 
-impl CommonParts {
+impl StartingParts {
     async fn new(setup: &mut ControlSetup, handed: &mut InheritedState) -> io::Result<Self> {
         let signals = SignalSource::new(setup.signals, setup.orders.take())?;
         let publisher = Publisher::new(std::mem::take(&mut setup.ends));
@@ -141,7 +141,7 @@ impl CommonParts {
         let from = (initial.config.heartbeat.as_ref(), cluster);
         let health = HealthHandle::since(&stats, before.origin, checks.clone(), from);
         let (handle, queue) = Handle::new(first, planner.view(), publisher.watch(), health.clone());
-        let tables = Tables {
+        let tables = NodeTables {
             planner,
             publisher,
             monitor: Monitor::new(cluster::name_of(cluster), &setup.worker_stats, &health),
@@ -153,7 +153,7 @@ impl CommonParts {
             awaited: None,
             logged_listeners: None,
         };
-        Ok(CommonParts {
+        Ok(StartingParts {
             tables,
             handle,
             queue: ChangeQueue::new(queue),
@@ -170,7 +170,7 @@ impl CommonParts {
         &mut self,
         setup: &mut ControlSetup,
         handed: &mut InheritedState,
-    ) -> io::Result<Services> {
+    ) -> io::Result<ControlServices> {
         let gossip = self.open_gossip(&setup.initial.config, handed).await?;
         self.tables.planner.cluster = gossip.as_ref().map(ClusterSocket::cluster);
         let context = self.api_context(setup);
@@ -186,7 +186,7 @@ impl CommonParts {
             Some(socket) => Some(HeartbeatSocket::open(socket, handed.heartbeat.take()).await?),
             None => None,
         };
-        Ok(Services {
+        Ok(ControlServices {
             interface,
             heartbeats,
             gossip,

@@ -29,13 +29,13 @@ use crate::notify::Notifier;
 use crate::publisher::{LifecyclePhase, PublishProgress};
 use crate::setup::{ExitOutcome, ReadyNode};
 use crate::signals::{ControlSignal, SignalSource};
-use crate::tables::Tables;
+use crate::tables::NodeTables;
 
 pub(crate) mod predecessor;
 pub(crate) mod services;
 pub(crate) mod upgrading;
 
-use services::Services;
+use services::ControlServices;
 use upgrading::UpgradeState;
 
 /// Interval at which the control thread checks the workers if nothing wakes it earlier: short
@@ -57,9 +57,9 @@ const DRAIN_AFTER_DEATH: Duration = Duration::from_secs(5);
 /// The state of the process.
 pub(crate) struct Supervisor {
     pub(crate) changes: ChangesLink,
-    pub(crate) tables: Rc<RefCell<Tables>>,
+    pub(crate) tables: Rc<RefCell<NodeTables>>,
     pub(crate) handle: Handle,
-    pub(crate) services: Services,
+    pub(crate) services: ControlServices,
     pub(crate) signals: SignalSource,
     pub(crate) kicks: KickWaiter,
     pub(crate) look: Interval,

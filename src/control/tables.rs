@@ -34,7 +34,7 @@ const ADOPTION_EXPECTED: Duration = Duration::from_secs(2);
 const LISTENERS_LOGGED_MAX: usize = 10;
 
 /// The planner, the channels to the workers, and everything else that follows a new table.
-pub(crate) struct Tables {
+pub(crate) struct NodeTables {
     pub(crate) planner: TablePlanner,
     pub(crate) publisher: Publisher,
     pub(crate) health: HealthHandle,
@@ -58,7 +58,7 @@ pub(crate) struct PendingEpoch {
     late: Instant,
 }
 
-impl Tables {
+impl NodeTables {
     /// Compiles a table and binds its new listeners; see [`TablePlanner::prepare`].
     pub(crate) fn prepare(
         &mut self,

@@ -21,15 +21,15 @@ use crate::yield_cpu::yield_to_workers;
 const EVALUATION_MAX: Duration = Duration::from_millis(100);
 
 /// Requests of the API that are made together.
-pub(super) struct Batch {
+pub(super) struct ChangeBatch {
     requests: Vec<Change>,
     /// For each request, the objects before it or the reason why it is refused.
     results: Vec<Result<Document, ChangeError>>,
 }
 
-impl Batch {
-    pub(super) fn new(requests: Vec<Change>) -> Batch {
-        Batch {
+impl ChangeBatch {
+    pub(super) fn new(requests: Vec<Change>) -> ChangeBatch {
+        ChangeBatch {
             requests,
             results: Vec::new(),
         }

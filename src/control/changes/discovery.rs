@@ -53,7 +53,7 @@ struct NewBackends {
 }
 
 /// Something that discovery has found.
-pub(super) enum Finding {
+pub(super) enum DiscoveryEvent {
     Certificates(Arc<TlsFiles>),
     File(BackendsFile),
     Names(Resolutions),
@@ -220,40 +220,42 @@ impl Discovery {
             .follow(&self.merged, places, &self.resolved.tls.files);
     }
 
-    /// Waits for the next finding; for one in a file of backends only if `reads_files`. Cancel safe.
-    pub(super) async fn next(&mut self, reads_files: bool) -> Finding {
+    /// Waits for the next event; for one of a file of backends only if `reads_files`. Cancel safe.
+    pub(super) async fn next(&mut self, reads_files: bool) -> DiscoveryEvent {
         let file = async {
             match &mut self.new {
                 _ if !reads_files => pending().await,
-                Some(new) => Finding::NamesOfFile((&mut new.looking).await.unwrap_or_default()),
-                None => Finding::File(self.files.next().await),
+                Some(new) => {
+                    DiscoveryEvent::NamesOfFile((&mut new.looking).await.unwrap_or_default())
+                }
+                None => DiscoveryEvent::File(self.files.next().await),
             }
         };
         tokio::select! {
-            finding = file => finding,
-            round = self.follower.next(&self.resolved) => Finding::Names(round),
-            files = self.certificates.next() => Finding::Certificates(files),
-            () = sleep_until_some(self.publish_at) => Finding::TableDue,
+            event = file => event,
+            round = self.follower.next(&self.resolved) => DiscoveryEvent::Names(round),
+            files = self.certificates.next() => DiscoveryEvent::Certificates(files),
+            () = sleep_until_some(self.publish_at) => DiscoveryEvent::TableDue,
         }
     }
 
-    /// Adopts a finding, and reports whether it needs a new table.
-    pub(super) fn apply(&mut self, finding: Finding, config: &Config) -> bool {
-        match finding {
-            Finding::Certificates(files) => self.set_certificates(files),
-            Finding::File(reading) => self.file_read(reading, config),
-            Finding::Names(round) => self.add_names(&round),
-            Finding::NamesOfFile(round) => self.new.take().is_some_and(|new| {
+    /// Adopts an event, and reports whether it needs a new table.
+    pub(super) fn apply(&mut self, event: DiscoveryEvent, config: &Config) -> bool {
+        match event {
+            DiscoveryEvent::Certificates(files) => self.set_certificates(files),
+            DiscoveryEvent::File(reading) => self.file_read(reading, config),
+            DiscoveryEvent::Names(round) => self.add_names(&round),
+            DiscoveryEvent::NamesOfFile(round) => self.new.take().is_some_and(|new| {
                 self.log_failures(&round);
                 self.set_backends(new.path, new.backends, &round, config)
             }),
-            Finding::TableDue => true,
+            DiscoveryEvent::TableDue => true,
         }
     }
 
-    /// Reports whether a finding changes the authorities or their revocation lists.
-    pub(super) fn has_other_authorities(&self, finding: &Finding) -> bool {
-        matches!(finding, Finding::Certificates(files)
+    /// Reports whether an event changes the authorities or their revocation lists.
+    pub(super) fn has_other_authorities(&self, event: &DiscoveryEvent) -> bool {
+        matches!(event, DiscoveryEvent::Certificates(files)
             if files.with_sources(Vec::new()) != self.resolved.tls.files.with_sources(Vec::new()))
     }
 

@@ -14,7 +14,7 @@ use crate::document::{Document, Family, Split};
 use crate::reload::{self, ReloadRequests};
 
 /// The configuration file as it was last read.
-pub(crate) struct ConfigFile {
+pub(crate) struct ReloadedFile {
     pub(crate) path: PathBuf,
     pub(crate) split: Split,
     pub(crate) started_with: Config,
@@ -25,7 +25,7 @@ pub(crate) struct ConfigFile {
     pub(crate) stats: Arc<ControlStats>,
 }
 
-impl ConfigFile {
+impl ReloadedFile {
     pub(super) fn document(&self) -> &Document {
         &self.split.document
     }

@@ -6,8 +6,8 @@ use std::io;
 
 use weir_config::Config;
 
-use super::batch::Batch;
-use super::discovery::Finding;
+use super::batch::ChangeBatch;
+use super::discovery::DiscoveryEvent;
 use super::lookups::EarlierLookup;
 use super::supervision::{ChangeMode, Directive};
 use super::{ChangeOrigin, Changes};
@@ -58,7 +58,7 @@ impl Changes {
         tokio::select! {
             () = self.supervisor.changed() => {}
             requests = self.queue.next(), if is_current && takes_requests => {
-                self.begin(ChangeOrigin::Api(Batch::new(requests))).await;
+                self.begin(ChangeOrigin::Api(ChangeBatch::new(requests))).await;
             }
             () = self.store.changed(), if is_current && mode == ChangeMode::Open => {
                 if let Some(content) = self.store.newer_than(self.revision, &self.handle) {
@@ -70,7 +70,7 @@ impl Changes {
                 Ok(earlier) => self.process(origin, earlier).await,
                 Err(refusal) => self.refuse(origin, refusal).await,
             },
-            finding = self.discovery.next(is_current), if mode.discovers() => self.found(finding),
+            event = self.discovery.next(is_current), if mode.discovers() => self.found(event),
         }
     }
 
@@ -99,14 +99,14 @@ impl Changes {
     }
 
     /// Publishes the present configuration with what discovery has found, if that differs.
-    pub(super) fn found(&mut self, finding: Finding) {
+    pub(super) fn found(&mut self, event: DiscoveryEvent) {
         let mode = self.supervisor.mode();
-        if mode == ChangeMode::Following && self.discovery.has_other_authorities(&finding) {
+        if mode == ChangeMode::Following && self.discovery.has_other_authorities(&event) {
             // Tunnels of a process that was replaced have no listener that would verify them again.
             let why = "authorities or revocation lists have changed".to_owned();
             self.supervisor.report_failure(why);
         }
-        if mode.is_closed() || !self.discovery.apply(finding, &self.present.config) {
+        if mode.is_closed() || !self.discovery.apply(event, &self.present.config) {
             return;
         }
         if !self.tables.borrow_mut().has_room() {

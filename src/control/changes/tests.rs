@@ -11,7 +11,7 @@ use weir_base::limits::CHANGES_MAX;
 use weir_link::worker_side::WorkerEnd;
 use weir_telemetry::stats::ControlStats;
 
-use super::discovery::Finding;
+use super::discovery::DiscoveryEvent;
 use super::supervision::ChangeStatus;
 use super::*;
 use crate::bootstrap::{self, InitialConfig};
@@ -274,7 +274,7 @@ async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
             ] {
                 let localhost = resolver::Question::Host("localhost".into(), 9);
                 let round = resolver::Resolutions::of(vec![(localhost, answer)]);
-                changes.found(Finding::Names(round));
+                changes.found(DiscoveryEvent::Names(round));
                 assert_eq!(
                     changes.handle.progress.borrow().published.to_string(),
                     epoch

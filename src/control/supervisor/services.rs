@@ -20,7 +20,7 @@ use crate::store::Store;
 const SPANS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The sockets and tasks of the control side.
-pub(crate) struct Services {
+pub(crate) struct ControlServices {
     pub(crate) interface: Interface,
     pub(crate) heartbeats: Option<HeartbeatSocket>,
     /// The connection to the other nodes of the cluster.
@@ -37,7 +37,7 @@ pub(crate) struct Services {
     pub(crate) collector: Option<JoinHandle<()>>,
 }
 
-impl Services {
+impl ControlServices {
     /// Starts to serve the admin interface, heartbeats and the cluster socket.
     pub(crate) fn listen(&mut self, handle: &Handle) {
         self.interface.answer();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::Vector;
-use weir_config::{ObjectList, common_ends};
+use weir_config::{ObjectList, shared_ends};
 
 /// The objects of one kind in the order of the configuration.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
         next: &ObjectList<C>,
         name: fn(&C) -> &Arc<str>,
     ) -> Outdated<C, T> {
-        let (start, end) = common_ends(&self.source, next);
+        let (start, end) = shared_ends(&self.source, next);
         self.source.clone_from(next);
         let mut outdated = Outdated {
             changed: BTreeMap::new(),
