@@ -53,6 +53,7 @@ use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
+use crate::changed_body::ChangedBody;
 use crate::clock::LoopTime;
 use crate::connections::is_worth_splicing;
 use crate::detached::{Detached, outlives_client};
@@ -71,6 +72,7 @@ mod times;
 
 pub(super) use exchanges::{ExchangeId, Exchanges};
 pub(super) use persistence::Persistence;
+pub(super) use times::Silence;
 use times::Times;
 
 /// Maximum length of a trailer section in bytes; a longer one is rejected.
@@ -135,6 +137,8 @@ pub(super) struct Exchange {
     pub(super) grpc: Option<GrpcCall>,
     pub(super) request: Body,
     pub(super) response: Body,
+    /// What the client gets in place of the content of `response`, if that differs.
+    pub(super) changed_body: Option<Box<ChangedBody>>,
     /// Number of interim responses so far.
     pub(super) interims: u32,
     /// Number of times that it was sent again to the same backend, which is no retry.
@@ -299,19 +303,6 @@ pub(super) enum Fallback {
     None(Fault),
 }
 
-/// The state of both sides when a deadline has passed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Silence {
-    /// True if bytes for the client are queued, because it does not read.
-    pub(super) client_busy: bool,
-    /// True if bytes for the backend are queued, because it does not read.
-    pub(super) upstream_busy: bool,
-    /// True if the connection to the backend is still being established.
-    pub(super) connecting: bool,
-    /// True if a part of a response head has arrived.
-    pub(super) answering: bool,
-}
-
 impl Exchange {
     /// Creates an exchange with a table and nothing else.
     fn new(table: PinnedTable) -> Exchange {
@@ -338,6 +329,7 @@ impl Exchange {
             grpc: None,
             request: empty_body(),
             response: empty_body(),
+            changed_body: None,
             interims: 0,
             reconnects: 0,
             persistence: Persistence::KeepAlive,

@@ -124,7 +124,7 @@ fn write_copy<D: Driver>(
     assign(parts, exchange, request, mirror.group, None);
     let lacks_facts = exchange.facts.is_none() && request.table.group(mirror.group).rules.is_some();
     if lacks_facts {
-        exchange.facts = Some(RequestFacts::of(parts, request, None));
+        exchange.facts = Some(RequestFacts::of(parts, request, exchange, None));
     }
     let written = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)
