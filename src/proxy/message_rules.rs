@@ -81,6 +81,13 @@ impl RequestFacts {
         })
     }
 
+    /// Keeps the head of the request, because the rules of a further group refer to it.
+    pub(super) fn keep_head(&mut self, head: &RequestHead<'_, '_>) {
+        if self.head.is_empty() {
+            self.head = copy_request(head.target(), head.authority(), head.fields());
+        }
+    }
+
     /// Returns the response to a client that is not authenticated.
     pub(super) fn refusal(&self) -> Option<&AuthRefusal> {
         match &self.authentication {

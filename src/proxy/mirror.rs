@@ -122,9 +122,14 @@ fn write_copy<D: Driver>(
     }));
     let own = std::mem::replace(&mut exchange.placement, placement);
     assign(parts, exchange, request, mirror.group, None);
-    let lacks_facts = exchange.facts.is_none() && request.table.group(mirror.group).rules.is_some();
+    let rules = request.table.group(mirror.group).rules.as_deref();
+    let lacks_facts = exchange.facts.is_none() && rules.is_some();
     if lacks_facts {
         exchange.facts = Some(RequestFacts::of(parts, request, exchange, None));
+    } else if let Some(facts) = &mut exchange.facts
+        && rules.is_some_and(|rules| rules.needs_request)
+    {
+        facts.keep_head(request.head);
     }
     let written = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)

@@ -107,7 +107,7 @@ fn percentage_and_routes_decide_what_is_copied() {
 #[test]
 fn copy_has_the_rules_of_its_own_group_and_not_those_of_the_serving_one() {
     let secret = "request.set_header = \"X-Secret: 1\"";
-    let marked = "request.set_header = \"X-Group: {group}\"";
+    let marked = "request.set_header = \"X-Group: {group} {http_host}\"";
     for app in [secret, ""] {
         let (mut world, mirror) = mirrored(ALL, app, marked);
         let served = world.backend(1, |_, _| vec![reply("")]);
@@ -115,7 +115,7 @@ fn copy_has_the_rules_of_its_own_group_and_not_those_of_the_serving_one() {
         let copy = &copies(&mirror)[0];
         assert_eq!(
             [copy.field("x-secret"), copy.field("x-group")],
-            [None, Some("copy")]
+            [None, Some("copy h")]
         );
         assert!(copy.field("x-forwarded-for").is_some());
         assert_eq!(copies(&served)[0].field("x-group"), None);
