@@ -37,8 +37,9 @@ use weir_control::upgrade::{self, HandedState, TakeoverClaim, TakeoverError};
 use weir_link::connection_dump::{DumpRequester, dump_channel};
 use weir_link::control_side::ControlEnd;
 use weir_link::link;
-use weir_proxy::WorkerSetup;
 use weir_proxy::shared_pool::SharedPool;
+use weir_proxy::{BufferSpace, WorkerSetup};
+use weir_runtime::buffer_files;
 use weir_runtime::cpus::{self, Topology, WorkerPlacement};
 use weir_runtime::driver::IoKind;
 use weir_runtime::kick::Kick;
@@ -92,6 +93,12 @@ pub fn check(file: &Path, print: bool) -> Exit {
     for warning in expired.chain(others).chain(directory_warnings(&config)) {
         stderr::print_line(format_args!("warning: {warning}"));
     }
+    if let Some(warning) = buffer_warning(&config) {
+        stderr::print_line(format_args!("warning: {warning}"));
+    }
+    for hint in weir_config::advice(&config) {
+        stderr::print_line(format_args!("hint: {hint}"));
+    }
     for line in host_certificates(&config, &CertificateReader::default().read_now(&config)) {
         stderr::print_line(format_args!("{line}"));
     }
@@ -106,6 +113,18 @@ pub fn check(file: &Path, print: bool) -> Exit {
     }
     stderr::print_line(format_args!("{}: valid", file.display()));
     Exit::Ok
+}
+
+/// Returns a warning if bodies may need files, but the directory for them cannot be used.
+fn buffer_warning(config: &Config) -> Option<String> {
+    let directory = &config.buffer.directory;
+    let error = (config.needs_buffer_files())
+        .then(|| buffer_files::check_directory(directory))?
+        .err()?;
+    Some(format!(
+        "cannot create files in {}: {error}; set directory in [buffer], or files_max = \"0B\"",
+        directory.display()
+    ))
 }
 
 /// Prints the reference of all configuration keys.
@@ -462,12 +481,15 @@ fn serve(
     let logs = logs::start(&initial.config, cpus.len())?;
     let mut started = Started::default();
     let busy_poll_micros = u64::from(initial.config.busy_poll_us);
+    let buffer = &initial.config.buffer;
+    let disk = buffer_files::spawn(buffer.directory.clone())?;
     let environment = WorkerEnvironment {
         io,
         busy_poll: (busy_poll_micros > 0).then(|| Duration::from_micros(busy_poll_micros)),
         traces: logs.traces,
         kick: &kick,
         gauges: &gauges,
+        buffer_space: Arc::new(BufferSpace::new(buffer, disk)),
     };
     for ((worker, cpu), sender) in (0_u16..).map(WorkerId).zip(cpus).zip(logs.senders) {
         started.spawn(worker, *cpu, sender, &environment)?;
@@ -508,6 +530,7 @@ struct WorkerEnvironment<'a> {
     traces: Option<u32>,
     kick: &'a Kick,
     gauges: &'a Arc<ResourceSampler>,
+    buffer_space: Arc<BufferSpace>,
 }
 
 /// The workers started so far, and their control-plane endpoints.
@@ -544,6 +567,7 @@ impl Started {
             gauges: Arc::clone(environment.gauges),
             stats: Arc::clone(&stats),
             shared_pool: Arc::clone(&self.shared_pool),
+            buffer_space: Arc::clone(&environment.buffer_space),
             authenticator: Arc::clone(&self.authenticator) as _,
             seed: RandomState::new().hash_one(worker.0),
         })?;

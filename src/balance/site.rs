@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_base::cold::unlikely;
 use weir_base::id::RouteSerial;
 use weir_base::ticks::Timeout;
-use weir_config::{RouteAction, RouteTimeouts, SiteConfig};
+use weir_config::{BufferLimit, RouteAction, RouteTimeouts, SiteConfig};
 use weir_telemetry::access_log::SiteLog;
 use weir_telemetry::stats::{PerWorker, StatusCounts};
 
@@ -62,6 +62,10 @@ pub struct Route {
     pub body_bytes_max: u64,
     /// Longest pause in the body of a message, on the side of the client.
     pub body_timeout: Timeout,
+    /// The setting of the route or its site; `None` if that of the group applies.
+    pub request_buffering: Option<BufferLimit>,
+    /// The setting of the route or its site; `None` if that of the group applies.
+    pub response_buffering: Option<BufferLimit>,
     pub access: Option<AccessRules>,
     pub authentication: Option<Arc<AuthRules>>,
     pub account: RouteAccount,

@@ -1,6 +1,8 @@
 //! Every fixed limit of weir in one place, with the reason for its size. Limits that an operator
 //! may want to change are configuration; these are not.
 
+use std::time::Duration;
+
 /// Size of a data buffer in bytes: enough for a head, a small body or one bulk read.
 pub const BUFFER_BYTES: usize = 16 * 1024;
 
@@ -8,6 +10,21 @@ pub const BUFFER_BYTES: usize = 16 * 1024;
 /// again, if the kernel supports such a limit. A connection may receive this much more after weir
 /// decides to pause reading or to change to splice.
 pub const RECEIVE_BYTES_MAX: usize = 4 * BUFFER_BYTES;
+
+/// Number of bytes of one buffered body that stay in memory; the rest goes to a file. A file makes
+/// a body several times as expensive, and most bodies are shorter.
+pub const BODY_MEMORY_MAX: usize = 1024 * 1024;
+
+/// Number of bytes of a buffered body that are written to its file, or read from it, together. Each
+/// time two threads wake each other.
+pub const FILE_BATCH_BYTES: usize = 256 * 1024;
+
+/// Minimum average rate, in bytes per second, at which a buffered request body must arrive.
+/// `timeouts.body` limits only pauses, so a byte a minute could keep its space for ever.
+pub const BUFFERED_RATE_MIN: u64 = 256;
+
+/// Time by which a body may fall behind [`BUFFERED_RATE_MIN`], unless `timeouts.body` is longer.
+pub const BUFFERED_RATE_GRACE: Duration = Duration::from_secs(60);
 
 /// Maximum number of workers of a node. Counters are allocated for each worker.
 pub const WORKERS_MAX: usize = 256;

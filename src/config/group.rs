@@ -9,9 +9,10 @@ use weir_base::ticks::Timeout;
 
 use super::address::{self, Network};
 use super::backend::{BackendState, Backends};
+use super::buffering::BufferLimit;
 use super::check::{AgentConfig, Check, CheckKind, LoadProbe, Scrape};
 use super::declare::Section as _;
-use super::fields::{Bytes, HOUR, KIB, MILLISECOND, MINUTE, SECOND};
+use super::fields::{Bytes, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND};
 use super::health::{BreakerConfig, Outlier, Retry};
 use super::http2::{GroupHttp2, GroupProtocol};
 use super::listener::{HEAD_BYTES, TcpKeepalive};
@@ -94,6 +95,17 @@ section! {
         /// is cut if it has begun: if it is unclear where one response ends, the next one may reach
         /// the wrong client.
         legacy_responses: bool = false;
+        /// Receive the body of a request, up to this size, before a backend gets the request. Slow
+        /// clients then occupy no worker of the application, an idempotent request can be retried
+        /// whatever its size, and a chunked body gets a Content-Length. Of a longer body this much
+        /// is received first, and the rest passes as it arrives; so does every body without this
+        /// key, or with "none". After its first minute, a body that arrives at less than 256 bytes
+        /// a second gets 408. gRPC calls and upgrades are never buffered. See also [buffer].
+        request_buffering: Option<BufferLimit>, like "100MiB";
+        /// How much of a response weir takes from a backend before a slow client has read it, so
+        /// that the backend is free for the next request. Nothing is delayed by this: clients get
+        /// each byte as soon as they can take it. The streams of an HTTP/2 client share this size.
+        response_buffering: BufferLimit = BufferLimit(Some(Bytes(MIB)));
         adaptive: Adaptive;
         /// The protocol of HTTP requests to the backends, and of health checks that have no port of
         /// their own. Load probes and metrics always use HTTP/1.1.

@@ -52,6 +52,8 @@ site.route.request.replace_path: prefix_rewrite, regex_rewrite, replace-path, re
 site.route.request.set_header: proxy_set_header, request_headers_to_add, set_header
 site.response: http-response
 site.response.set_header: response_headers_to_add
+site.request_buffering: proxy_request_buffering
+site.response_buffering: proxy_buffering
 site.timeouts.body: client_body_timeout
 site.tls.client_auth: ssl_verify_client, verify
 listener.timeouts.head: client_header_timeout, timeout http-request
@@ -64,6 +66,7 @@ listener.timeouts.tcp_keepalive: clitcpka, option clitcpka, so_keepalive
 listener.trusted_proxies: set_real_ip_from, trust_forwarded
 access_log.template: log-format, log_format
 admin: stats
+buffer.directory: client_body_temp_path, proxy_temp_path
 admin.unix: socket, unix_socket
 admin.address: bind, listen, port
 workers: concurrency, cores, nbthread, threads, worker_processes
@@ -90,6 +93,8 @@ group.proxy_protocol: send-proxy, send-proxy-v2, send_proxy
 group.request.replace_path: prefix_rewrite, regex_rewrite, replace-path, rewrite
 group.request.set_header: proxy_set_header, request_headers_to_add, set_header
 group.queue.timeout: timeout queue
+group.request_buffering: buffer_requests, option http-buffer-request, proxy_request_buffering
+group.response_buffering: buffer_responses, proxy_buffering, proxy_max_temp_file_size
 group.retries: num_retries
 group.retry.on: proxy_next_upstream, retry_on
 group.reuse: http-reuse
@@ -114,6 +119,16 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
         "HTTP/3",
         "http3, quic",
         "let clients use HTTP/2, which listeners with tls offer",
+    ),
+    (
+        "FastCGI",
+        "fastcgi, fastcgi_pass, fcgi-app, php_fastcgi, use-fcgi-app",
+        "for PHP, use a server such as Apache, nginx or FrankenPHP as the backend",
+    ),
+    (
+        "serving files",
+        "alias, file_server, root, try_files",
+        "let the application, a web server behind weir or a CDN serve them",
     ),
     (
         "compression and caching",

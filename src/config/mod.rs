@@ -5,8 +5,10 @@ mod access;
 mod acme;
 mod address;
 mod admin;
+mod advice;
 mod authentication;
 mod backend;
+mod buffering;
 mod chains;
 mod change;
 mod check;
@@ -62,8 +64,10 @@ pub use access::RateLimit;
 pub use acme::AcmeConfig;
 pub use address::{BackendAddress, HostAddress, HttpUrl, Network};
 pub use admin::{Admin, HeartbeatConfig, MetricsDetail, TokenSource};
+pub use advice::advice;
 pub use authentication::{Authentication, BasicAuth, ForwardAuth, users_in};
 pub use backend::{BACKENDS_MAX, BackendConfig, BackendState, Backends, Time};
+pub use buffering::{BufferConfig, BufferLimit};
 pub use change::{BackendChanges, ObjectChanges};
 pub use check::{
     AgentConfig, Check, CheckKind, CheckStep, CheckTls, LoadProbe, Metric, Scrape, StatusRange,
@@ -174,6 +178,7 @@ section! {
         shutdown: Shutdown;
         upgrade: Upgrade;
         overload: Overload;
+        buffer: BufferConfig;
         dns: Dns;
         tls: TlsConfig;
         acme: AcmeConfig;

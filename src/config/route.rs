@@ -13,6 +13,7 @@ use weir_base::ticks::Timeout;
 use super::access::RateLimit;
 use super::address::Network;
 use super::authentication::{self, Authentication};
+use super::buffering::BufferLimit;
 use super::declare::Section as _;
 use super::expression::RegexText;
 use super::group::RETRIES_MAX;
@@ -107,6 +108,10 @@ section! {
         timeouts: RouteTimeouts;
         /// Maximum number of retries, instead of that of the group.
         retries: Option<u32>, in 0..=RETRIES_MAX, like 0;
+        /// As for a group, and instead of the value of the site or the group.
+        request_buffering: Option<BufferLimit>, like "none";
+        /// As for a group, and instead of the value of the site or the group.
+        response_buffering: Option<BufferLimit>, like "32MiB";
         /// Use only backends of the group that have these labels, as for shard rules below.
         require: Vec<Arc<str>>, as label, distinct 32, like ["gpu", "zone=eu"];
         request: RequestRules;
@@ -315,7 +320,8 @@ fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     {
         let what = "cannot be combined with redirect or return";
         let fix = "remove it: no backend gets these requests";
-        route.refuse("require retries timeouts", keys, what, fix, reader);
+        let refused = "require retries timeouts request_buffering response_buffering";
+        route.refuse(refused, keys, what, fix, reader);
     }
     if let (Some(written), Some(_)) = (keys.get("require"), keys.get("shard")) {
         let fix = "move it to the [[shard]] section of the rule";

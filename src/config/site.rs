@@ -14,6 +14,7 @@ use super::Config;
 use super::access::RateLimit;
 use super::address::Network;
 use super::authentication::{self, Authentication};
+use super::buffering::BufferLimit;
 use super::chains::Chains;
 use super::fields::{Bytes, SECOND};
 use super::listener::{ListenerConfig, Protocol};
@@ -76,6 +77,10 @@ section! {
         /// to which the settings of [access_log] do not apply. Default: true, the log of
         /// [access_log].
         access_log: Option<SiteAccessLog>, like { path = "shop.log", format = "combined" };
+        /// As for a group, and instead of the value of the group.
+        request_buffering: Option<BufferLimit>, like "100MiB";
+        /// As for a group, and instead of the value of the group.
+        response_buffering: Option<BufferLimit>, like "32MiB";
         /// With false, clients need no authentication, although [site_defaults] asks for one.
         needs_authentication["authentication"]: bool = true;
         authentication: Option<Authentication>;

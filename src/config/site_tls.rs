@@ -193,7 +193,7 @@ pub(super) fn check_relaying(
     reader: &mut Reader<'_>,
 ) {
     const HTTP: &str = "route redirect return error_page basic_auth forward_auth limits request \
-                        response timeouts";
+                        response timeouts request_buffering response_buffering";
     let without_idle = SiteConfig {
         timeouts: SiteTimeouts {
             idle: None,

@@ -85,6 +85,7 @@ pub(crate) fn needs_restart(started: &Config, now: &Config, lasting: bool) -> Ve
         ("workers", started.workers != now.workers),
         ("io", started.io != now.io),
         ("busy_poll_us", started.busy_poll_us != now.busy_poll_us),
+        ("buffer", started.buffer != now.buffer),
         ("admin", started.admin != now.admin),
         ("heartbeat", started.heartbeat != now.heartbeat),
         ("cluster", started.cluster != now.cluster),

@@ -60,6 +60,17 @@ enum State {
     TrailerStart,
 }
 
+/// Returns the head of a chunked request, as `write_request` has written it, with a Content-Length
+/// instead.
+#[must_use]
+pub fn with_length(head: &[u8], length: u64) -> Vec<u8> {
+    let lines = head.split_inclusive(|byte| *byte == b'\n');
+    let kept = lines.filter(|line| !matches!(*line, b"Transfer-Encoding: chunked\r\n" | b"\r\n"));
+    let mut written = kept.collect::<Vec<_>>().concat();
+    written.extend(format!("Content-Length: {length}\r\n\r\n").bytes());
+    written
+}
+
 /// The state of one body in transfer.
 #[derive(Debug)]
 pub struct Body {
@@ -130,6 +141,11 @@ impl Body {
     /// that weir has set.
     pub fn drop_trailers(&mut self) {
         self.drops_trailers = true;
+    }
+
+    /// Changes the framing of what is written from now on.
+    pub fn set_output(&mut self, output: BodyFraming) {
+        self.output = output;
     }
 
     /// Accepts padded chunk sizes and bare LF, as old servers send them.

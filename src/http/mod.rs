@@ -33,7 +33,7 @@ mod target;
 mod trailers;
 mod unreadable;
 
-pub use body::{Body, BodyFraming, BodyLimits};
+pub use body::{Body, BodyFraming, BodyLimits, with_length};
 pub use encode::{
     Forwarding, OwnField, RequestEdits, ResponseEdits, TraceEdit, write_request, write_response,
 };

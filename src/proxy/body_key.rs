@@ -25,7 +25,7 @@ use crate::request_head::{
     FoundRoute, MatchedBy, RouteDecision, Routed, ShardedRoute, follow_rules,
 };
 
-const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+pub(super) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// Number of bytes that the chunk sizes may take in any body, however little content it has.
 const CHUNK_SIZES_BYTES: usize = 4096;

@@ -23,6 +23,7 @@ use weir_telemetry::overload::Shed;
 
 use crate::authentication::PendingAuthentication;
 use crate::body_key::BodyKeyScan;
+use crate::buffering;
 use crate::connections::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::connections::tls;
 use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, response_limits};
@@ -249,10 +250,13 @@ pub(super) fn take_body<D: Driver>(
 /// Sets the deadline after a part of a request has arrived, and pauses reading from the client if
 /// necessary.
 #[inline(always)]
-pub(super) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) {
+pub(super) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if unlikely(exchange.buffered.is_some()) {
+        buffering::request::send(parts, exchange);
+    }
     let client = exchange.client;
     match exchange.phase {
-        Phase::Done => return,
+        Phase::Buffering | Phase::Done => return,
         // A queued request has the deadline of the queue.
         Phase::Queued(_) if exchange.has_request() => return,
         Phase::Queued(_) => return parts.conns.pause_reading(client),
@@ -297,6 +301,7 @@ pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Excha
     if let Some(copy) = exchange.copy.take() {
         parts.conns.give_back(copy);
     }
+    buffering::request::release(parts, exchange);
     if let Some(backend) = exchange.placement.backend()
         && exchange.blames_backend()
     {

@@ -14,6 +14,7 @@
 //! its operations. Only then is it known what the kernel took of a request, and no late completion
 //! can be mistaken for one of another connection.
 
+pub(super) mod backlog;
 pub(super) mod carrier;
 pub(super) mod closing;
 mod conn;
@@ -47,6 +48,7 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Completion, Driver, Receive};
 use weir_telemetry::stats::WorkerStats;
 
+use crate::buffering::space::BufferStore;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::relay::RelaySide;
@@ -66,11 +68,13 @@ pub(super) struct Connections<D> {
     ready: Vec<Key>,
     tls: TlsQueues,
     streams: ReadyStreams,
+    /// The space for buffered bodies.
+    pub(super) store: BufferStore,
     pub(super) stats: Arc<WorkerStats>,
 }
 
 impl<D: Driver> Connections<D> {
-    pub(super) fn new(driver: D, stats: Arc<WorkerStats>) -> Connections<D> {
+    pub(super) fn new(driver: D, store: BufferStore, stats: Arc<WorkerStats>) -> Connections<D> {
         Connections {
             clock: Clock::new(&driver),
             driver,
@@ -80,6 +84,7 @@ impl<D: Driver> Connections<D> {
             ready: Vec::new(),
             tls: TlsQueues::default(),
             streams: ReadyStreams::default(),
+            store,
             stats,
         }
     }
@@ -308,6 +313,9 @@ impl<D: Driver> Connections<D> {
                 self.finish(key);
             }
             return Next::Flushed;
+        }
+        if unlikely(conn.out.has_backlog()) {
+            return backlog::send_next(self, key);
         }
         self.send_next(key);
         Next::Nothing
@@ -739,6 +747,9 @@ impl<D: Driver> Connections<D> {
     }
 
     pub(super) fn give_back_all(&mut self, mut queue: SendQueue) {
+        if let Some(backlog) = unlikely(queue.take_backlog()) {
+            backlog.release(&self.store, self.driver.buffers());
+        }
         while let Some(segment) = queue.pop() {
             self.give_back(segment);
         }

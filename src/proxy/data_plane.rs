@@ -20,7 +20,7 @@ use crate::named_handshake::continue_handshake;
 use crate::parts::Parts;
 use crate::relay::Relays;
 use crate::requests::Http;
-use crate::{authentication, exchange_events, proxy_header};
+use crate::{authentication, buffering, exchange_events, proxy_header};
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
 /// slow one can exceed it.
@@ -44,11 +44,9 @@ impl<D: Driver> DataPlane<D> {
         let is_idle = !parts.authentications.has_results() && parts.upstreams.calls.may_sleep();
         let most = if is_idle { most } else { Duration::ZERO };
         let to_deadline = parts.conns.time_to_next_deadline(most);
-        exchange_events::time_to_next_hedge(
-            &mut self.http,
-            parts.conns.clock.now.micros,
-            to_deadline,
-        )
+        let (http, now) = (&mut self.http, parts.conns.clock.now.micros);
+        let to_check = (http.slow_clients).time_to_next(&mut http.exchanges, now, to_deadline);
+        exchange_events::time_to_next_hedge(http, now, to_check)
     }
 
     /// Handles all completions, and then everything else that is due.
@@ -76,12 +74,29 @@ impl<D: Driver> DataPlane<D> {
         if unlikely(self.parts.authentications.is_waiting()) {
             authentication::take_results(&mut self.http, &mut self.parts);
         }
+        if unlikely(self.parts.conns.store.has_jobs()) {
+            self.take_file_jobs();
+        }
+        if unlikely(!self.http.slow_clients.is_empty()) {
+            buffering::response::check_clients(&mut self.http, &mut self.parts);
+        }
         exchange_events::send_hedges(&mut self.http, &mut self.parts);
         while let Some((key, next)) = self.parts.conns.next_ready() {
             self.continue_with(key, next);
         }
         if unlikely(tls::has_handshakes(&self.parts.conns)) {
             self.continue_handshakes();
+        }
+    }
+
+    /// Continues the buffered bodies whose files have been written or read.
+    #[cold]
+    fn take_file_jobs(&mut self) {
+        while let Some(job) = self.parts.conns.store.next_finished() {
+            let step = buffering::job_finished(&mut self.http, &mut self.parts, job);
+            if let Some((client, next)) = step {
+                self.continue_with(client, next);
+            }
         }
     }
 
@@ -354,6 +369,9 @@ impl<D: Driver> DataPlane<D> {
         match next {
             Next::Nothing => {}
             Next::Flushed => self.flushed(key),
+            Next::BacklogMoved => {
+                buffering::response::backlog_moved(&mut self.http, &mut self.parts, key);
+            }
             Next::Failed(error) => self.lost(key, error),
             Next::Left => self.parts.upstreams.share(&mut self.parts.conns, key),
             Next::Transfer => self.transfer(key),

@@ -36,6 +36,7 @@ use weir_base::ticks::ticks;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
+use crate::buffering;
 use crate::client::{request_progress, resume_client};
 use crate::connections::SendQueue;
 use crate::exchange::{
@@ -203,6 +204,10 @@ impl Dispatcher {
     /// Sends a second copy of the request, if another healthy backend is available and the retry
     /// budget permits it.
     pub(super) fn hedge<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+        // A buffered body is sent to one backend at a time.
+        if exchange.buffered.as_ref().is_some_and(|it| !it.is_sent()) {
+            return;
+        }
         let pooled = may_reuse(parts, exchange);
         let placement = &mut exchange.placement;
         let Some((attempt, connection)) = parts.upstreams.hedge(&parts.conns, placement, pooled)
@@ -211,10 +216,11 @@ impl Dispatcher {
         };
         let hedge = assign_connection(parts, exchange.id, placement, attempt, connection);
         exchange.other = hedge.map(Box::new);
-        if let (Some(copy), Some(other)) = (&exchange.copy, &exchange.other)
-            && let Some(upstream) = other.upstream
-        {
-            parts.conns.send_bytes(upstream, copy.bytes());
+        if let Some(upstream) = exchange.other.as_ref().and_then(|other| other.upstream) {
+            match &exchange.copy {
+                Some(copy) => parts.conns.send_bytes(upstream, copy.bytes()),
+                None => buffering::request::rewind(parts, exchange, Some(upstream)),
+            }
         }
     }
 
@@ -345,6 +351,10 @@ fn enqueue<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> Result<(
 
 /// Sends a request to the backend that was found for it, or keeps it while it waits.
 fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut request: SendQueue) {
+    if exchange.buffered.is_some() {
+        parts.conns.give_back_all(std::mem::take(&mut request));
+        buffering::request::rewind(parts, exchange, None);
+    }
     let upstream = exchange.placement.upstream();
     while let Some(segment) = request.pop() {
         match (&mut exchange.phase, upstream) {
@@ -372,6 +382,7 @@ pub(super) fn keep_copy<D: Driver>(
     let is_alone = parts.conns.is_flushed(key);
     if let Some(upstream) = parts.conns.upstream(key)
         && let Some(exchange) = upstream.exchange.and_then(|id| exchanges.at(id))
+        && exchange.buffered.is_none()
     {
         let is_stream = upstream.is_stream;
         let is_whole = is_first && is_alone && exchange.keeps_copy(upstream.reused, is_stream);

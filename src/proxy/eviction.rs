@@ -117,6 +117,7 @@ pub(super) fn relieve_pressure<D: Driver>(parts: &mut Parts<D>, relays: &mut Rel
     let (tick, conns) = (parts.conns.clock.now.tick, parts.conns.len());
     let count = parts.pressure.check(&table, tick, conns);
     streams::limit_windows(&parts.conns, parts.pressure.ends_keep_alive());
+    parts.conns.store.is_overloaded = parts.pressure.ends_keep_alive();
     if count > 0 {
         let freed = close_longest_idle(parts, relays, count, table.overload.idle_min);
         let conns = parts.conns.len();

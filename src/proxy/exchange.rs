@@ -7,6 +7,7 @@
 //!
 //! | [`Phase`] | until |
 //! |---|---|
+//! | `Buffering` | enough of the body has arrived (`request_buffering`) |
 //! | `Queued` | a backend has capacity |
 //! | `Awaiting` | the head of the final response has been queued for the client |
 //! | `Relaying` | the last byte of the response has been queued |
@@ -37,7 +38,7 @@ use std::time::Duration;
 use weir_balance::availability::{BreakerState, ExchangeResult};
 use weir_balance::queue::Ticket;
 use weir_balance::response_observer::ResponseSample;
-use weir_balance::site::{RoutePosition, Site};
+use weir_balance::site::{Route, RoutePosition, Site};
 use weir_balance::table::{Group, Listener};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -52,6 +53,7 @@ use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
+use crate::buffering::request::BufferedRequest;
 use crate::clock::LoopTime;
 use crate::connections::is_worth_splicing;
 use crate::grpc::GrpcCall;
@@ -76,6 +78,8 @@ const TRAILER_BYTES_MAX: usize = 8 * 1024;
 const RECONNECTS_MAX: u8 = 50;
 
 pub(super) enum Phase {
+    /// The body of the request is received before a backend is chosen.
+    Buffering,
     /// The request waits until a backend of its group has capacity.
     Queued(Box<QueuedRequest>),
     /// Nothing of the final response has been queued for the client.
@@ -136,6 +140,10 @@ pub(super) struct Exchange {
     /// True if the request was not sent in one piece, or is still arriving. Then `copy` is used
     /// only if the backend did not process the request.
     pub(super) is_copy_partial: bool,
+    /// The request with its body, if that is buffered. It takes the place of `copy`.
+    pub(super) buffered: Option<Box<BufferedRequest>>,
+    /// True while a check is planned whether the client is too slow for the response.
+    pub(super) has_client_check: bool,
     pub(super) status: u16,
     pub(super) fault: Option<Fault>,
     /// Why the request, or the last response to it, was refused.
@@ -342,6 +350,8 @@ impl Exchange {
             discards_request: false,
             copy: None,
             is_copy_partial: false,
+            buffered: None,
+            has_client_check: false,
             status: 0,
             fault: None,
             refusal: None,
@@ -467,7 +477,8 @@ impl Exchange {
         let may_repeat = self.may_repeat();
         // An established connection may also be untouched, if it is reset before the first byte is
         // sent.
-        let is_unprocessed = failed.untouched || failed.refused && self.copy.is_some();
+        let is_kept = self.copy.is_some() || self.buffered.is_some();
+        let is_unprocessed = failed.untouched || failed.refused && is_kept;
         let backend = self.placement.attempt.as_ref()?.backend;
         let may_reconnect = failed.reused && self.reconnects < RECONNECTS_MAX;
         if may_reconnect && (is_unprocessed || may_repeat) {
@@ -500,7 +511,7 @@ impl Exchange {
     /// already begun, so that the client cannot take it for complete.
     pub(super) fn give_up(&self, fault: Fault, result: Option<ExchangeResult>) -> Action {
         match self.phase {
-            Phase::Queued(_) | Phase::Awaiting => Action::Respond(fault, result),
+            Phase::Buffering | Phase::Queued(_) | Phase::Awaiting => Action::Respond(fault, result),
             Phase::Relaying | Phase::Done => Action::Abort(fault, result),
         }
     }
@@ -566,7 +577,7 @@ impl Exchange {
     /// Whether the client has got nothing of the final response yet.
     #[inline]
     pub(super) fn is_awaiting(&self) -> bool {
-        matches!(self.phase, Phase::Awaiting | Phase::Queued(_))
+        !matches!(self.phase, Phase::Relaying | Phase::Done)
     }
 
     /// Whether the request waits for capacity.
@@ -581,7 +592,8 @@ impl Exchange {
     }
 
     fn may_repeat(&self) -> bool {
-        self.copy.is_some() && !self.is_copy_partial && self.method.is_idempotent()
+        let is_buffered = self.buffered.is_some() && self.has_request();
+        (self.copy.is_some() && !self.is_copy_partial || is_buffered) && self.method.is_idempotent()
     }
 
     /// Decides what follows if no backend takes the request, because of `refusal`. `queue_full` is
@@ -738,6 +750,10 @@ impl Exchange {
         Some(self.listener()?.site(self.route?))
     }
 
+    pub(super) fn matched_route(&self) -> Option<&Route> {
+        Some(self.listener()?.route(self.route?))
+    }
+
     #[inline]
     pub(super) fn listener(&self) -> Option<&Listener> {
         let listener = self.placement.table.listener(self.listener);
@@ -759,7 +775,9 @@ impl Exchange {
     /// Whether the remaining body is large enough to splice.
     pub(super) fn should_splice_request(&self) -> bool {
         let passes = self.request.is_verbatim() && !self.discards_request && !self.is_queued();
-        passes && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
+        passes
+            && self.buffered.is_none()
+            && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
     }
 
     /// Whether the remaining response is large enough to splice.

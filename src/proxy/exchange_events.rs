@@ -12,10 +12,10 @@ use weir_base::slab::Key;
 use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
-use crate::client::resume_client;
+use crate::client::{request_progress, resume_client};
 use crate::connections::{Next, SendQueue, tls};
 use crate::dispatch::Dispatcher;
-use crate::exchange::{Action, Event, ExchangeId, Phase, Silence};
+use crate::exchange::{Action, Event, Exchange, ExchangeId, Phase, Silence};
 use crate::failures::failure_of;
 use crate::grpc::end_call;
 use crate::parts::Parts;
@@ -189,15 +189,23 @@ pub(super) fn upstream_connected<D: Driver>(http: &mut Http, parts: &mut Parts<D
     exchange.connected(parts.conns.clock.now.micros);
 }
 
-/// Resumes reading from the client after everything queued for its backend has been sent.
+/// Continues with a request after everything queued for its backend has been sent.
 #[inline]
 pub(super) fn upstream_flushed<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
     let id = parts.conns.upstream(key).and_then(|it| it.exchange);
-    if let Some(exchange) = id.and_then(|id| http.exchanges.at(id))
-        && unlikely(parts.conns.is_paused(exchange.client))
-    {
+    let Some(exchange) = id.and_then(|id| http.exchanges.at(id)) else {
+        return;
+    };
+    if unlikely(exchange.buffered.is_some()) {
+        continue_buffered(parts, exchange);
+    } else if unlikely(parts.conns.is_paused(exchange.client)) {
         resume_client(parts, exchange.client);
     }
+}
+
+#[cold]
+fn continue_buffered<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    request_progress(parts, exchange);
 }
 
 /// Handles the end of a backend's input.

@@ -13,6 +13,7 @@
 mod arrivals;
 mod authentication;
 mod body_key;
+mod buffering;
 mod client;
 mod client_access;
 mod clock;
@@ -70,6 +71,7 @@ use weir_runtime::ring::RingDriver;
 use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::stats::WorkerStats;
 
+pub use crate::buffering::space::BufferSpace;
 use crate::shared_pool::SharedPool;
 
 /// The parameters of a worker.
@@ -93,6 +95,8 @@ pub struct WorkerSetup {
     pub stats: Arc<WorkerStats>,
     /// Holds idle connections that workers give to each other.
     pub shared_pool: Arc<SharedPool>,
+    /// The space for buffered bodies; shared by all workers.
+    pub buffer_space: Arc<BufferSpace>,
     /// Verifies passwords and asks other services whether a request may pass.
     pub authenticator: Arc<dyn Authenticator>,
     /// Seed of its random numbers.

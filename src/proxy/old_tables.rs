@@ -73,7 +73,11 @@ impl OldTables {
 
 /// Whether a request can no longer be sent to another backend.
 fn needs_no_other<D: Driver>(exchange: &Exchange, conns: &Connections<D>) -> bool {
-    if exchange.other.is_some() || exchange.copy.is_some() {
+    if matches!(exchange.phase, Phase::Buffering) {
+        // It has no backend yet, and will get one of the present table anyway.
+        return exchange.placement.former.is_none();
+    }
+    if exchange.other.is_some() || exchange.copy.is_some() || exchange.buffered.is_some() {
         return false;
     }
     match exchange.placement.upstream() {

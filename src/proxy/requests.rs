@@ -23,6 +23,7 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
 use crate::authentication;
+use crate::buffering::{self, response::SlowClientChecks};
 use crate::client::{
     Client, announce_end_if_due, begin_http2, buffer, check_certificate, close_idle_client,
     keep_partial, keep_rest, request_progress, resume_client, take_body,
@@ -54,6 +55,8 @@ enum HeadOutcome {
         /// The length of the head as received.
         received: usize,
     },
+    /// The body of the request is buffered. It begins after this many bytes.
+    Buffering(ExchangeId, usize),
     /// A local response is being sent. This many bytes were used; what follows them is a pipelined
     /// request, if the connection stays open.
     Answered(usize),
@@ -67,6 +70,7 @@ enum HeadOutcome {
 pub(super) struct Http {
     pub(super) exchanges: Exchanges,
     pub(super) dispatcher: Dispatcher,
+    pub(super) slow_clients: SlowClientChecks,
 }
 
 impl Http {
@@ -74,6 +78,7 @@ impl Http {
         Http {
             exchanges: Exchanges::new(),
             dispatcher: Dispatcher::default(),
+            slow_clients: SlowClientChecks::default(),
         }
     }
 
@@ -148,6 +153,9 @@ impl Http {
         match self.start_request(parts, key, input.bytes()) {
             HeadOutcome::Dispatched { id, head, received } => {
                 self.forward(parts, id, head, input, received);
+            }
+            HeadOutcome::Buffering(id, used) => {
+                buffering::request::receive(self, parts, id, input, used);
             }
             HeadOutcome::Answered(used) => keep_rest(parts, key, input, used),
             HeadOutcome::Partial => keep_partial(parts, key, input),
@@ -230,7 +238,7 @@ impl Http {
                     head,
                 };
                 match route_request(parts, &request, bytes) {
-                    Some(routed) => self.begin(parts, &request, routed),
+                    Some(routed) => self.begin(parts, &request, routed, bytes.len()),
                     None => HeadOutcome::Partial,
                 }
             }
@@ -238,13 +246,14 @@ impl Http {
     }
 
     /// Begins the exchange of a request that was routed, has a backend chosen, and writes the head
-    /// that the backend gets.
+    /// that the backend gets. `arrived` is the number of bytes that are here, including the head.
     #[inline(always)]
     fn begin<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
         request: &IncomingRequest<'_, '_, '_>,
         routed: Routed,
+        arrived: usize,
     ) -> HeadOutcome {
         let (mut decision, matched) = (routed.decision, routed.matched);
         let received = request.head.head_len();
@@ -284,6 +293,12 @@ impl Http {
         if unlikely(decision == RouteDecision::Local) {
             self.respond_locally(parts, id, request);
             return HeadOutcome::Answered(received);
+        }
+        if !exchange.has_request()
+            && let Some(limit) = buffering::request::limit_of(exchange, arrived)
+        {
+            buffering::request::begin(parts, exchange, request, trace, limit);
+            return HeadOutcome::Buffering(id, received);
         }
         let dispatched = match decision {
             RouteDecision::Group(_) if !exchange.request.is_oversized() => self
@@ -357,6 +372,9 @@ impl Http {
         if exchange.has_request() {
             buffer(parts, client, segment.bytes());
             return parts.conns.give_back(segment);
+        }
+        if unlikely(exchange.buffered.is_some()) {
+            return buffering::request::receive(self, parts, id, Input::Received(segment), 0);
         }
         if exchange.request.is_verbatim() && !exchange.is_queued() {
             let upstream = exchange

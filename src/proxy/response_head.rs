@@ -21,6 +21,7 @@ use weir_http::{
 };
 use weir_runtime::driver::Driver;
 
+use crate::buffering;
 use crate::exchange::{Exchange, Persistence, Phase, response_limits};
 use crate::grpc;
 use crate::message_rules::{edit_response, id_of};
@@ -154,6 +155,9 @@ pub(super) fn begin_response<D: Driver>(
     let upstream = exchange.placement.upstream();
     if let Some(copy) = exchange.copy.take() {
         parts.conns.give_back(copy);
+    }
+    if unlikely(exchange.buffered.is_some()) {
+        buffering::request::send(parts, exchange);
     }
     if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
         upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;

@@ -14,10 +14,11 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
 
+use crate::buffering::{self, response::client_congested};
 use crate::client::{
     can_finish_early, end_attempts, is_last_request, linger, request_progress, send_local_reply,
 };
-use crate::connections::{Role, SendQueue};
+use crate::connections::{Role, SendQueue, backlog};
 use crate::exchange::{Action, Event, Exchange, ExchangeId, Persistence, Phase};
 use crate::exchange_events::{carry_out, on_event};
 use crate::grpc::record_end;
@@ -69,7 +70,7 @@ impl Http {
             }
             Phase::Awaiting => return self.further_response_head(parts, id, key, segment),
             Phase::Relaying => self.response_body(parts, id, key, segment),
-            Phase::Queued(_) | Phase::Done => parts.conns.give_back(segment),
+            Phase::Buffering | Phase::Queued(_) | Phase::Done => parts.conns.give_back(segment),
         }
         None
     }
@@ -279,10 +280,14 @@ impl Http {
         parts
             .conns
             .set_deadline(client, exchange.response_timeout());
-        if exchange.should_splice_response() && parts.conns.can_splice(key, client) {
+        if exchange.should_splice_response()
+            && parts.conns.can_splice(key, client)
+            && !backlog::exists(&parts.conns, client)
+        {
             parts.conns.start_transfer(key);
+            self.slow_clients.plan(&parts.conns, exchange);
         } else if parts.conns.is_congested(client) {
-            parts.conns.pause_reading(key);
+            client_congested(&mut self.slow_clients, &mut parts.conns, exchange, key);
         }
     }
 
@@ -299,7 +304,13 @@ impl Http {
         {
             group.succeeded(attempt.backend, ExchangeResult::Whole);
         }
+        // A request that is still buffered was not sent completely.
+        let is_cut = unlikely(exchange.buffered.is_some());
+        if is_cut {
+            buffering::request::release(parts, exchange);
+        }
         let is_reusable = is_clean
+            && !is_cut
             && exchange.has_request()
             && !unlikely(exchange.has_unexpected_body())
             && !parts.listeners.is_draining();
@@ -466,6 +477,8 @@ impl Http {
                 parts.conns.set_deadline(exchange.client, wait);
                 if is_over {
                     self.response_progress(parts, id, source, true);
+                } else {
+                    self.slow_clients.plan(&parts.conns, exchange);
                 }
             }
         } else if let Some(id) = parts

@@ -18,6 +18,7 @@ use weir_telemetry::stats::WorkerStats;
 
 use crate::WorkerSetup;
 use crate::authentication::Authentications;
+use crate::buffering::space::BufferStore;
 use crate::connection_dump::list_connections;
 use crate::connections::{Connections, streams};
 use crate::data_plane::DataPlane;
@@ -60,6 +61,7 @@ impl<D: Driver> Worker<D> {
         let waker = Waker::from(Arc::new(setup.link.kicked.clone()));
         let calls = Calls::new(waker.clone());
         let authentications = Authentications::new(setup.authenticator, waker.clone(), seed);
+        let store = BufferStore::new(setup.buffer_space, Arc::clone(&stats), waker.clone());
         setup.shared_pool.join(waker);
         Worker {
             data_plane: DataPlane {
@@ -69,7 +71,7 @@ impl<D: Driver> Worker<D> {
                     upstreams: Upstreams::new(worker, seed, calls, setup.shared_pool),
                     journal: Journal::new(worker, seed, log, traces, Arc::clone(&stats)),
                     pressure: Pressure::new(worker, Arc::clone(&stats), setup.gauges, &driver),
-                    conns: Connections::new(driver, Arc::clone(&stats)),
+                    conns: Connections::new(driver, store, Arc::clone(&stats)),
                     authentications,
                 },
                 http: Http::new(),
@@ -213,6 +215,7 @@ impl<D: Driver> Worker<D> {
     fn clean_up(&mut self) {
         let conns = &mut self.data_plane.parts.conns;
         conns.clock.follow_wall_clock(&conns.driver);
+        conns.store.warn(conns.clock.now.unix_time().as_secs());
         for at in self.data_plane.parts.listeners.closable() {
             self.data_plane.close_socket(at);
         }

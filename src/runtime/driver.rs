@@ -5,7 +5,7 @@
 //! all) and their completion returns them, so memory that the kernel works on is never reachable
 //! from anywhere else.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -315,6 +315,22 @@ pub trait SystemCalls {
     /// Those of that function.
     fn pipe(&self, capacity: usize) -> Result<(OwnedFd, OwnedFd), Errno> {
         net::pipe(capacity)
+    }
+
+    /// Calls [`net::read_pipe`].
+    ///
+    /// # Errors
+    /// Those of that function.
+    fn read_pipe(&self, pipe: BorrowedFd<'_>, bytes: &mut [u8]) -> Result<usize, Errno> {
+        net::read_pipe(pipe, bytes)
+    }
+
+    /// Calls [`net::send_now`].
+    ///
+    /// # Errors
+    /// Those of that function.
+    fn send_now(&self, fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
+        net::send_now(fd, bytes)
     }
 
     /// Calls [`net::splice`].

@@ -1,6 +1,7 @@
 //! The interface to the kernel: the only module with `unsafe` code, and the only one that knows
 //! io_uring, epoll, cgroups and CPUs.
 
+pub mod buffer_files;
 mod buffer_ring;
 pub mod buffers;
 pub mod cpus;

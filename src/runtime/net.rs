@@ -3,6 +3,7 @@
 //! per connection or only in rare states.
 
 use std::io;
+use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -11,7 +12,10 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::net::sockopt;
-use rustix::net::{AddressFamily, Shutdown, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::net::{
+    AddressFamily, SendAncillaryBuffer, SendFlags, Shutdown, SocketAddrUnix, SocketFlags,
+    SocketType,
+};
 use rustix::pipe::{PipeFlags, SpliceFlags};
 use weir_base::address::{UNIX_CLIENT, UnixPath};
 
@@ -265,6 +269,23 @@ pub fn pipe(capacity: usize) -> Result<(OwnedFd, OwnedFd), Errno> {
         return Err(Errno::NOBUFS);
     }
     Ok((read, write))
+}
+
+/// Copies bytes out of a pipe; returns their number.
+///
+/// # Errors
+/// `AGAIN` if it is empty.
+pub(crate) fn read_pipe(pipe: BorrowedFd<'_>, bytes: &mut [u8]) -> Result<usize, Errno> {
+    rustix::io::read(pipe, bytes)
+}
+
+/// Sends as much as the kernel takes at once; returns the number of bytes.
+///
+/// # Errors
+/// `AGAIN` if there is no room, or the error of the connection.
+pub(crate) fn send_now(fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
+    let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
+    rustix::net::sendmsg(fd, bytes, &mut SendAncillaryBuffer::default(), flags)
 }
 
 /// Moves up to `count` bytes from a socket to a pipe, or the other way, without copying them;

@@ -240,6 +240,21 @@ pub struct WorkerStats {
     pub not_ready: Gauge,
     pub overload: OverloadStats,
     pub http2: Http2Stats,
+    pub buffering: BufferingStats,
+}
+
+/// Counters of buffered request and response bodies.
+#[derive(Default)]
+pub struct BufferingStats {
+    /// Bytes in memory now; it falls by wrapping around.
+    pub memory_bytes: Counter,
+    /// Bytes in files now; it falls by wrapping around.
+    pub file_bytes: Counter,
+    pub written_bytes: Counter,
+    /// Bodies that found no space.
+    pub full: Counter,
+    /// Failed reads and writes.
+    pub file_errors: Counter,
 }
 
 /// Counters of misuse and errors on HTTP/2 connections to clients and to backends.

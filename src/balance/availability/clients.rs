@@ -31,6 +31,12 @@ impl From<Option<SocketAddr>> for ClientMark {
 }
 
 impl ClientMark {
+    /// Returns its position among `count` counters over which clients are spread.
+    #[must_use]
+    pub fn bucket(self, count: usize) -> usize {
+        usize::from(self.0 >> 1) % count
+    }
+
     pub(super) fn is_unknown(self) -> bool {
         self.0 == 0
     }

@@ -13,9 +13,10 @@ use super::path::ObjectPath;
 use super::{Document, Family, LISTS, Section};
 
 /// Top-level keys of a file that belong to the process.
-pub const PROCESS_KEYS: [&str; 12] = [
+pub const PROCESS_KEYS: [&str; 13] = [
     "access_log",
     "admin",
+    "buffer",
     "busy_poll_us",
     "cluster",
     "heartbeat",

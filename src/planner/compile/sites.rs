@@ -173,6 +173,8 @@ fn closed(site: &Site) -> Site {
     let rest = Route {
         body_bytes_max: former.body_bytes_max,
         body_timeout: former.body_timeout,
+        request_buffering: None,
+        response_buffering: None,
         name: Arc::default(),
         action: None,
         destination: None,
@@ -321,6 +323,8 @@ fn route_of(
         limits: (limits != RouteLimits::default()).then_some(limits),
         body_bytes_max: route.limits.unwrap_or(site.limits).body_bytes_max(),
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
+        request_buffering: route.request_buffering.or(site.request_buffering),
+        response_buffering: route.response_buffering.or(site.response_buffering),
         access: access::of_route(site, route, &name, shared),
         authentication: authentication.map(|method| Arc::new(AuthRules::new(method, shared))),
         account: registry.claim_route(&site.name, &name),

@@ -49,6 +49,8 @@ pub(crate) enum Next {
     Failed(Errno),
     /// Everything queued has been sent.
     Flushed,
+    /// A part of its backlog was sent, written or read.
+    BacklogMoved,
     /// The connection may go to another worker.
     Left,
     /// A transfer by splice may continue.

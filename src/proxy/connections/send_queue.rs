@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use weir_base::cold::unlikely;
 use weir_runtime::buffers::{BufPool, Segment};
 
+use crate::buffering::body::BodyBuffer;
+
 /// Segments waiting to be sent, with their total size. Most connections never have waiting segments
 /// and allocate nothing; the others keep the allocation.
 #[derive(Default)]
@@ -14,6 +16,8 @@ pub(crate) struct SendQueue(Option<Box<Waiting>>);
 struct Waiting {
     segments: VecDeque<Segment>,
     bytes: usize,
+    /// What follows the segments, for a client whose response is buffered.
+    backlog: Option<Box<BodyBuffer>>,
 }
 
 impl SendQueue {
@@ -29,7 +33,7 @@ impl SendQueue {
     }
 
     /// Appends a copy of `bytes`, with room for a head before each segment.
-    pub(super) fn extend(&mut self, mut bytes: &[u8], buffers: &mut BufPool) {
+    pub(crate) fn extend(&mut self, mut bytes: &[u8], buffers: &mut BufPool) {
         while !bytes.is_empty() {
             bytes = &bytes[self.append(bytes)..];
             if !bytes.is_empty() {
@@ -40,13 +44,19 @@ impl SendQueue {
 
     pub(crate) fn push(&mut self, segment: Segment) {
         let waiting = self.0.get_or_insert_default();
+        if let Some(backlog) = unlikely(waiting.backlog.as_mut()) {
+            return backlog.tail.push(segment);
+        }
         waiting.bytes += segment.len();
         waiting.segments.push_back(segment);
     }
 
     /// Copies `segment` into the free space of the last segment; returns false if it does not fit.
     /// This bounds the memory of a queue of small segments to about twice its bytes.
-    pub(super) fn merge(&mut self, segment: &Segment) -> bool {
+    pub(crate) fn merge(&mut self, segment: &Segment) -> bool {
+        if let Some(backlog) = unlikely(self.backlog()) {
+            return backlog.tail.merge(segment);
+        }
         let last = self.0.as_ref().and_then(|it| it.segments.back());
         let fits = last.is_some_and(|last| last.room() >= segment.len());
         fits && self.append(segment.bytes()) > 0
@@ -70,6 +80,9 @@ impl SendQueue {
         let Some(waiting) = &mut self.0 else {
             return 0;
         };
+        if let Some(backlog) = unlikely(waiting.backlog.as_mut()) {
+            return backlog.tail.append(bytes);
+        }
         let last = waiting.segments.back_mut();
         let count = last.map_or(0, |last| last.append(bytes));
         waiting.bytes += count;
@@ -91,12 +104,42 @@ impl SendQueue {
 
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        unlikely(self.0.as_ref()).map_or(0, |waiting| waiting.bytes)
+        unlikely(self.0.as_ref()).map_or(0, |waiting| {
+            let backlog = unlikely(waiting.backlog.as_ref());
+            waiting.bytes + backlog.map_or(0, |backlog| backlog.len() as usize)
+        })
+    }
+
+    /// Returns the segments from the position `first` on.
+    pub(crate) fn segments(&self, first: usize) -> impl Iterator<Item = &Segment> {
+        self.0.iter().flat_map(move |it| it.segments.range(first..))
+    }
+
+    pub(crate) fn segment_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |waiting| waiting.segments.len())
+    }
+
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        unlikely(self.0.as_ref()).is_some_and(|waiting| waiting.backlog.is_some())
+    }
+
+    #[inline]
+    pub(super) fn backlog(&mut self) -> Option<&mut BodyBuffer> {
+        self.0.as_mut()?.backlog.as_deref_mut()
+    }
+
+    #[inline]
+    pub(super) fn take_backlog(&mut self) -> Option<Box<BodyBuffer>> {
+        self.0.as_mut()?.backlog.take()
+    }
+
+    pub(super) fn set_backlog(&mut self, backlog: Box<BodyBuffer>) {
+        self.0.get_or_insert_default().backlog = Some(backlog);
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        let segments = unlikely(self.0.as_ref()).map(|waiting| &waiting.segments);
-        segments.is_none_or(VecDeque::is_empty)
+        unlikely(self.0.as_ref()).is_none_or(|it| it.segments.is_empty() && it.backlog.is_none())
     }
 }

@@ -75,6 +75,11 @@ enum RoundOutcome {
 }
 
 impl Splice {
+    /// Whether bytes wait in the pipe for the target.
+    pub(super) fn holds_bytes(&self) -> bool {
+        self.held > 0
+    }
+
     /// Whether the next round takes something from the source.
     fn wants_more(&self) -> bool {
         self.held == 0 && self.left != Some(0) && !self.ended
@@ -170,6 +175,27 @@ impl<D: Driver> Connections<D> {
             conn.wants_input = true;
             self.receive_more(source);
         }
+    }
+
+    /// Ends the transfer from `source`, if there is one, and queues for `target` what is in its
+    /// pipe.
+    ///
+    /// # Errors
+    /// If the pipe cannot be read, so that bytes are lost.
+    pub(crate) fn interrupt_transfer(&mut self, source: Key, target: Key) -> Result<(), Errno> {
+        let splice = self.conns.at_mut(source).and_then(|it| it.splice.as_mut());
+        if let Some((mut held, Some(pipe))) = splice.map(|it| (it.held, it.pipe.take())) {
+            self.driver.cancel_poll(target, Readiness::Writable);
+            let mut block = [0; BUFFER_BYTES];
+            while held > 0 {
+                let count = self.driver.read_pipe(pipe.read.as_fd(), &mut block)?;
+                self.send_bytes(target, &block[..count]);
+                held -= count;
+            }
+            self.pipes.put_back(pipe);
+        }
+        self.cancel_transfer(source);
+        Ok(())
     }
 
     /// Moves the available bytes from `source` to `target`, then waits for more. `left` counts only

@@ -86,9 +86,13 @@ pub(super) fn content(id: u64, is_response: bool, length: usize) -> Vec<u8> {
     bytes
 }
 
+/// Requests from this id on have more and longer bodies, which fill the buffers of the network.
+pub(super) const LONG_IDS: u64 = 1 << 20;
+
 /// Returns the length of the response to a request.
 pub(super) fn response_bytes(id: u64) -> usize {
     match id % 16 {
+        3..6 if id >= LONG_IDS => 300_000 + (id % 1009) as usize * 400,
         0 => 0,
         1 => 20_000 + (id % 97) as usize * 700,
         2 => 150_000 + (id % 1009) as usize,
@@ -230,6 +234,10 @@ pub(super) fn check_nothing_is_left(world: &mut World) {
         buffers == 0 || world.has_stopped,
         "{buffers} buffers are left"
     );
+    let space = &world.stats.buffering;
+    let used = [space.memory_bytes.read(), space.file_bytes.read()];
+    assert_eq!(used, [0, 0], "space for bodies is left");
+    assert!(world.disk.files.is_empty() || world.has_stopped, "files");
     assert_eq!(world.aborted().unwrap_or(0), 0, "aborted");
     let (_, table) = world.tables.last().expect("a table");
     let groups = table.groups.iter();

@@ -2,23 +2,27 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
+use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Completion, Driver, Event, Readiness, Receive, SystemCalls};
 use weir_runtime::net;
+use weir_telemetry::stats::WorkerStats;
 
-use crate::tests::network::{Descriptor, End, Network};
+use crate::tests::network::{Descriptor, End, Network, front};
 use crate::tests::operations::{Operation, Outcome, Text};
 
 /// Maximum number of buffers that a worker may hold for each socket: bytes for a slow reader, bytes
 /// that arrive before reading pauses, and a copy for a retry, all of them in half-filled buffers.
+/// Those that it counts as memory of buffered bodies come on top.
 const BUFFERS_MAX: usize = 24;
 
 /// Maximum number of sleeps in a row that may end without a completion. One more is permitted for
@@ -28,6 +32,7 @@ const IDLE_TURNS_MAX: u64 = 100;
 pub(super) struct SimulatedDriver {
     network: Rc<RefCell<Network>>,
     worker: usize,
+    stats: Arc<WorkerStats>,
     pool: BufPool,
     /// Segments of pending sends.
     sends: BTreeMap<Key, Segment>,
@@ -40,10 +45,15 @@ pub(super) struct SimulatedDriver {
 }
 
 impl SimulatedDriver {
-    pub(super) fn new(network: Rc<RefCell<Network>>, worker: usize) -> SimulatedDriver {
+    pub(super) fn new(
+        network: Rc<RefCell<Network>>,
+        worker: usize,
+        stats: Arc<WorkerStats>,
+    ) -> SimulatedDriver {
         SimulatedDriver {
             network,
             worker,
+            stats,
             pool: BufPool::default(),
             sends: BTreeMap::new(),
             submitted: Vec::new(),
@@ -167,6 +177,23 @@ impl SystemCalls for SimulatedDriver {
         Ok((network.descriptor(pipe), network.descriptor(pipe)))
     }
 
+    fn read_pipe(&self, pipe: BorrowedFd<'_>, bytes: &mut [u8]) -> Result<usize, Errno> {
+        let mut network = self.network.borrow_mut();
+        let Descriptor::Pipe(pipe) = network.descriptors[&pipe.as_raw_fd()] else {
+            panic!("no pipe");
+        };
+        let read = front(&mut network.pipes[pipe], bytes.len());
+        assert!(!read.is_empty(), "the pipe is empty");
+        bytes[..read.len()].copy_from_slice(&read);
+        Ok(read.len())
+    }
+
+    fn send_now(&self, fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
+        let id = self.link_of(fd);
+        let slices: Vec<&[u8]> = bytes.iter().map(|slice| &**slice).collect();
+        self.network.borrow_mut().put(id, &slices.concat())
+    }
+
     fn splice(
         &self,
         from: BorrowedFd<'_>,
@@ -251,7 +278,9 @@ impl Driver for SimulatedDriver {
         network.inbox().wakes = false;
         let sockets = network.links.iter().filter(|link| link.socket.is_held());
         let held = self.pool.outstanding();
-        assert!(held <= BUFFERS_MAX * sockets.count(), "{held} buffers");
+        let buffered = self.stats.buffering.memory_bytes.read() as usize / BUFFER_BYTES;
+        let held_max = BUFFERS_MAX * sockets.count() + buffered + network.blocks_at_disk;
+        assert!(held <= held_max, "{held} buffers");
         if !std::mem::take(&mut network.is_interrupted) {
             check_for_spinning(&mut self.idle_turns, network);
         }

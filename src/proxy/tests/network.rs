@@ -178,6 +178,8 @@ pub(super) struct Network {
     pub(super) links: Vec<Link>,
     pub(super) listeners: BTreeMap<RawFd, Listening>,
     pub(super) descriptors: BTreeMap<RawFd, Descriptor>,
+    /// Number of blocks that workers have given to the disk.
+    pub(super) blocks_at_disk: usize,
     pub(super) pipes: Vec<Vec<u8>>,
     pub(super) inboxes: Vec<Inbox>,
     /// The worker that started the present operation, or gets its completion.
@@ -207,6 +209,7 @@ impl Network {
             links: Vec::new(),
             listeners: BTreeMap::new(),
             descriptors: BTreeMap::new(),
+            blocks_at_disk: 0,
             pipes: Vec::new(),
             inboxes: (0..workers).map(|_| Inbox::default()).collect(),
             current: 0,

@@ -1,15 +1,15 @@
 //! Random schedules: clients, backends, network and tables are drawn from a seed.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use weir_config::{Config, GroupProtocol};
+use weir_config::{BufferLimit, Bytes, Config, GroupProtocol};
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_http::h2::Http2Settings;
 
 use crate::tests::checker::{
-    Caller, Failures, Request, check_nothing_is_left, check_promptness, check_requests,
+    Caller, Failures, LONG_IDS, Request, check_nothing_is_left, check_promptness, check_requests,
     check_responses, content,
 };
 use crate::tests::http2_end::Http2Backends;
@@ -114,9 +114,26 @@ fn config((listener, protocol): (&str, &str), backends: &[u8], limits: &str, mor
     text
 }
 
+/// Returns the configurations with buffering drawn for each group, and often with little space.
+fn with_buffering(seed: u64, configs: &[Config]) -> Vec<Config> {
+    let mut rng = SeededRng::new(seed ^ 0xb0ff);
+    let mut draw = |sizes: &[u64]| Bytes(1024 * sizes[rng.below(sizes.len() as u64) as usize]);
+    let mut configs = configs.to_vec();
+    for config in &mut configs {
+        config.buffer.memory_max = draw(&[0, 0, 400, 100_000]);
+        config.buffer.files_max = draw(&[0, 600, 100_000, 100_000]);
+        for group in config.groups.iter_mut().map(Arc::make_mut) {
+            let limits = [&[0, 16, 200, 1024, 1024][..], &[0, 200, 1024, 1024]].map(&mut draw);
+            let [request, response] = limits.map(|it| BufferLimit((it.0 > 0).then_some(it)));
+            (group.request_buffering, group.response_buffering) = (Some(request), response);
+        }
+    }
+    configs
+}
+
 /// Creates a world with all backends and a table.
 fn begin(seed: u64, rule: Rule, may_fail: Failures, configs: &[Config]) -> World {
-    let mut world = World::new(seed, rule);
+    let mut world = World::with_space(1, seed, rule, &configs[0].buffer);
     for number in 1..=5 {
         let respond: Responder =
             Box::new(move |rng, request, number| traffic::respond(rng, request, number, may_fail));
@@ -147,7 +164,13 @@ fn run_http(seed: u64, rule: Rule, may_fail: Failures, configs: &[Config]) {
         });
     }
     let is_prompt = rule.delay_max == Rule::FAIR.delay_max;
-    let mut next_id = 0;
+    let is_buffered = configs[0].groups[0].request_buffering.is_some();
+    if is_buffered {
+        world.disk.delay_max = rule.delay_max;
+        world.disk.failing_writes_percent = rng.below(2) * 25;
+        world.disk.failing_reads_percent = if may_fail == Failures::Any { 5 } else { 0 };
+    }
+    let mut next_id = if is_buffered { LONG_IDS } else { 0 };
     let mut callers = Vec::new();
     for _ in 0..1 + rng.below(6) {
         let kind = (may_fail == Failures::Any, !is_http2);
@@ -155,7 +178,7 @@ fn run_http(seed: u64, rule: Rule, may_fail: Failures, configs: &[Config]) {
         // A client that half-closes while its request waits counts as gone, so it may miss
         // responses.
         plan.is_impatient |= plan.finishes && !is_prompt;
-        if !is_prompt && rng.percent(20) {
+        if !is_prompt && rng.percent(if is_buffered { 80 } else { 20 }) {
             traffic::read_slowly(&mut rng, &mut plan.acts);
         }
         callers.push(Caller::new(world.client(WEB, plan.acts.clone()), plan));
@@ -314,6 +337,23 @@ fn simulated_http2_backends_that_leave_get_requests_again() {
 fn simulated_http2_backends_with_faults_mix_and_repeat_nothing() {
     for_seeds("simulated_http2_backends_with_faults", 200, |seed| {
         run_http(seed, Rule::FOUL, Failures::Any, &HTTP2);
+    });
+}
+
+#[test]
+fn simulated_buffering_answers_everything() {
+    for_seeds("simulated_buffering_answers", 90, |seed| {
+        let configs = with_buffering(seed, [&CONFIGS, &SECURE, &HTTP2][seed as usize % 3]);
+        let may_fail = [Failures::None, Failures::Unanswered][seed as usize % 2];
+        run_http(seed, Rule::ROUGH, may_fail, &configs);
+    });
+}
+
+#[test]
+fn simulated_buffering_with_faults_mixes_and_repeats_nothing() {
+    for_seeds("simulated_buffering_with_faults", 90, |seed| {
+        let configs = with_buffering(seed, [&CONFIGS, &SECURE, &HTTP2][seed as usize % 3]);
+        run_http(seed, Rule::FOUL, Failures::Any, &configs);
     });
 }
 

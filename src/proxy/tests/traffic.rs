@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use weir_fixtures::simulated::SeededRng;
 
-use crate::tests::checker::{Failures, Request, content, parse_target, response_bytes};
+use crate::tests::checker::{Failures, LONG_IDS, Request, content, parse_target, response_bytes};
 use crate::tests::message::Message;
 use crate::tests::peers::Act;
 
@@ -79,6 +79,7 @@ fn request(rng: &mut SeededRng, next_id: &mut u64) -> Request {
     let body_bytes = match (method, rng.below(10)) {
         ("GET" | "HEAD" | "DELETE", _) | (_, 0) => 0,
         (_, 1) => 20_000 + rng.below(100_000),
+        (_, 2..6) if *next_id >= LONG_IDS => rng.below(400_000),
         _ => rng.below(3_000),
     };
     Request {

@@ -13,7 +13,7 @@ use weir_balance::failure::FailedRequests;
 use weir_balance::table::{Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
-use weir_config::Config;
+use weir_config::{BufferConfig, Config};
 use weir_link::connection_dump::dump_channel;
 use weir_link::control_side::{ControlSide, WorkerState};
 use weir_link::{DrainLimits, ListenSocket, link};
@@ -26,14 +26,15 @@ use weir_runtime::kick::Kick;
 use weir_runtime::resource_usage::ResourceSampler;
 use weir_telemetry::stats::{ListenerStats, WorkerStats};
 
-use crate::WorkerSetup;
 use crate::tests::authentication::Judge;
+use crate::tests::disk::Disk;
 use crate::tests::driver::SimulatedDriver;
 use crate::tests::network::{Descriptor, Listening, Network};
 use crate::tests::peers::{Act, Backend, Client, Responder, Service};
 use crate::tests::rule::Rule;
 use crate::tests::secure::SITE;
 use crate::worker::Worker;
+use crate::{BufferSpace, WorkerSetup};
 
 pub(super) struct World {
     network: Rc<RefCell<Network>>,
@@ -45,6 +46,9 @@ pub(super) struct World {
     /// Every table with the time of its publication in microseconds.
     pub(super) tables: Vec<(u64, Arc<Table>)>,
     pub(super) backends: BTreeMap<SocketAddr, Rc<RefCell<Backend>>>,
+    pub(super) disk: Disk,
+    /// The counters of the first worker.
+    pub(super) stats: Arc<WorkerStats>,
     pub(super) has_stopped: bool,
 }
 
@@ -55,12 +59,20 @@ impl World {
     }
 
     pub(super) fn with_workers(count: usize, seed: u64, rule: Rule) -> World {
+        World::with_space(count, seed, rule, &BufferConfig::default())
+    }
+
+    /// Creates a world with `count` workers and this space for buffered bodies.
+    pub(super) fn with_space(count: usize, seed: u64, rule: Rule, space: &BufferConfig) -> World {
+        let (to_disk, requests) = std::sync::mpsc::channel();
+        let buffer_space = Arc::new(BufferSpace::new(space, to_disk));
+        let stats: Vec<Arc<WorkerStats>> = (0..count).map(|_| Arc::default()).collect();
         let network = Network::new(seed, rule, count);
         let network = Rc::new(RefCell::new(network));
         let shared_pool = Arc::default();
         let (mut workers, mut kicks, mut ends) = (Vec::new(), Vec::new(), Vec::new());
-        for number in 0..count {
-            let driver = SimulatedDriver::new(Rc::clone(&network), number);
+        for (number, stats) in stats.iter().enumerate() {
+            let driver = SimulatedDriver::new(Rc::clone(&network), number, Arc::clone(stats));
             let (control, worker) = link(&Kick::new().expect("an eventfd")).expect("a link");
             kicks.push(worker.kicked.clone());
             ends.push(control);
@@ -74,7 +86,8 @@ impl World {
                 io: IoKind::IoUring,
                 busy_poll: None,
                 gauges: Arc::new(ResourceSampler::default()),
-                stats: Arc::new(WorkerStats::default()),
+                stats: Arc::clone(stats),
+                buffer_space: Arc::clone(&buffer_space),
                 shared_pool: Arc::clone(&shared_pool),
                 authenticator: Arc::new(Judge),
                 seed,
@@ -89,6 +102,8 @@ impl World {
             registry: Registry::new(count),
             tables: Vec::new(),
             backends: BTreeMap::new(),
+            disk: Disk::new(requests, seed),
+            stats: Arc::clone(&stats[0]),
             has_stopped: false,
         }
     }
@@ -219,6 +234,7 @@ impl World {
     }
 
     fn receive(&mut self) {
+        self.disk.run(&mut self.network.borrow_mut());
         self.control.receive();
         let workers = self.control.workers();
         let newest = workers.iter().filter_map(|worker| worker.held.last()).min();

@@ -9,6 +9,7 @@
 //! which latencies are counted, so the cumulative counts are exact. Latencies are rounded down to
 //! whole microseconds, and a value equal to a bound counts in the next bucket.
 
+mod buffering;
 mod cluster;
 mod control;
 mod entities;
@@ -26,6 +27,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::RouteSerial;
 use weir_state::{Backend, Group, Listener};
 
+use crate::exposition::buffering::buffering;
 pub use crate::exposition::cluster::ClusterFacts;
 use crate::exposition::cluster::cluster;
 use crate::exposition::control::node;
@@ -180,6 +182,7 @@ pub fn render(facts: &MetricsSnapshot<'_>, parts: PageParts) {
     phases(&mut page, facts.workers);
     overload(&mut page, facts.workers);
     http2(&mut page, facts.workers);
+    buffering(&mut page, facts.workers);
     listeners(&mut page, &facts.listeners);
     groups(&mut page, &facts.groups);
     let lines = lines_of(&facts.backends, facts.detail);

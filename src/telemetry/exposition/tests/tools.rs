@@ -102,6 +102,14 @@ const LEFT_OUT: [(&str, &[&str]); 7] = [
         &["weir_worker_io_uring"],
     ),
     (
+        "for sizing [buffer]; the log warns when it is too small",
+        &[
+            "weir_buffer_bytes",
+            "weir_buffer_failures_total",
+            "weir_buffer_written_bytes_total",
+        ],
+    ),
+    (
         "details of HTTP/2, for troubleshooting",
         &[
             "weir_http2_abuse_total",

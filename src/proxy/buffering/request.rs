@@ -1,0 +1,279 @@
+//! Requests whose body is received before they get a backend (`request_buffering`).
+//!
+//! In [`Phase::Buffering`] a request holds no permit and no place in a queue, and no backend knows
+//! of it. The phase ends in one of two ways:
+//!
+//! - **The body is complete.** It is kept until the response begins, and every attempt gets it from
+//!   its first byte. A chunked body gets a Content-Length, which WSGI and PHP need.
+//! - **The body reaches its limit, or finds no space.** The client is not read until the backend
+//!   has got what is there. Then the buffer is freed, and the rest passes as it arrives.
+
+use std::io::IoSlice;
+use std::time::Duration;
+
+use weir_balance::availability::ClientMark;
+use weir_base::fault::Fault;
+use weir_base::limits::{BUFFER_BYTES, BUFFERED_RATE_GRACE, BUFFERED_RATE_MIN};
+use weir_base::slab::Key;
+use weir_base::ticks::ticks;
+use weir_http::{BodyFraming, with_length};
+use weir_runtime::driver::Driver;
+
+use super::body::{BodyBuffer, Growth};
+use crate::body_key::CONTINUE;
+use crate::client::{keep_rest, request_progress, resume_client, take_body};
+use crate::connections::backlog::send_now;
+use crate::exchange::{DispatchReason, Exchange, ExchangeId, Phase};
+use crate::incoming_request::IncomingRequest;
+use crate::parts::Parts;
+use crate::proxy_header::with_proxy_header;
+use crate::read_buffer::Input;
+use crate::request_head::{Reply, write_head};
+use crate::requests::Http;
+use crate::trace::Trace;
+
+/// Maximum number of blocks in one system call, after which other connections are served.
+const BLOCKS_AT_ONCE: usize = 32;
+
+/// A request with the part of its body that has arrived.
+pub(crate) struct BufferedRequest {
+    /// The head as backends get it.
+    head: Vec<u8>,
+    pub(super) body: BodyBuffer,
+    /// The length of the body at which a backend is chosen in any case.
+    limit: u64,
+    /// The connection to which it is being sent; `None` until the next attempt.
+    upstream: Option<Key>,
+}
+
+impl BufferedRequest {
+    /// Reports whether an attempt has got all that is here.
+    pub(crate) fn is_sent(&self) -> bool {
+        self.upstream.is_some() && self.body.is_sent()
+    }
+}
+
+/// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
+/// at once. `received` bytes have arrived, including the head.
+#[cold]
+pub(crate) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
+    let group = exchange.placement.group()?;
+    let of_route = exchange.matched_route().and_then(|it| it.request_buffering);
+    let limit = of_route.or(group.config.request_buffering)?;
+    let length = exchange.request.remaining();
+    let total = length.map(|length| length.saturating_add(exchange.bytes_received));
+    let is_here = received <= BUFFER_BYTES && total.is_some_and(|total| total <= received as u64);
+    // These may wait for the response before they send all of their body.
+    let is_duplex = exchange.wants_upgrade || exchange.grpc.is_some();
+    let is_buffered = !is_here && !is_duplex && !exchange.request.is_oversized();
+    Some(limit.0.filter(|_| is_buffered)?.0)
+}
+
+/// Begins to buffer a request that was routed to a group.
+#[cold]
+pub(crate) fn begin<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    trace: Option<Trace>,
+    limit: u64,
+) {
+    let client = exchange.client;
+    if std::mem::take(&mut exchange.wants_continue) {
+        exchange.count_sent(CONTINUE.len() as u64, parts.worker);
+        parts.conns.send_bytes(client, CONTINUE);
+    }
+    let request = IncomingRequest {
+        head: &request.head.without_expectation(),
+        ..*request
+    };
+    let peer = parts.conns.remember_address(client);
+    let mark = ClientMark::from(exchange.named_client.or(peer));
+    exchange.buffered = Some(Box::new(BufferedRequest {
+        head: write_head(&request, exchange, trace, || peer),
+        body: BodyBuffer::new(client, mark, limit),
+        limit,
+        upstream: None,
+    }));
+    exchange.request.set_output(BodyFraming::Raw);
+    exchange.phase = Phase::Buffering;
+}
+
+/// Adds the bytes of `input` after the first `used` ones to the body.
+#[cold]
+pub(crate) fn receive<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    input: Input,
+    used: usize,
+) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return input.give_back(&mut parts.conns);
+    };
+    match input {
+        Input::Received(mut segment) if exchange.request.is_verbatim() => {
+            segment.advance(used);
+            take_body(parts, exchange, &mut segment);
+            match &mut exchange.buffered {
+                Some(request) => request.body.push(segment, parts.conns.driver.buffers()),
+                None => parts.conns.give_back(segment),
+            }
+        }
+        input => {
+            let (bytes, mut content) = (&input.bytes()[used..], Vec::new());
+            let taken = match exchange.request.transcode(bytes, &mut content) {
+                Ok(taken) => taken,
+                Err(refusal) => {
+                    input.give_back(&mut parts.conns);
+                    return http.respond(parts, id, Reply::from(refusal));
+                }
+            };
+            exchange.bytes_received += taken as u64;
+            if let Some(request) = &mut exchange.buffered {
+                (request.body.tail).extend(&content, parts.conns.driver.buffers());
+            }
+            keep_rest(parts, exchange.client, input, used + taken);
+        }
+    }
+    advance(http, parts, id);
+}
+
+/// Continues after bytes have arrived, or a job of the file has finished.
+pub(super) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    if !matches!(exchange.phase, Phase::Buffering) {
+        return request_progress(parts, exchange);
+    }
+    let (client, conns) = (exchange.client, &mut parts.conns);
+    if !exchange.has_request() && is_too_slow(exchange, conns.clock.now.micros) {
+        return http.respond(parts, id, Reply::from(Fault::ClientTimeout));
+    }
+    conns.set_deadline(client, exchange.client_timeout());
+    if !exchange.has_request()
+        && let Some(request) = &mut exchange.buffered
+        && request.body.len() < request.limit
+    {
+        match (request.body).make_room(&mut conns.store, conns.driver.buffers()) {
+            Growth::Permitted => return conns.resume_reading(client),
+            Growth::AfterWrite => return conns.pause_reading(client),
+            Growth::Denied => {}
+        }
+    }
+    complete_head(parts, exchange);
+    exchange.phase = Phase::Awaiting;
+    parts.journal.forwarded.requests += 1;
+    let reason = DispatchReason::NewRequest;
+    match http.dispatcher.dispatch(parts, exchange, reason) {
+        Ok(()) => request_progress(parts, exchange),
+        Err(fault) => http.respond(parts, id, Reply::from(fault)),
+    }
+}
+
+/// Reports whether a body arrives so slowly that it only seems to be meant to occupy space.
+fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
+    let micros = now_micros.saturating_sub(exchange.times.started);
+    let earned = exchange.request.bytes() / BUFFERED_RATE_MIN;
+    let late = Duration::from_secs((micros / 1_000_000).saturating_sub(earned));
+    late > BUFFERED_RATE_GRACE && ticks(late) > exchange.client_timeout()
+}
+
+/// Gives the head what is known only now: the framing of a chunked body, and the PROXY header.
+fn complete_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    // An upload can take minutes, in which backends come and go.
+    if let Some(latest) = parts.listeners.table(exchange.listener) {
+        exchange.placement.renew(latest);
+    }
+    let Some(mut request) = exchange.buffered.take() else {
+        return;
+    };
+    let length = request.body.len();
+    let is_chunked = exchange.request.remaining().is_none();
+    if is_chunked && exchange.has_request() {
+        request.head = with_length(&request.head, length);
+    } else if is_chunked {
+        exchange.request.set_output(BodyFraming::Chunked);
+        // All that is here becomes the first chunk. There is something, or it would have found
+        // space.
+        request.head.extend(format!("{length:x}\r\n").bytes());
+        (request.body.tail).extend(b"\r\n", parts.conns.driver.buffers());
+    }
+    request.head = with_proxy_header(parts, exchange, std::mem::take(&mut request.head));
+    request.body.count_memory(&parts.conns.store);
+    exchange.buffered = Some(request);
+}
+
+/// Makes the next attempt get the request from its beginning. That is the attempt on the connection
+/// `hedge` if there is one, and else the selected one.
+#[cold]
+pub(crate) fn rewind<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, hedge: Option<Key>) {
+    if let Some(request) = &mut exchange.buffered {
+        request.body.rewind(parts.conns.driver.buffers());
+        request.upstream = hedge;
+        if let Some(upstream) = hedge {
+            parts.conns.send_bytes(upstream, &request.head);
+        }
+        exchange.discards_request = false;
+    }
+}
+
+/// Sends the next part of the request if its backend has taken the one before, and frees the buffer
+/// as soon as no further attempt can need it.
+#[cold]
+pub(crate) fn send<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    let is_kept = exchange.has_request() && exchange.is_awaiting();
+    let Some(request) = &mut exchange.buffered else {
+        return;
+    };
+    if let (None, Some(upstream)) = (request.upstream, exchange.placement.upstream()) {
+        request.upstream = Some(upstream);
+        parts.conns.send_bytes(upstream, &request.head);
+    }
+    let mut is_over = false;
+    if let Some(upstream) = request.upstream {
+        is_over = parts.conns.find_role(upstream).is_none() || parts.conns.is_finished(upstream);
+        if !is_over {
+            send_part(parts, &mut request.body, upstream);
+            is_over = request.body.is_sent();
+        }
+    }
+    if is_over && !is_kept {
+        release(parts, exchange);
+    }
+    if exchange.has_request() || exchange.buffered.is_none() {
+        resume_client(parts, exchange.client);
+    } else {
+        parts.conns.pause_reading(exchange.client);
+    }
+}
+
+/// Sends as much as a plain socket takes at once, which needs no copy. Then queues a copy of one
+/// more block, whose completion shows when the backend takes more.
+fn send_part<D: Driver>(parts: &mut Parts<D>, body: &mut BodyBuffer, upstream: Key) {
+    let conns = &mut parts.conns;
+    if conns.is_flushed(upstream) {
+        let blocks = body.unsent().take(BLOCKS_AT_ONCE);
+        let slices: Vec<_> = blocks.map(IoSlice::new).collect();
+        let sent = send_now(conns, upstream, &slices);
+        let slot = conns.upstream(upstream).map(|it| it.slot);
+        if let Some(stats) = slot.and_then(|slot| parts.upstreams.stats(slot)) {
+            stats.bytes_sent.add(sent as u64);
+        }
+        body.advance(sent, conns.driver.buffers());
+        let block = body.unsent().next().unwrap_or_default();
+        conns.send_bytes(upstream, block);
+        body.advance(block.len(), conns.driver.buffers());
+    }
+    body.read_ahead(&mut conns.store, conns.driver.buffers());
+}
+
+/// Frees the buffer of a request, if it has one.
+#[cold]
+pub(crate) fn release<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if let Some(request) = exchange.buffered.take() {
+        let conns = &mut parts.conns;
+        request.body.release(&conns.store, conns.driver.buffers());
+    }
+}
