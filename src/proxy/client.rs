@@ -26,6 +26,7 @@ use crate::body_key::BodyKeyScan;
 use crate::buffering;
 use crate::connections::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::connections::tls;
+use crate::dispatch::drop_copy;
 use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, response_limits};
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
@@ -298,9 +299,7 @@ pub(super) fn send_local_reply<D: Driver>(
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
 pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
-    if let Some(copy) = exchange.copy.take() {
-        parts.conns.give_back(copy);
-    }
+    drop_copy(&mut parts.conns, exchange);
     buffering::request::release(parts, exchange);
     if let Some(backend) = exchange.placement.backend()
         && exchange.blames_backend()

@@ -38,7 +38,7 @@ use weir_runtime::driver::Driver;
 
 use crate::buffering;
 use crate::client::{request_progress, resume_client};
-use crate::connections::SendQueue;
+use crate::connections::{Connections, SendQueue};
 use crate::exchange::{
     DispatchReason, Event, Exchange, ExchangeId, Exchanges, Fallback, NextAttempt, Phase,
     QueuedRequest,
@@ -50,6 +50,10 @@ use crate::upstreams::{AttemptConnection, private};
 /// Maximum number of hedges that one worker has planned at one time; further requests are not
 /// hedged.
 const PLANNED_MAX: usize = 64 * 1024;
+
+/// Maximum number of bytes that are kept of a request to an HTTP/2 backend, after its first block.
+/// A backend gets no more than its first window of a request that it refuses, usually 64 KiB.
+const COPY_REST_MAX: usize = 64 * 1024;
 
 /// Chooses backends for exchanges, and holds the planned hedges.
 #[derive(Default)]
@@ -238,6 +242,7 @@ impl Dispatcher {
         mut unsent: SendQueue,
     ) -> Result<(), Fault> {
         if let Some(copy) = exchange.copy.take() {
+            unsent.prepend(std::mem::take(&mut exchange.copy_rest));
             unsent.push_front(copy);
         }
         let placement = &mut exchange.placement;
@@ -371,7 +376,7 @@ fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut requ
 
 /// Keeps a segment of a request that was sent, if the request may have to be sent again. With
 /// HTTP/1.1, only a segment that contains the whole request is kept. An HTTP/2 backend can refuse a
-/// request after any part of it, so there all segments are kept, as long as they fit in one block.
+/// request after any part of it, so there all segments are kept, up to [`COPY_REST_MAX`].
 pub(super) fn keep_copy<D: Driver>(
     exchanges: &mut Exchanges,
     parts: &mut Parts<D>,
@@ -394,16 +399,30 @@ pub(super) fn keep_copy<D: Driver>(
         }
         if !is_first
             && exchange.is_copy_partial
-            && let Some(mut copy) = exchange.copy.take()
+            && let Some(copy) = &mut exchange.copy
         {
-            if copy.append(segment.bytes()) == segment.len() {
-                exchange.copy = Some(copy);
-            } else {
-                parts.conns.give_back(copy);
+            let rest = &mut exchange.copy_rest;
+            if rest.bytes() + segment.len() > COPY_REST_MAX {
+                drop_copy(&mut parts.conns, exchange);
+            } else if rest.is_empty() && copy.room() >= segment.len() {
+                copy.append(segment.bytes());
+            } else if !rest.merge(&segment) {
+                return rest.push(segment);
             }
         }
     }
     parts.conns.give_back(segment);
+}
+
+/// Frees the copy of a request that will not be sent again.
+#[inline(always)]
+pub(super) fn drop_copy<D: Driver>(conns: &mut Connections<D>, exchange: &mut Exchange) {
+    if let Some(copy) = exchange.copy.take() {
+        conns.give_back(copy);
+        if unlikely(exchange.is_copy_partial) {
+            conns.give_back_all(std::mem::take(&mut exchange.copy_rest));
+        }
+    }
 }
 
 /// Returns whether a request may use a connection on which another client was served.

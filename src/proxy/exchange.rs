@@ -55,7 +55,7 @@ use weir_tls::ClientCertificate;
 
 use crate::buffering::request::BufferedRequest;
 use crate::clock::LoopTime;
-use crate::connections::is_worth_splicing;
+use crate::connections::{SendQueue, is_worth_splicing};
 use crate::grpc::GrpcCall;
 use crate::listeners::PinnedTable;
 use crate::message_rules::RequestFacts;
@@ -137,6 +137,8 @@ pub(super) struct Exchange {
     /// The request as sent, while it may have to be sent again: its connection came from a pool and
     /// may have just died, its group retries failures, or an HTTP/2 backend may refuse it.
     pub(super) copy: Option<Segment>,
+    /// What follows `copy`, if a request to an HTTP/2 backend is longer than one block.
+    pub(super) copy_rest: SendQueue,
     /// True if the request was not sent in one piece, or is still arriving. Then `copy` is used
     /// only if the backend did not process the request.
     pub(super) is_copy_partial: bool,
@@ -349,6 +351,7 @@ impl Exchange {
             persistence: Persistence::KeepAlive,
             discards_request: false,
             copy: None,
+            copy_rest: SendQueue::default(),
             is_copy_partial: false,
             buffered: None,
             has_client_check: false,

@@ -22,6 +22,7 @@ use weir_http::{
 use weir_runtime::driver::Driver;
 
 use crate::buffering;
+use crate::dispatch::drop_copy;
 use crate::exchange::{Exchange, Persistence, Phase, response_limits};
 use crate::grpc;
 use crate::message_rules::{edit_response, id_of};
@@ -153,9 +154,7 @@ pub(super) fn begin_response<D: Driver>(
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
     let upstream = exchange.placement.upstream();
-    if let Some(copy) = exchange.copy.take() {
-        parts.conns.give_back(copy);
-    }
+    drop_copy(&mut parts.conns, exchange);
     if unlikely(exchange.buffered.is_some()) {
         buffering::request::send(parts, exchange);
     }

@@ -19,6 +19,7 @@ use crate::client::{
     can_finish_early, end_attempts, is_last_request, linger, request_progress, send_local_reply,
 };
 use crate::connections::{Role, SendQueue, backlog};
+use crate::dispatch::drop_copy;
 use crate::exchange::{Action, Event, Exchange, ExchangeId, Persistence, Phase};
 use crate::exchange_events::{carry_out, on_event};
 use crate::grpc::record_end;
@@ -533,9 +534,7 @@ impl Http {
         let client = exchange.client;
         exchange.count_sent(head.len() as u64, parts.worker);
         parts.conns.send_bytes(client, head);
-        if let Some(copy) = exchange.copy.take() {
-            parts.conns.give_back(copy);
-        }
+        drop_copy(&mut parts.conns, &mut exchange);
         let ahead = parts.conns.client(client)?.end_http();
         Some(Box::new(Tunnel {
             client,

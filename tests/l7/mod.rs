@@ -4,6 +4,7 @@ mod access;
 mod adaptive;
 mod authentication;
 mod bodies;
+mod buffering;
 mod bulk;
 mod decisions;
 mod early;

@@ -68,6 +68,12 @@ impl SendQueue {
         waiting.segments.push_front(segment);
     }
 
+    /// Puts the segments of `first` before its own.
+    pub(crate) fn prepend(&mut self, first: SendQueue) {
+        let segments = first.0.into_iter().flat_map(|waiting| waiting.segments);
+        segments.rev().for_each(|segment| self.push_front(segment));
+    }
+
     pub(crate) fn pop(&mut self) -> Option<Segment> {
         let waiting = self.0.as_mut()?;
         let segment = waiting.segments.pop_front()?;

@@ -72,7 +72,7 @@ fn long_bodies_arrive_unchanged_in_both_directions() {
 
 #[test]
 fn slow_reader_gets_everything_and_holds_few_buffers() {
-    let mut world = World::site(1, "", "");
+    let mut world = World::site(1, "", "response_buffering = \"none\"");
     let length = 3_000_000;
     world.backend(1, move |_, _| {
         let head = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n");

@@ -218,7 +218,14 @@ fn buffered_request_is_hedged() {
 
 #[test]
 fn upload_that_an_http2_backend_refuses_is_sent_again() {
-    let mut world = world(1, "", &format!("{BUFFERED}\nprotocol = \"h2\""), "");
+    // Without buffering, a request is kept as far as the usual first window of a backend reaches.
+    refuse_uploads(BUFFERED, 200_000);
+    refuse_uploads("", 40_000);
+    refuse_uploads("", 200_000);
+}
+
+fn refuse_uploads(group: &str, length: usize) {
+    let mut world = world(1, "", &format!("{group}\nprotocol = \"h2\""), "");
     world.network().http2_backends = Some(Http2Backends {
         settings: Http2Settings {
             concurrent_streams: 2,
@@ -230,12 +237,13 @@ fn upload_that_an_http2_backend_refuses_is_sent_again() {
     world.backend(1, |request, _| vec![Act::Wait(5_000), checked(request)]);
     let clients = [(); 6].map(|()| world.connect());
     for client in &clients {
-        world.go_on(client, vec![Act::Send(upload("POST", 200_000))]);
+        world.go_on(client, vec![Act::Send(upload("POST", length))]);
     }
     for client in &clients {
-        assert_eq!(outcome(&mut world, client), (200, "200000".to_owned()));
+        assert_eq!(outcome(&mut world, client), (200, length.to_string()));
     }
     assert_eq!(world.seen_by(1).len(), 6);
+    finish(world);
 }
 
 #[test]
@@ -353,12 +361,11 @@ fn backend_is_free_while_a_slow_client_reads_what_fits() {
 #[test]
 fn long_stream_to_a_slow_client_reuses_its_file_and_does_not_time_out() {
     let (mut world, client) = stalled_download("response_buffering = \"2MiB\"", 7 * MB, true);
-    for _ in 0..1_000 {
-        world.go_on(&client, vec![Act::Read(true), Act::Read(false)]);
-        world.run_for(millis(200));
-        if client.borrow().talk.whole() == 1 {
-            break;
-        }
+    let sip = [Act::Read(true), Act::Wait(100), Act::Read(false)];
+    while client.borrow().talk.whole() == 0 {
+        assert_eq!(ending(&client), None);
+        world.go_on(&client, sip.to_vec());
+        world.run_for(millis(500));
     }
     assert!(world.micros() > 6_000_000, "three times timeouts.body");
     assert_eq!(world.disk.longest, 3 << 20);
