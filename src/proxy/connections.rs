@@ -746,13 +746,8 @@ impl<D: Driver> Connections<D> {
         self.driver.buffers().give(segment);
     }
 
-    pub(super) fn give_back_all(&mut self, mut queue: SendQueue) {
-        if let Some(backlog) = unlikely(queue.take_backlog()) {
-            backlog.release(&self.store, self.driver.buffers());
-        }
-        while let Some(segment) = queue.pop() {
-            self.give_back(segment);
-        }
+    pub(super) fn give_back_all(&mut self, queue: SendQueue) {
+        queue.release(&self.store, self.driver.buffers());
     }
 
     /// Frees memory that only a burst needed; returns whether a burst has ended.

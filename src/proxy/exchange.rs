@@ -45,9 +45,7 @@ use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
-use weir_http::{
-    Body, BodyFraming, BodyLimits, Framing, Method, RefusalReason, RequestHead, Version,
-};
+use weir_http::{Body, BodyFraming, Framing, Method, RefusalReason, RequestHead, Version};
 use weir_runtime::buffers::Segment;
 use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
@@ -63,14 +61,14 @@ use crate::placement::{Placement, SentAttempt};
 use crate::refusals::RefusalCause;
 use crate::upstreams::{FailedAttempt, private};
 
+mod body_limits;
 mod exchanges;
 mod persistence;
 
+use body_limits::empty_body;
+pub(super) use body_limits::{request_limits, response_limits};
 pub(super) use exchanges::{ExchangeId, Exchanges};
 pub(super) use persistence::Persistence;
-
-/// Maximum length of a trailer section in bytes; a longer one is rejected.
-const TRAILER_BYTES_MAX: usize = 8 * 1024;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
 /// was dead or the backend did not process it. With `keepalive_requests 20` and 200 requests in
@@ -815,25 +813,6 @@ impl Exchange {
             listener.stats.of(worker).bytes_sent.add(count);
         }
     }
-}
-
-pub(super) fn request_limits(body_bytes: u64) -> BodyLimits {
-    BodyLimits {
-        body_bytes,
-        trailer_bytes: TRAILER_BYTES_MAX,
-    }
-}
-
-/// Limits of a response body; its length is unlimited, because it is streamed.
-pub(super) fn response_limits() -> BodyLimits {
-    BodyLimits {
-        body_bytes: u64::MAX,
-        trailer_bytes: TRAILER_BYTES_MAX,
-    }
-}
-
-fn empty_body() -> Body {
-    Body::new(Framing::Empty, BodyFraming::Raw, response_limits())
 }
 
 #[cfg(test)]

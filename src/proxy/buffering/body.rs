@@ -278,8 +278,8 @@ impl BodyBuffer {
     }
 
     /// Makes all bytes unsent again.
-    pub(super) fn rewind(&mut self, pool: &mut BufPool) {
-        give_back(&mut self.loaded, pool);
+    pub(super) fn rewind(&mut self, store: &BufferStore, pool: &mut BufPool) {
+        std::mem::take(&mut self.loaded).release(store, pool);
         self.sent = (0, 0);
         if let Some(file) = &mut self.file {
             file.read = 0;
@@ -296,19 +296,15 @@ impl BodyBuffer {
     }
 
     /// Frees its blocks and its file.
-    pub(crate) fn release(mut self, store: &BufferStore, pool: &mut BufPool) {
-        give_back(&mut self.loaded, pool);
-        give_back(&mut self.tail, pool);
+    pub(crate) fn release(self, store: &BufferStore, pool: &mut BufPool) {
+        self.loaded.release(store, pool);
+        self.tail.release(store, pool);
         store.resize_memory(self.client, self.memory, 0);
         if let Some(file) = self.file {
             store.resize_file(self.client, file.size, 0);
             store.close(file.id);
         }
     }
-}
-
-fn give_back(queue: &mut SendQueue, pool: &mut BufPool) {
-    std::iter::from_fn(|| queue.pop()).for_each(|block| pool.give(block));
 }
 
 /// Removes exactly `bytes` from the front of `queue`.

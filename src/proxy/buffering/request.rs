@@ -210,10 +210,11 @@ fn complete_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
 #[cold]
 pub(crate) fn rewind<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, hedge: Option<Key>) {
     if let Some(request) = &mut exchange.buffered {
-        request.body.rewind(parts.conns.driver.buffers());
+        let conns = &mut parts.conns;
+        request.body.rewind(&conns.store, conns.driver.buffers());
         request.upstream = hedge;
         if let Some(upstream) = hedge {
-            parts.conns.send_bytes(upstream, &request.head);
+            conns.send_bytes(upstream, &request.head);
         }
         exchange.discards_request = false;
     }

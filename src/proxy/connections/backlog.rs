@@ -1,4 +1,4 @@
-//! The part of a send queue that is a buffered body, and may therefore be long and partly in a file.
+//! The end of a send queue, if it is a buffered body: it may be long, and partly in a file.
 //!
 //! While a queue has a backlog, all that is sent on its connection joins the backlog, and the queue
 //! does not count as empty. So code that sends needs to know nothing of it. The backlog ends when

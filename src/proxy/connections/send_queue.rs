@@ -6,6 +6,7 @@ use weir_base::cold::unlikely;
 use weir_runtime::buffers::{BufPool, Segment};
 
 use crate::buffering::body::BodyBuffer;
+use crate::buffering::space::BufferStore;
 
 /// Segments waiting to be sent, with their total size. Most connections never have waiting segments
 /// and allocate nothing; the others keep the allocation.
@@ -79,6 +80,17 @@ impl SendQueue {
         let segment = waiting.segments.pop_front()?;
         waiting.bytes -= segment.len();
         Some(segment)
+    }
+
+    /// Frees all that it holds.
+    #[inline]
+    pub(crate) fn release(self, store: &BufferStore, buffers: &mut BufPool) {
+        if let Some(waiting) = unlikely(self.0) {
+            waiting.segments.into_iter().for_each(|it| buffers.give(it));
+            if let Some(backlog) = waiting.backlog {
+                backlog.release(store, buffers);
+            }
+        }
     }
 
     /// Appends as much as fits to the last segment; returns the number of bytes appended.
