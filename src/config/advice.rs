@@ -45,8 +45,8 @@ pub fn advice(config: &Config) -> Vec<String> {
             continue;
         }
         let routes = site.routes.iter();
-        let routes = routes.map(|route| (site.action_of(route), route.request_buffering));
-        for (action, limit) in routes.chain([(site.action.as_ref(), None)]) {
+        let settings = routes.map(|route| (site.action_of(route), route.request_buffering));
+        for (action, limit) in settings.chain([(site.action.as_ref(), None)]) {
             if let Some(RouteAction::Group(group)) = action {
                 let chosen = is_chosen.entry(group.0).or_default();
                 *chosen |= limit.or(site.request_buffering).is_some();

@@ -24,7 +24,7 @@ section! {
     /// more than an eighth.
     pub struct BufferConfig {
         /// Maximum memory for all bodies. Beyond it, and during overload, a body goes to a file as
-        /// soon as it has 64KiB.
+        /// soon as it has 64KiB, which is what it may take without buffering, too.
         memory_max: Bytes = Bytes(256 * MIB);
         /// Maximum size of all files; they never take more than half of the free disk space. With
         /// "0B" there are no files, and a body may take more than 1MiB of memory.

@@ -108,31 +108,39 @@ impl BodyBuffer {
     pub(crate) fn make_room(&mut self, store: &mut BufferStore, pool: &mut BufPool) -> Growth {
         self.count_memory(store);
         let (held, has_memory) = (self.tail.bytes(), store.has_memory(self.client));
-        let held_max = match (has_memory, &self.file) {
+        let write_above = match (has_memory, &self.file) {
             // A body that is not buffered may take as much.
             (false, _) => HELD_MAX,
             (true, None) => BODY_MEMORY_MAX,
-            (true, Some(file)) if file.writing > 0 => BODY_MEMORY_MAX,
             (true, Some(_)) => FILE_BATCH_BYTES,
         };
-        if held <= held_max {
-            Growth::Permitted
-        } else if self.file.as_ref().is_some_and(|file| file.writing > 0) {
-            Growth::AfterWrite
-        } else if self.write(store, pool) || has_memory {
-            Growth::Permitted
-        } else {
-            if !std::mem::replace(&mut self.was_denied, true) {
-                store.count_full();
-            }
-            Growth::Denied
+        if held > write_above && !self.is_writing() {
+            self.write(store, pool);
         }
+        if self.is_writing() {
+            return if has_memory && self.tail.bytes() <= BODY_MEMORY_MAX {
+                Growth::Permitted
+            } else {
+                Growth::AfterWrite
+            };
+        }
+        if has_memory || held <= HELD_MAX {
+            return Growth::Permitted;
+        }
+        if !std::mem::replace(&mut self.was_denied, true) {
+            store.count_full();
+        }
+        Growth::Denied
     }
 
-    /// Starts to write the oldest blocks of the tail; returns false if that is not possible.
-    fn write(&mut self, store: &mut BufferStore, pool: &mut BufPool) -> bool {
+    fn is_writing(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.writing > 0)
+    }
+
+    /// Starts to write the oldest blocks of the tail, if that is possible.
+    fn write(&mut self, store: &mut BufferStore, pool: &mut BufPool) {
         let (written, size) = match &self.file {
-            Some(file) if file.is_full => return false,
+            Some(file) if file.is_full => return,
             Some(file) => (file.written, file.size),
             None => (0, 0),
         };
@@ -142,7 +150,7 @@ impl BodyBuffer {
             .min(self.ring_bytes - self.unread_in_file());
         let new_size = size.max(offset + bytes);
         if bytes == 0 || !store.may_write(self.client, new_size - size) {
-            return false;
+            return;
         }
         store.resize_file(self.client, size, new_size);
         let file = self.file.get_or_insert_with(|| BodyFile {
@@ -163,7 +171,6 @@ impl BodyBuffer {
             blocks: take_front(&mut self.tail, bytes as usize, pool),
             error: None,
         });
-        true
     }
 
     /// Starts to read the next part of the file, if few bytes are left of the last one.
@@ -214,7 +221,12 @@ impl BodyBuffer {
             match (job.operation, job.error) {
                 (FileOperation::Write, None) => file.written += std::mem::take(&mut file.writing),
                 (FileOperation::Write, Some(_)) => {
-                    (file.writing, file.is_full) = (0, true);
+                    let size = file.size.min(file.written);
+                    store.resize_file(self.client, file.size, size);
+                    if size == 0 {
+                        store.close(file.id);
+                    }
+                    (file.writing, file.size, file.is_full) = (0, size, true);
                     (blocks.by_ref().rev()).for_each(|block| self.tail.push_front(block));
                 }
                 (FileOperation::Read, None) if job.offset == file.read % self.ring_bytes => {
@@ -244,8 +256,8 @@ impl BodyBuffer {
     pub(super) fn unsent(&self) -> impl Iterator<Item = &[u8]> {
         let (first, mut skipped) = self.sent;
         let is_reached = self.unread_in_file() == 0;
-        let tail = self.tail.segments(first).take_while(move |_| is_reached);
-        let tail = tail.map(move |block| &block.bytes()[std::mem::take(&mut skipped)..]);
+        let blocks = self.tail.segments(first).take_while(move |_| is_reached);
+        let tail = blocks.map(move |block| &block.bytes()[std::mem::take(&mut skipped)..]);
         let loaded = self.loaded.segments(0).map(Segment::bytes);
         loaded.chain(tail).filter(|bytes| !bytes.is_empty())
     }

@@ -99,7 +99,7 @@ pub(crate) struct BufferStore {
     pending_bytes: u64,
     /// True while the node is overloaded, so that bodies get no further memory.
     pub(crate) is_overloaded: bool,
-    /// What to warn about at the next opportunity.
+    /// The reason for the next warning.
     trouble: Option<SpaceTrouble>,
 }
 
