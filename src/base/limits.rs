@@ -26,6 +26,17 @@ pub const BUFFERED_RATE_MIN: u64 = 256;
 /// Time by which a body may fall behind [`BUFFERED_RATE_MIN`], unless `timeouts.body` is longer.
 pub const BUFFERED_RATE_GRACE: Duration = Duration::from_secs(60);
 
+/// Maximum number of bytes of a response that are compressed at once. A worker handles other events
+/// after as many bytes of all responses, which take about 200 us with gzip.
+pub const COMPRESSION_TURN_BYTES: usize = 2 * BUFFER_BYTES;
+
+/// Number of bytes that wait for their turn in a worker, from which on new responses are not
+/// compressed: about 25 ms of work.
+pub const COMPRESSION_BACKLOG_BYTES: usize = 4 * 1024 * 1024;
+
+/// Maximum number of unfinished zstd responses of a worker; each holds about 300 KB.
+pub const ZSTD_STREAMS_MAX: usize = 32;
+
 /// Maximum number of workers of a node. Counters are allocated for each worker.
 pub const WORKERS_MAX: usize = 256;
 

@@ -6,6 +6,7 @@ mod authentication;
 mod bodies;
 mod buffering;
 mod bulk;
+mod compression;
 mod decisions;
 mod early;
 mod expect;

@@ -18,6 +18,7 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::body::BodyBuffer;
+use crate::changed_body::compressed;
 use crate::connections::{Connections, HELD_MAX, backlog};
 use crate::exchange::{Exchange, ExchangeId, Exchanges, Phase};
 use crate::parts::Parts;
@@ -40,6 +41,24 @@ impl SlowClientChecks {
             exchange.has_client_check = true;
             let due = conns.clock.now.micros + PATIENCE_MICROS;
             self.0.push_back((due, exchange.id));
+        }
+    }
+
+    /// Reports whether the backend of a response must pause, because many bytes are queued for its
+    /// client and no more can be buffered.
+    #[inline]
+    pub(crate) fn must_pause<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        exchange: &mut Exchange,
+    ) -> bool {
+        if !conns.is_congested(exchange.client) {
+            false
+        } else if backlog::exists(conns, exchange.client) {
+            !may_grow(conns, exchange)
+        } else {
+            self.plan(conns, exchange);
+            true
         }
     }
 
@@ -71,7 +90,9 @@ impl SlowClientChecks {
 fn limit_of<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<u64> {
     // The streams of an HTTP/2 connection share the limit.
     let limit = configured_limit(exchange)? / backlog::sharers(conns, exchange.client);
-    let fits = exchange.response.remaining().is_none_or(|it| it <= limit);
+    let is_unchanged = exchange.changed_body.is_none();
+    let rest = exchange.response.remaining().filter(|_| is_unchanged);
+    let fits = rest.is_none_or(|rest| rest <= limit);
     (fits && limit > HELD_MAX as u64 && exchange.grpc.is_none()).then_some(limit)
 }
 
@@ -114,23 +135,6 @@ pub(crate) fn check_clients<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
     }
 }
 
-/// Pauses the backend of a response for which many bytes are queued, unless there is space to
-/// buffer more of them.
-#[cold]
-pub(crate) fn client_congested<D: Driver>(
-    checks: &mut SlowClientChecks,
-    conns: &mut Connections<D>,
-    exchange: &mut Exchange,
-    upstream: Key,
-) {
-    if !backlog::exists(conns, exchange.client) {
-        checks.plan(conns, exchange);
-    } else if may_grow(conns, exchange) {
-        return;
-    }
-    conns.pause_reading(upstream);
-}
-
 /// Continues after a client has taken a part of its backlog, or a job of its file has finished.
 #[cold]
 pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, client: Key) {
@@ -142,7 +146,8 @@ pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, cl
     match (&exchange.phase, exchange.placement.upstream()) {
         (Phase::Relaying, Some(upstream)) => {
             conns.set_deadline(client, exchange.response_timeout());
-            if conns.is_paused(upstream) && may_grow(conns, exchange) {
+            let is_held_up = compressed(exchange).is_some_and(|body| body.is_full());
+            if conns.is_paused(upstream) && !is_held_up && may_grow(conns, exchange) {
                 conns.resume_reading(upstream);
             }
         }
@@ -150,6 +155,7 @@ pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, cl
     }
 }
 
+#[cold]
 fn may_grow<D: Driver>(conns: &mut Connections<D>, exchange: &Exchange) -> bool {
     let limit = limit_of(conns, exchange).unwrap_or(0);
     backlog::make_room(conns, exchange.client, limit)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use weir_config::{BufferLimit, Bytes, Config, GroupProtocol};
+use weir_config::{BufferLimit, Bytes, Compression, Config, GroupProtocol, Switch};
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_http::h2::Http2Settings;
 
@@ -64,6 +64,20 @@ fn configs(listener: &str, protocol: &str) -> Vec<Config> {
         .collect()
 }
 
+/// Returns the same configurations with compression, except for one.
+fn compressing(configs: &[Config]) -> Vec<Config> {
+    let compression = Arc::new(Compression {
+        length_min: Bytes(1),
+        ..Compression::default()
+    });
+    let mut configs = configs.to_vec();
+    for (_, config) in configs.iter_mut().enumerate().filter(|(at, _)| *at != 2) {
+        let site = Arc::make_mut(&mut config.sites[0]);
+        site.compression = Some(Switch::On(Arc::clone(&compression)));
+    }
+    configs
+}
+
 /// Number of configurations, at the beginning of the list, without limits that make requests wait.
 const UNLIMITED: u64 = 4;
 
@@ -114,11 +128,15 @@ fn config((listener, protocol): (&str, &str), backends: &[u8], limits: &str, mor
     text
 }
 
-/// Returns the configurations with buffering drawn for each group, and often with little space.
+/// Returns the configurations with buffering drawn for each group, often with little space, and
+/// sometimes with compression.
 fn with_buffering(seed: u64, configs: &[Config]) -> Vec<Config> {
     let mut rng = SeededRng::new(seed ^ 0xb0ff);
     let mut draw = |sizes: &[u64]| Bytes(1024 * sizes[rng.below(sizes.len() as u64) as usize]);
-    let mut configs = configs.to_vec();
+    let mut configs = match seed % 5 {
+        0 => compressing(configs),
+        _ => configs.to_vec(),
+    };
     for config in &mut configs {
         config.buffer.memory_max = draw(&[0, 0, 400, 100_000]);
         config.buffer.files_max = draw(&[0, 600, 100_000, 100_000]);
@@ -274,6 +292,25 @@ fn simulated_http_with_closed_connections_repeats_requests() {
 fn simulated_http_with_faults_mixes_and_repeats_nothing() {
     for_seeds("simulated_http_with_faults", 200, |seed| {
         run_http(seed, Rule::FOUL, Failures::Any, &CONFIGS);
+    });
+}
+
+#[test]
+fn simulated_compression_changes_no_content_and_no_promise() {
+    let configs = [&CONFIGS, &HTTP2, &SECURE].map(|configs| compressing(configs));
+    let cases = [
+        (Rule::ROUGH, Failures::None, 0),
+        (Rule::FAIR, Failures::None, 0),
+        (Rule::ROUGH, Failures::Unrepeatable, 0),
+        (Rule::ROUGH, Failures::Unanswered, 0),
+        (Rule::FOUL, Failures::Any, 0),
+        (Rule::ROUGH, Failures::None, 1),
+        (Rule::FOUL, Failures::Any, 1),
+        (Rule::FOUL, Failures::Any, 2),
+    ];
+    for_seeds("simulated_compression", 320, |seed| {
+        let (rule, may_fail, kind) = cases[seed as usize % cases.len()];
+        run_http(seed, rule, may_fail, &configs[kind]);
     });
 }
 

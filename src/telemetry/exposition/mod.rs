@@ -11,6 +11,7 @@
 
 mod buffering;
 mod cluster;
+mod compression;
 mod control;
 mod entities;
 mod groups;
@@ -30,6 +31,7 @@ use weir_state::{Backend, Group, Listener};
 use crate::exposition::buffering::buffering;
 pub use crate::exposition::cluster::ClusterFacts;
 use crate::exposition::cluster::cluster;
+use crate::exposition::compression::compression;
 use crate::exposition::control::node;
 use crate::exposition::entities::{LISTENER_BOUNDS, backends, lines_of, listeners};
 use crate::exposition::groups::groups;
@@ -183,6 +185,7 @@ pub fn render(facts: &MetricsSnapshot<'_>, parts: PageParts) {
     overload(&mut page, facts.workers);
     http2(&mut page, facts.workers);
     buffering(&mut page, facts.workers);
+    compression(&mut page, facts.workers);
     listeners(&mut page, &facts.listeners);
     groups(&mut page, &facts.groups);
     let lines = lines_of(&facts.backends, facts.detail);
