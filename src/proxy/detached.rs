@@ -57,10 +57,10 @@ impl DetachedCounts {
 
 /// Returns whether a request goes on if its client leaves now.
 pub(super) fn outlives_client(exchange: &Exchange) -> bool {
-    let route = exchange.listener().zip(exchange.route);
+    let route = exchange.matched_route();
     exchange.has_request()
         && !exchange.wants_upgrade
-        && route.is_some_and(|(listener, at)| listener.route(at).ignores_client_abort)
+        && route.is_some_and(|route| route.ignores_client_abort)
 }
 
 /// Returns whether an exchange is a copy for a mirror.

@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use weir_balance::shard::key::chance;
-use weir_balance::site::{Mirror, RouteLimits};
+use weir_balance::site::{Mirror, RouteLimits, RoutePosition};
+use weir_base::cold::unlikely;
 use weir_base::id::ListenerSlot;
 use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
@@ -40,10 +41,27 @@ pub(super) struct MirrorCopy {
     permit: Detached,
 }
 
-/// Begins the copy of a request, if it is among those that the mirror gets. `body` is what has
-/// arrived behind its head.
+/// Offers a request to the mirror of its route, if that has one. `bytes` is the request as far as
+/// it has arrived.
+#[inline(always)]
+pub(super) fn offer<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+    trace: Option<Trace>,
+    bytes: &[u8],
+) {
+    if let Some(mirror) = unlikely(route.and_then(|at| request.listener.route(at).mirror)) {
+        let body = &bytes[request.head.head_len()..];
+        begin(http, parts, id, request, mirror, trace, body);
+    }
+}
+
+/// Begins the copy of a request, if it is among those that the mirror gets.
 #[cold]
-pub(super) fn begin<D: Driver>(
+fn begin<D: Driver>(
     http: &mut Http,
     parts: &mut Parts<D>,
     id: ExchangeId,

@@ -22,6 +22,7 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
+use crate::buffering::{self, response::SlowClientChecks};
 use crate::changed_body::compressed;
 use crate::client::{
     Client, announce_end_if_due, begin_http2, buffer, check_certificate, close_idle_client,
@@ -41,7 +42,8 @@ use crate::parts::Parts;
 use crate::proxy_header::with_proxy_header;
 use crate::read_buffer::Input;
 use crate::request_head::{
-    Reply, RouteDecision, Routed, TOO_LARGE, assign, parse_head, route_request, write_head,
+    MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, parse_head, route_request,
+    write_head,
 };
 use crate::{authentication, mirror};
 
@@ -57,6 +59,8 @@ enum HeadOutcome {
         /// The length of the head as received.
         received: usize,
     },
+    /// The body of the request is buffered. It begins after this many bytes.
+    Buffering(ExchangeId, usize),
     /// A local response is being sent. This many bytes were used; what follows them is a pipelined
     /// request, if the connection stays open.
     Answered(usize),
@@ -71,6 +75,7 @@ pub(super) struct Http {
     pub(super) exchanges: Exchanges,
     pub(super) dispatcher: Dispatcher,
     pub(super) detached: DetachedCounts,
+    pub(super) slow_clients: SlowClientChecks,
 }
 
 impl Http {
@@ -79,6 +84,7 @@ impl Http {
             exchanges: Exchanges::new(),
             dispatcher: Dispatcher::default(),
             detached: DetachedCounts::default(),
+            slow_clients: SlowClientChecks::default(),
         }
     }
 
@@ -153,6 +159,9 @@ impl Http {
         match self.start_request(parts, key, input.bytes()) {
             HeadOutcome::Dispatched { id, head, received } => {
                 self.forward(parts, id, head, input, received);
+            }
+            HeadOutcome::Buffering(id, used) => {
+                buffering::request::receive(self, parts, id, input, used);
             }
             HeadOutcome::Answered(used) => keep_rest(parts, key, input, used),
             HeadOutcome::Partial => keep_partial(parts, key, input),
@@ -243,7 +252,7 @@ impl Http {
     }
 
     /// Begins the exchange of a request that was routed, has a backend chosen, and writes the head
-    /// that the backend gets.
+    /// that the backend gets. `bytes` is the request as far as it has arrived.
     #[inline(always)]
     fn begin<D: Driver>(
         &mut self,
@@ -274,13 +283,7 @@ impl Http {
         if let RouteDecision::Group(group) = decision {
             assign(parts, exchange, request, group, matched.former);
         }
-        if unlikely(keeps_facts(request, exchange)) {
-            let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
-            exchange.facts = Some(RequestFacts::of(parts, request, exchange, shard));
-        }
-        if unlikely(exchange.facts.is_some() || !listener.trusted_proxies.is_empty()) {
-            exchange.request.drop_trailers();
-        }
+        keep_facts(parts, exchange, request, matched);
         let trace = parts.journal.begin(exchange, request, matched);
         if parts.journal.is_reportable(exchange.readers) {
             // The address is looked up now, because the kernel may have forgotten it when the
@@ -290,6 +293,13 @@ impl Http {
         if unlikely(decision == RouteDecision::Local) {
             self.respond_locally(parts, id, request);
             return HeadOutcome::Answered(received);
+        }
+        if !exchange.has_request()
+            && let Some(limit) = buffering::request::limit_of(exchange, bytes.len())
+        {
+            buffering::request::begin(parts, exchange, request, trace, limit);
+            mirror::offer(self, parts, id, request, matched.route, trace, bytes);
+            return HeadOutcome::Buffering(id, received);
         }
         let dispatched = match decision {
             RouteDecision::Group(_) if !exchange.request.is_oversized() => self
@@ -306,9 +316,7 @@ impl Http {
             parts.conns.remember_address(client)
         });
         let head = with_proxy_header(parts, exchange, head);
-        if let Some(to) = unlikely(matched.route.and_then(|at| listener.route(at).mirror)) {
-            mirror::begin(self, parts, id, request, to, trace, &bytes[received..]);
-        }
+        mirror::offer(self, parts, id, request, matched.route, trace, bytes);
         HeadOutcome::Dispatched { id, head, received }
     }
 
@@ -366,6 +374,9 @@ impl Http {
         if exchange.has_request() {
             buffer(parts, client, segment.bytes());
             return parts.conns.give_back(segment);
+        }
+        if unlikely(exchange.buffered.is_some()) {
+            return buffering::request::receive(self, parts, id, Input::Received(segment), 0);
         }
         if exchange.request.is_verbatim() && !exchange.is_queued() {
             let upstream = exchange
@@ -563,6 +574,23 @@ fn begin_exchange<'e, D: Driver>(
     let limits = route.and_then(|at| listener.route(at).limits);
     exchange.placement.limits = limits.map(Box::new);
     Some(exchange)
+}
+
+/// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.
+#[inline(always)]
+fn keep_facts<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    matched: MatchedBy,
+) {
+    if unlikely(keeps_facts(request, exchange)) {
+        let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
+        exchange.facts = Some(RequestFacts::of(parts, request, exchange, shard));
+    }
+    if unlikely(exchange.facts.is_some() || !request.listener.trusted_proxies.is_empty()) {
+        exchange.request.drop_trailers();
+    }
 }
 
 /// Returns the response to a request that is not sent to a backend because of this decision, or

@@ -24,7 +24,9 @@ use weir_http::{
 };
 use weir_runtime::driver::Driver;
 
+use crate::buffering;
 use crate::changed_body::finish_head;
+use crate::dispatch::drop_copy;
 use crate::exchange::{Exchange, Persistence, Phase, response_limits};
 use crate::grpc;
 use crate::message_rules::{edit_response, id_of, with_variables};
@@ -160,8 +162,9 @@ pub(super) fn begin_response<D: Driver>(
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
     let upstream = exchange.placement.upstream();
-    if let Some(copy) = exchange.copy.take() {
-        parts.conns.give_back(copy);
+    drop_copy(&mut parts.conns, exchange);
+    if unlikely(exchange.buffered.is_some()) {
+        buffering::request::send(parts, exchange);
     }
     if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
         upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;

@@ -72,6 +72,15 @@ fn mirror_gets_whole_requests_over_one_connection_and_clients_see_nothing_of_it(
 }
 
 #[test]
+fn buffered_request_is_copied_as_well() {
+    let (mut world, mirror) = mirrored(ALL, "request_buffering = \"1MiB\"", "");
+    let long = "0123456789".repeat(6_000);
+    assert_eq!(world.fetch(&request_with("POST", "/", &long)).0, 200);
+    world.run_for(millis(5));
+    assert!(copies(&mirror).iter().map(text).eq([long]));
+}
+
+#[test]
 fn pipelined_requests_and_streams_are_copied_one_by_one() {
     let (mut world, mirror) = mirrored(&format!("{ALL}\n{HTTP2}"), "", "");
     let both = request_with("POST", "/", "1") + &request_with("POST", "/", "2");

@@ -132,13 +132,20 @@ fn second_restart_is_a_pause_again() {
 
 #[test]
 fn upload_that_began_during_the_restart_arrives_whole() {
-    let mut world = stopped(1, 1, "", Fate::Refused);
     let body: String = (0..100_000).map(|number| format!("{number} ")).collect();
-    let client = post(&world, &body);
-    world.run_for(millis(1_000));
-    assert!(client.borrow().taken(&world.network()) < 200_000);
-    world.decide(1, Fate::Fine);
-    assert!(text(&world.wait_for(&client, 0).unwrap()) == body);
+    for (buffering, taken_max) in [("none", 200_000), ("64KiB", 300_000), ("1MiB", 700_000)] {
+        let group = format!("request_buffering = {buffering:?}");
+        let mut world = stopped(1, 1, &group, Fate::Refused);
+        let client = post(&world, &body);
+        world.run_for(millis(3_000));
+        let taken = client.borrow().taken(&world.network());
+        assert!(taken < taken_max, "{buffering}: {taken}");
+        world.decide(1, Fate::Fine);
+        assert!(
+            text(&world.wait_for(&client, 0).unwrap()) == body,
+            "{buffering}"
+        );
+    }
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(super) fn millis(count: u64) -> Duration {
 }
 
 /// Keys that belong to the site and not to its listener.
-const OF_SITE: [&str; 10] = [
+const OF_SITE: [&str; 12] = [
     "basic_auth",
     "compression",
     "cors",

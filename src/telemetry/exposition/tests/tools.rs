@@ -47,7 +47,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 9] = [
+const LEFT_OUT: [(&str, &[&str]); 10] = [
     (
         "one line for each backend: the node's own dashboard has them",
         &[
@@ -104,6 +104,14 @@ const LEFT_OUT: [(&str, &[&str]); 9] = [
     (
         "only with a mirror, whose losses harm no client",
         &["weir_mirror_requests_total"],
+    ),
+    (
+        "for sizing [buffer]; the log warns when it is too small",
+        &[
+            "weir_buffer_bytes",
+            "weir_buffer_failures_total",
+            "weir_buffer_written_bytes_total",
+        ],
     ),
     (
         "what compression saves; a busy worker shows in its CPU time",
