@@ -408,8 +408,7 @@ impl<D: Driver> Connections<D> {
                 self.driver.send(key, fd.as_raw_fd(), segment, completion);
             }
             Transport::Tls(_) => tls::send(self, key, segment, completion),
-            Transport::Stream(_) => streams::send(self, key, segment),
-            Transport::Sink => self.give_back(segment),
+            Transport::Stream(_) | Transport::Sink => streams::send(self, key, segment),
         }
     }
 
@@ -435,8 +434,7 @@ impl<D: Driver> Connections<D> {
             Transport::Tls(tls) if tls.end.is_some() => conn.ops.receiving = false,
             Transport::Tls(tls) => self.driver.receive(key, tls.socket.as_raw_fd(), receive),
             // The connection that carries the stream receives its bytes.
-            Transport::Stream(_) => streams::receive(self, key),
-            Transport::Sink => conn.ops.receiving = false,
+            Transport::Stream(_) | Transport::Sink => streams::receive(self, key),
         }
     }
 

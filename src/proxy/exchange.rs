@@ -38,7 +38,6 @@ use std::time::Duration;
 use weir_balance::availability::{BreakerState, ExchangeResult};
 use weir_balance::queue::Ticket;
 use weir_balance::response_observer::ResponseSample;
-use weir_balance::restart;
 use weir_balance::site::{Route, RoutePosition, Site};
 use weir_balance::table::{Group, Listener};
 use weir_base::cold::unlikely;
@@ -641,10 +640,8 @@ impl Exchange {
         if let Some(attempt) = &mut self.placement.attempt {
             let backend = attempt.backend;
             attempt.connected(now_micros.saturating_sub(attempt.sent_micros));
-            if let Some(group) = self.placement.group() {
-                group.succeeded(backend, ExchangeResult::Connected);
-                restart::accepted(group, backend);
-            }
+            let group = self.placement.group();
+            let _ = group.map(|group| group.succeeded(backend, ExchangeResult::Connected));
         }
     }
 

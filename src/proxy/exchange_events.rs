@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use rustix::io::Errno;
+use weir_balance::restart;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
@@ -191,6 +192,10 @@ pub(super) fn upstream_connected<D: Driver>(http: &mut Http, parts: &mut Parts<D
     };
     exchange.select(key);
     exchange.connected(parts.conns.clock.now.micros);
+    if let (Some(group), Some(attempt)) = (exchange.placement.group(), &exchange.placement.attempt)
+    {
+        restart::accepted(group, attempt.backend);
+    }
 }
 
 /// Continues with a request after everything queued for its backend has been sent.

@@ -288,7 +288,7 @@ pub(super) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key) {
     }
 }
 
-/// Sends a segment as frames, as soon as it is the turn of its stream.
+/// Sends a segment as frames, as soon as it is the turn of its stream. A sink drops it.
 pub(super) fn send<D: Driver>(conns: &mut Connections<D>, key: Key, segment: Segment) {
     let Some(conn) = conns.conns.at_mut(key) else {
         return conns.give_back(segment);
