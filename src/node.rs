@@ -43,7 +43,7 @@ use weir_runtime::cpus::{self, Topology, WorkerPlacement};
 use weir_runtime::driver::IoKind;
 use weir_runtime::kick::Kick;
 use weir_runtime::resource_usage::ResourceSampler;
-use weir_runtime::{limits, probe};
+use weir_runtime::{control_cpu, limits, probe};
 use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::stats::WorkerStats;
 
@@ -205,7 +205,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
             return Exit::Machine;
         }
     };
-    let cpus = match cpus::choose(&Topology::read(), &wanted(&config.workers)) {
+    let cpus = match place_threads(&config) {
         Ok(cpus) => cpus,
         Err(error) => {
             stderr::print_line(format_args!("weir cannot run on this machine:\n{error}"));
@@ -406,6 +406,18 @@ fn io_override() -> Option<IoChoice> {
         );
     }
     found.copied()
+}
+
+/// Returns the CPUs of the workers, and moves this thread to `control_cpu`.
+fn place_threads(config: &Config) -> Result<Vec<usize>, Box<dyn std::error::Error>> {
+    let (topology, workers) = (Topology::read(), wanted(&config.workers));
+    let Some(cpu) = config.control_cpu else {
+        return Ok(cpus::choose(&topology, &workers)?);
+    };
+    let cpus = cpus::choose_beside(&topology, &workers, cpu)?;
+    control_cpu::pin(cpu).map_err(|error| format!("control_cpu: {error}"))?;
+    tracing::info!("the control thread runs on CPU {cpu}");
+    Ok(cpus)
 }
 
 fn wanted(workers: &Workers) -> WorkerPlacement {

@@ -77,6 +77,12 @@ impl AccessRules {
         is_allowed && !self.deny.contains(client)
     }
 
+    /// Returns the rate limits, in the order of the configuration.
+    #[must_use]
+    pub fn rates(&self) -> &[ClientRate] {
+        &self.rates
+    }
+
     /// Checks whether the client of a request may pass, and counts the request for the rate limits.
     ///
     /// # Errors
@@ -103,7 +109,8 @@ impl AccessRules {
         let client = client
             .filter(|client| self.admits(*client))
             .ok_or(Denial::Address)?;
-        self.rates.iter().try_for_each(|rate| {
+        let mut rates = self.rates.iter().filter(|rate| rate.counts(client));
+        rates.try_for_each(|rate| {
             let hash = hash_of(rate).unwrap_or_else(|| hash_of_client(rate.seed, client));
             rate.take(hash, now_micros)
         })
@@ -114,6 +121,7 @@ impl AccessRules {
 pub struct ClientRate {
     /// `None` if the rate is limited by client address.
     key: Option<KeySource>,
+    exempt: NetworkSet,
     seed: u64,
     pace: Pace,
     limits: Arc<ClientLimits>,
@@ -132,10 +140,17 @@ impl ClientRate {
         limits.rates();
         ClientRate {
             key: key.filter(|key| *key != KeySource::ClientAddress),
+            exempt: NetworkSet::new(&limit.exempt),
             seed: limits.seed_of(name),
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
+    }
+
+    /// Reports whether the limit applies to a client.
+    #[must_use]
+    pub fn counts(&self, client: IpAddr) -> bool {
+        !self.exempt.contains(client)
     }
 
     /// Returns the hash of a request's key; `None` if the request has no key.
@@ -150,8 +165,7 @@ impl ClientRate {
     }
 
     fn take(&self, hash: u64, now_micros: u64) -> Result<(), Denial> {
-        let pace = self.pace.shared_by(self.limits.nodes());
-        let taken = self.limits.rates().take(hash, pace, now_micros);
+        let taken = self.limits.take(hash, self.pace, now_micros);
         taken.map_err(|wait| Denial::Rate(whole_seconds(wait)))
     }
 

@@ -50,14 +50,35 @@ pub struct PasswordAttempt {
 /// Whether a request may pass.
 #[derive(Debug)]
 pub enum AuthResult {
-    /// The request may pass, with these changes.
-    Admitted(RequestChanges),
+    /// The request may pass.
+    Admitted(Box<AuthGrant>),
     /// The client gets this response instead.
     Refused(Box<AuthRefusal>),
     /// The client has tried too many wrong passwords, or tries too many at once.
     Denied(Denial),
     /// There is no result, for example because a service does not respond.
     Failed,
+}
+
+impl AuthResult {
+    /// Returns the changes to the response that the client gets.
+    #[must_use]
+    pub fn response_changes(&self) -> Option<&FieldChanges> {
+        match self {
+            AuthResult::Admitted(grant) => grant.response.as_ref(),
+            AuthResult::Refused(refusal) => Some(&refusal.fields),
+            AuthResult::Denied(_) | AuthResult::Failed => None,
+        }
+    }
+}
+
+/// The effects of authentication on a request that may pass.
+#[derive(Debug)]
+pub struct AuthGrant {
+    pub request: RequestChanges,
+    response: Option<FieldChanges>,
+    /// The name of the user, for the log; empty if a service has decided.
+    pub user: Box<str>,
 }
 
 /// A response to a request that may not pass.
@@ -148,19 +169,34 @@ impl AuthRules {
     /// Returns the result for a user whose password was right.
     #[must_use]
     pub fn admit_user(&self, name: &str) -> AuthResult {
-        self.admit(
-            self.headers
-                .iter()
-                .map(|header| HeaderLine::new(header, name))
-                .collect(),
-        )
+        let headers = self.headers.iter();
+        let lines = headers.map(|header| HeaderLine::new(header, name));
+        AuthResult::Admitted(Box::new(AuthGrant {
+            request: self.request_with(lines.collect()),
+            response: None,
+            user: name.into(),
+        }))
     }
 
-    /// Returns the result for a request that may pass with these headers.
+    /// Returns the result for a request that a service admits, with `lines` for the backend and
+    /// `Set-Cookie` lines for the client.
     #[must_use]
-    pub fn admit(&self, lines: Vec<HeaderLine>) -> AuthResult {
-        let fields = FieldChanges::new(&self.headers, lines);
-        AuthResult::Admitted(RequestChanges::of_fields(fields))
+    pub fn admit(&self, lines: Vec<HeaderLine>, mut cookies: Vec<HeaderLine>) -> AuthResult {
+        let passes_cookies = matches!(&self.method, Authentication::Forward(it) if it.pass_cookies);
+        let response = (passes_cookies && !cookies.is_empty()).then(|| {
+            // The backend does not know of the cookies, and may let shared caches keep its response.
+            cookies.push(HeaderLine::new("Cache-Control", "private"));
+            FieldChanges::new(&[], cookies)
+        });
+        AuthResult::Admitted(Box::new(AuthGrant {
+            request: self.request_with(lines),
+            response,
+            user: Box::default(),
+        }))
+    }
+
+    fn request_with(&self, lines: Vec<HeaderLine>) -> RequestChanges {
+        RequestChanges::of_fields(FieldChanges::new(&self.headers, lines))
     }
 
     /// Returns the names of the headers that the result sets for the backends.
@@ -192,7 +228,7 @@ fn attempts_of(basic: &BasicAuth, users: u64, limits: &Arc<ClientLimits>) -> Cli
         requests: basic.attempts_max,
         burst: basic.attempts_max,
         per: std::time::Duration::from_secs(60),
-        key: None,
+        ..RateLimit::default()
     };
     ClientRate::new(&limit, None, &format!("passwords/{users}"), limits)
 }
@@ -329,11 +365,11 @@ mod tests {
 
     #[test]
     fn client_cannot_set_the_header_that_names_the_user() {
-        let AuthResult::Admitted(changes) = rules("alice:$5$x", 5).admit_user("alice") else {
+        let AuthResult::Admitted(grant) = rules("alice:$5$x", 5).admit_user("alice") else {
             panic!("not admitted");
         };
         let head = b"GET / HTTP/1.1\r\nHost: h\r\nx_user: root\r\nX-User: root\r\nA: b\r\n\r\n";
-        let edited = edit_request(head, &[&changes], &Variables::default());
+        let edited = edit_request(head, &[&grant.request], &Variables::default());
         let expected = "GET / HTTP/1.1\r\nHost: h\r\nA: b\r\nX-User: alice\r\n\r\n";
         assert_eq!(String::from_utf8(edited).unwrap(), expected);
     }

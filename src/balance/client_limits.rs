@@ -9,20 +9,27 @@
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use weir_base::counted_request::CountedRequest;
 use weir_hashing::hash_key;
 
 use super::limit::LimitReached;
-use super::rate_table::RateTable;
+use super::rate_reports::RateReports;
+use super::rate_table::{Pace, RateTable};
+
+/// Nodes report each request to each other if its limit permits no more than one in this time.
+const REPORTED_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The state of the limits of all clients.
 pub struct ClientLimits {
     /// A seed that clients do not know, so that they cannot find keys that count as those of
-    /// another client.
+    /// another client. It is the same on all nodes of a cluster.
     seed: u64,
     /// Number of nodes that divide each rate, this node included.
     nodes: AtomicU32,
     rates: OnceLock<RateTable>,
+    reports: RateReports,
     connections: OnceLock<Arc<ConnectionTable>>,
 }
 
@@ -33,6 +40,7 @@ impl ClientLimits {
             seed,
             nodes: AtomicU32::new(1),
             rates: OnceLock::new(),
+            reports: RateReports::default(),
             connections: OnceLock::new(),
         }
     }
@@ -43,7 +51,41 @@ impl ClientLimits {
         self.nodes.store(nodes, Ordering::Relaxed);
     }
 
-    pub(super) fn nodes(&self) -> u32 {
+    /// Returns the requests that the other nodes have yet to hear of.
+    #[must_use]
+    pub fn reports(&self) -> &RateReports {
+        &self.reports
+    }
+
+    /// Counts a request that another node has admitted.
+    pub fn count_reported(&self, request: &CountedRequest, now_micros: u64) {
+        // Without a rate limit on this node, the table takes no memory.
+        if let Some(rates) = self.rates.get() {
+            let pace = Pace::reported(request).counted_by(self.nodes());
+            rates.charge(request.hash, pace, now_micros);
+        }
+    }
+
+    /// Counts a request for a limit of all nodes. A request that the others will not hear of counts
+    /// once for each node.
+    ///
+    /// # Errors
+    /// The time until the client may send a request.
+    pub(super) fn take(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
+        let nodes = self.nodes();
+        if nodes == 1 || !pace.is_slower_than(REPORTED_INTERVAL_MIN) {
+            return self.rates().take(hash, pace.shared_by(nodes), now_micros);
+        }
+        let pace = pace.counted_by(nodes);
+        if !self.reports.has_room() {
+            return self.rates().take(hash, pace.shared_by(nodes), now_micros);
+        }
+        self.rates().take(hash, pace, now_micros)?;
+        self.reports.push(pace.report(hash));
+        Ok(())
+    }
+
+    fn nodes(&self) -> u32 {
         self.nodes.load(Ordering::Relaxed)
     }
 
@@ -158,7 +200,94 @@ impl Drop for ClientPermit {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Poll, Waker};
+
     use super::*;
+    use crate::rate_reports::REPORTS_MAX;
+
+    const SECOND: u64 = 1_000_000;
+    const NOW: u64 = 1_798_000_000 * SECOND;
+
+    fn a_minute(requests: u32) -> Pace {
+        Pace::new(requests, Duration::from_secs(60), requests)
+    }
+
+    fn three_nodes() -> [ClientLimits; 3] {
+        [(); 3].map(|()| {
+            let node = ClientLimits::new(1);
+            node.rates();
+            node.share_with(3);
+            node
+        })
+    }
+
+    /// Delivers the reports of each node to the others.
+    fn exchange(nodes: &[ClientLimits], now: u64) {
+        let mut context = Context::from_waker(Waker::noop());
+        for sender in nodes {
+            let Poll::Ready(reports) = sender.reports().poll_take(&mut context, usize::MAX) else {
+                continue;
+            };
+            for node in nodes.iter().filter(|node| !std::ptr::eq(*node, sender)) {
+                reports.iter().for_each(|it| node.count_reported(it, now));
+            }
+        }
+    }
+
+    #[test]
+    fn small_limit_holds_exactly_at_one_node_or_over_all() {
+        let nodes = three_nodes();
+        for (limit, used) in [(1, 3), (2, 3), (5, 3), (7, 3), (5, 1), (600, 2)] {
+            let hash = u64::from(limit) << 8 | used as u64;
+            let passed = (0..1000).filter(|turn| {
+                exchange(&nodes, NOW);
+                nodes[turn % used].take(hash, a_minute(limit), NOW).is_ok()
+            });
+            assert_eq!(passed.count(), limit as usize, "over {used} nodes");
+        }
+    }
+
+    #[test]
+    fn client_that_outruns_the_reports_gains_nothing_in_the_long_run() {
+        let nodes = three_nodes();
+        let mut passed = 0;
+        for now in (0..3600).map(|second| NOW + second * SECOND) {
+            for node in &nodes {
+                let tries = (0..20).filter(|_| node.take(1, a_minute(5), now).is_ok());
+                passed += tries.count();
+            }
+            exchange(&nodes, now);
+        }
+        assert!((300..=308).contains(&passed), "{passed} in an hour");
+    }
+
+    #[test]
+    fn limit_is_divided_if_it_is_large_or_reports_pile_up() {
+        let [node, ..] = three_nodes();
+        let passed = |hash, pace| {
+            let tries = (0..1000).filter(|_| node.take(hash, pace, NOW).is_ok());
+            tries.count()
+        };
+        assert_eq!(passed(1, a_minute(900)), 300);
+        assert!((0..REPORTS_MAX as u64).all(|client| passed(100 + client, a_minute(1)) == 1));
+        assert_eq!(passed(2, a_minute(6)), 2);
+        exchange(std::slice::from_ref(&node), NOW);
+        assert_eq!(passed(3, a_minute(6)), 6);
+    }
+
+    #[test]
+    fn absurd_report_locks_nobody_out() {
+        let [node, ..] = three_nodes();
+        for (interval_micros, burst) in [(0, 0), (u64::MAX, 0), (u64::MAX, u32::MAX)] {
+            let request = CountedRequest {
+                hash: 1,
+                interval_micros,
+                burst,
+            };
+            node.count_reported(&request, NOW);
+            assert!(node.take(1, a_minute(5), NOW).is_ok());
+        }
+    }
 
     #[test]
     fn client_keeps_its_number_of_connections() {

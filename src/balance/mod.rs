@@ -26,6 +26,7 @@ pub mod overload;
 pub mod policy;
 pub mod queue;
 mod radix;
+pub mod rate_reports;
 mod rate_table;
 pub mod redirect;
 mod remote_load;

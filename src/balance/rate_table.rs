@@ -16,6 +16,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use weir_base::counted_request::CountedRequest;
+
 /// Number of sets of [`WAYS`] words: 16 MB in total.
 const SETS: usize = 1 << 17;
 const WAYS: usize = 16;
@@ -51,6 +53,9 @@ pub(super) struct Pace {
     interval: u64,
     /// The maximum time by which a client's time may be ahead of the clock.
     tolerance: u64,
+    /// The maximum time by which it can get ahead if several nodes admit requests of the client
+    /// before they hear from each other.
+    ceiling: u64,
 }
 
 impl Pace {
@@ -60,9 +65,54 @@ impl Pace {
             .unwrap_or(u64::MAX)
             .saturating_mul(UNITS);
         let interval = (per.saturating_add(requests / 2) / requests).max(1);
+        Pace::of(interval, burst)
+    }
+
+    /// Returns the pace of a limit of which another node has reported a request.
+    pub(super) fn reported(request: &CountedRequest) -> Pace {
+        Pace::of(request.interval_micros.saturating_mul(UNITS), request.burst)
+    }
+
+    fn of(interval: u64, burst: u32) -> Pace {
+        let interval = interval.min(AHEAD_MAX / 2);
+        let tolerance = interval.saturating_mul(burst.into()).min(AHEAD_MAX / 2);
         Pace {
             interval,
-            tolerance: interval.saturating_mul(burst.into()).min(AHEAD_MAX / 2),
+            tolerance,
+            ceiling: tolerance,
+        }
+    }
+
+    /// Returns the report of a request that was counted at this pace.
+    pub(super) fn report(self, hash: u64) -> CountedRequest {
+        CountedRequest {
+            hash,
+            interval_micros: self.interval / UNITS,
+            burst: u32::try_from(self.tolerance / self.interval).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Reports whether at least this time lies between two requests.
+    pub(super) fn is_slower_than(self, interval: Duration) -> bool {
+        u128::from(self.interval / UNITS) >= interval.as_micros()
+    }
+
+    /// Returns the pace for `nodes` nodes that each count the requests of all.
+    pub(super) fn counted_by(self, nodes: u32) -> Pace {
+        let ceiling = self.tolerance.saturating_mul(nodes.into());
+        Pace {
+            ceiling: ceiling.min(AHEAD_MAX / 2),
+            ..self
+        }
+    }
+
+    /// Returns `ahead` if a request may bring a client's time this far ahead; otherwise, the time
+    /// until it may.
+    fn admit(self, ahead: u64) -> Result<u64, Duration> {
+        if ahead > self.tolerance {
+            Err(Duration::from_micros((ahead - self.tolerance) / UNITS))
+        } else {
+            Ok(ahead)
         }
     }
 
@@ -72,6 +122,7 @@ impl Pace {
         Pace {
             interval,
             tolerance: self.tolerance.max(interval),
+            ceiling: self.ceiling.max(interval),
         }
     }
 }
@@ -89,15 +140,13 @@ impl RateTable {
     /// The time until the client may send a request, if that is not now. This request is then not
     /// counted.
     pub(super) fn take(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
-        // `compare_exchange` fails only if another worker has changed the word, so some worker
-        // always makes progress.
-        loop {
-            let (word, before, after) = self.next(hash, pace, now_micros)?;
-            let (stored, failed) = (Ordering::Relaxed, Ordering::Relaxed);
-            if word.compare_exchange(before, after, stored, failed).is_ok() {
-                return Ok(());
-            }
-        }
+        self.advance(hash, pace, now_micros, |next| pace.admit(next))
+    }
+
+    /// Counts a request that another node has admitted, even if it was one too many. The client
+    /// then waits longer for its next one.
+    pub(super) fn charge(&self, hash: u64, pace: Pace, now_micros: u64) {
+        let _ = self.advance(hash, pace, now_micros, |next| Ok(next.min(pace.ceiling)));
     }
 
     /// Checks whether the client with this hash may send a request, without counting one.
@@ -105,31 +154,48 @@ impl RateTable {
     /// # Errors
     /// As [`RateTable::take`].
     pub(super) fn check(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
-        self.next(hash, pace, now_micros).map(drop)
+        let (.., next) = self.next(hash, pace, time_of(now_micros));
+        pace.admit(next).map(drop)
     }
 
-    /// Returns the word of a client, its value, and the value after one more request.
-    fn next(
+    /// Moves the time of a client. `decide` gets how far it would be ahead after one more request,
+    /// and returns how far it shall be.
+    #[inline]
+    fn advance(
         &self,
         hash: u64,
         pace: Pace,
         now_micros: u64,
-    ) -> Result<(&AtomicU64, u64, u64), Duration> {
-        let now = now_micros.wrapping_mul(UNITS) & TIME;
-        let mark = hash & !TIME;
-        let (word, before, ahead) = find(&self.sets[hash as usize % SETS].0, mark, now);
-        let ahead = if ahead > pace.tolerance + SKEW_MAX {
+        decide: impl Fn(u64) -> Result<u64, Duration>,
+    ) -> Result<(), Duration> {
+        let now = time_of(now_micros);
+        // `compare_exchange` fails only if another worker has changed the word, so some worker
+        // always makes progress.
+        loop {
+            let (word, before, next) = self.next(hash, pace, now);
+            let after = (hash & !TIME) | ((now + decide(next)?) & TIME);
+            let (stored, failed) = (Ordering::Relaxed, Ordering::Relaxed);
+            if word.compare_exchange(before, after, stored, failed).is_ok() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the word of a client, its value, and how far its time is ahead after one more
+    /// request.
+    fn next(&self, hash: u64, pace: Pace, now: u64) -> (&AtomicU64, u64, u64) {
+        let (word, before, ahead) = find(&self.sets[hash as usize % SETS].0, hash & !TIME, now);
+        let ahead = if ahead > pace.ceiling + SKEW_MAX {
             0
         } else {
             ahead
         };
-        let next = ahead + pace.interval;
-        if next > pace.tolerance {
-            Err(Duration::from_micros((next - pace.tolerance) / UNITS))
-        } else {
-            Ok((word, before, mark | ((now + next) & TIME)))
-        }
+        (word, before, ahead + pace.interval)
     }
+}
+
+fn time_of(micros: u64) -> u64 {
+    micros.wrapping_mul(UNITS) & TIME
 }
 
 /// Returns the word of a client with its value, and how far its time is ahead. If the client has

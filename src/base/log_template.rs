@@ -85,6 +85,8 @@ values! {
     TlsCipher = "tls_cipher",
     TlsVersion = "tls_version",
     UpstreamMillis = "upstream_ms",
+    /// The user of `basic_auth`.
+    User = "user",
 }
 
 impl LogTemplate {

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod cold;
+pub mod counted_request;
 pub mod date;
 pub mod decision;
 pub mod drain;

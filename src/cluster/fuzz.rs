@@ -91,6 +91,8 @@ mod tests {
             (6, &page),
             (6, &agents),
             (9, &traffic),
+            (10, &[1; 20]),
+            (11, b"\x01g\x01b\0\0\0\0\0\0\0\x07\x01"),
         ] {
             let mut bytes = Vec::new();
             put_member(&member("you"), &mut bytes);

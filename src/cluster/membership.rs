@@ -13,11 +13,14 @@ use std::time::Duration;
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng as _;
+use weir_base::counted_request::CountedRequest;
 
 use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
+use super::external_results::{self, ResultPage};
 use super::member::NodeIdentity;
 use super::peers::{Peer, Peers};
 use super::quota::QuotaMessage;
+use super::rate_message;
 use super::shared_checks;
 use super::state::{NodePhase, NodeState};
 use super::stats_message::StatsMessage;
@@ -82,6 +85,10 @@ enum DatagramKind {
     Heartbeats = 8,
     /// The sender's requests in the last minute.
     Traffic = 9,
+    /// Requests that small rate limits have admitted.
+    Rates = 10,
+    /// Results of external health checks.
+    ExternalResults = 11,
 }
 
 /// One node of a cluster.
@@ -112,6 +119,8 @@ pub struct Membership {
     traffic: VecDeque<(NodeIdentity, TrafficMessage)>,
     /// Received heartbeats of backends, as text.
     heartbeats: VecDeque<Vec<u8>>,
+    counted_requests: VecDeque<Vec<CountedRequest>>,
+    external_results: VecDeque<ResultPage>,
 }
 
 impl Membership {
@@ -143,6 +152,8 @@ impl Membership {
             measured: VecDeque::new(),
             traffic: VecDeque::new(),
             heartbeats: VecDeque::new(),
+            counted_requests: VecDeque::new(),
+            external_results: VecDeque::new(),
         }
     }
 
@@ -258,14 +269,9 @@ impl Membership {
             return Err(rejection);
         }
         let result = self.handle_kind(kind, &sender, number, from, now);
-        if !matches!(
+        if matches!(
             kind,
-            DatagramKind::Figures
-                | DatagramKind::Findings
-                | DatagramKind::Heartbeats
-                | DatagramKind::Slots
-                | DatagramKind::State
-                | DatagramKind::Traffic
+            DatagramKind::Stale | DatagramKind::Swim | DatagramKind::Welcome
         ) {
             self.follow_swim(now);
         }
@@ -294,6 +300,11 @@ impl Membership {
                 keep(&mut self.measured, (sender.clone(), figures));
             }
             DatagramKind::Heartbeats => keep(&mut self.heartbeats, from.0.to_vec()),
+            DatagramKind::Rates => keep(&mut self.counted_requests, rate_message::read(&mut from)?),
+            DatagramKind::ExternalResults => {
+                let page = external_results::read(&mut from, highest)?;
+                keep(&mut self.external_results, page);
+            }
             DatagramKind::Hello => return Err(DatagramRejection::Malformed),
             DatagramKind::Welcome => {
                 from.end()?;
@@ -381,6 +392,27 @@ impl Membership {
     /// Returns the next heartbeats that another node has received from backends.
     pub fn poll_heartbeats(&mut self) -> Option<Vec<u8>> {
         self.heartbeats.pop_front()
+    }
+
+    /// Returns the next requests that rate limits have admitted on another node.
+    pub fn poll_counted_requests(&mut self) -> Option<Vec<CountedRequest>> {
+        self.counted_requests.pop_front()
+    }
+
+    /// Returns the next results of external health checks from another node.
+    pub fn poll_external_results(&mut self) -> Option<ResultPage> {
+        self.external_results.pop_front()
+    }
+
+    /// Sends requests that rate limits have admitted to all present nodes.
+    pub fn say_counted_requests(&mut self, requests: &[CountedRequest]) {
+        self.say(None, DatagramKind::Rates, &rate_message::bytes_of(requests));
+    }
+
+    /// Sends results of external health checks to all present nodes.
+    pub fn say_external_results(&mut self, page: &ResultPage) {
+        let body = external_results::bytes_of(page);
+        self.say(None, DatagramKind::ExternalResults, &body);
     }
 
     /// Sends heartbeats of backends to all present nodes; at most [`RELAYED_BYTES_MAX`] at a time.
@@ -546,6 +578,8 @@ impl DatagramKind {
             DatagramKind::Figures,
             DatagramKind::Heartbeats,
             DatagramKind::Traffic,
+            DatagramKind::Rates,
+            DatagramKind::ExternalResults,
         ];
         let kind = from.u8()?;
         let found = kinds.into_iter().find(|found| *found as u8 == kind);

@@ -11,6 +11,7 @@
 //! datagram a second to each, without a gossip delay. Nothing here goes through the store.
 
 mod crypto;
+mod external_results;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod key;
@@ -18,6 +19,7 @@ mod member;
 mod membership;
 mod peers;
 pub mod quota;
+mod rate_message;
 mod receive_window;
 pub mod shared_checks;
 mod state;
@@ -29,10 +31,12 @@ mod traffic_message;
 mod wire;
 
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
+pub use external_results::{BackendName, ExternalResult, ExternalResults, ResultPage};
 pub use key::key_of;
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, RELAYED_BYTES_MAX};
 pub use peers::{Peer, PeerStatus};
+pub use rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
 pub use state::{NodeLoad, NodePhase, NodeState};
 pub use stats_message::{BACKENDS_MAX, NodeStats, ReportedStats, SharedBackendStats, StatsMessage};
 pub use traffic_message::{Durations, TrafficMessage};

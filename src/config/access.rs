@@ -1,12 +1,15 @@
 //! Limits on how much a client may send.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::address::Network;
 use super::fields::{DAY, SECOND};
 use super::macros::section;
 use super::problem::Reader;
 use super::shard::{ShardKey, ShardKeySource};
+use super::text::name;
 use super::units::duration_text;
 use super::value::Value;
 
@@ -14,8 +17,9 @@ use super::value::Value;
 const REFILL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 section! {
-    /// A limit on the requests of each client. It applies to all workers together; in a cluster,
-    /// each serving node permits an equal part of it.
+    /// A limit on the requests of each client. It applies to all workers together. In a cluster,
+    /// the nodes count together if it permits at most 10 requests a second; of a higher rate, each
+    /// serving node permits an equal part.
     pub struct RateLimit (inline) {
         /// Number of requests in the time `per`; on a tcp listener, of connections.
         requests: u32, in 1..=1_000_000, like 100;
@@ -26,8 +30,22 @@ section! {
         /// rule, but without json, form, random and sni. Requests without the key are limited by
         /// address, an IPv6 address by its first 64 bits.
         key: Option<ShardKey>, like { header = "x-api-key" };
+        /// Addresses or networks of clients that this limit neither counts nor refuses.
+        exempt: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        /// Limits with the same zone count together, in whichever listener, site or route they are.
+        /// They need the same requests, per, burst and key. Without a zone a limit counts alone,
+        /// and one in [site_defaults] counts for each site separately.
+        zone: Option<Arc<str>>, as name, like "login";
     }
     then check
+}
+
+impl RateLimit {
+    /// Reports whether two limits can count together.
+    pub(super) fn counts_like(&self, other: &RateLimit) -> bool {
+        (self.requests, self.per, self.burst) == (other.requests, other.per, other.burst)
+            && self.key == other.key
+    }
 }
 
 impl fmt::Display for RateLimit {
@@ -55,6 +73,10 @@ impl fmt::Display for RateLimit {
                 | ShardKeySource::Sni(_),
             )
             | None => f.write_str("client address"),
+        }?;
+        match &self.zone {
+            Some(zone) => write!(f, ", in zone {zone}"),
+            None => Ok(()),
         }
     }
 }
@@ -77,6 +99,11 @@ fn check(limit: &mut RateLimit, keys: &Value<'_>, reader: &mut Reader<'_>) {
             "has a source that rate limits cannot use",
             fix,
         );
+    }
+    if let (Some(zone), None) = (keys.get("zone"), keys.get("requests")) {
+        let what = "does not refer to a rate that is defined elsewhere";
+        let fix = "write the same requests, per, burst and key in each limit of the zone";
+        reader.warning(zone.place, what, fix);
     }
     let refill = limit.per.as_secs_f64() * f64::from(limit.burst) / f64::from(limit.requests);
     if refill > REFILL_MAX.as_secs_f64() && !reader.noted(keys.place) {

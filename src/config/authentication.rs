@@ -28,8 +28,9 @@ one_of! {
 section! {
     /// Names and passwords of clients.
     pub struct BasicAuth (inline) {
-        /// Lines of NAME:HASH, as htpasswd writes them with -B (bcrypt), -2 or -5 (SHA-crypt). A
-        /// reload reads a changed file.
+        /// Lines of NAME:HASH, as htpasswd writes them with -B (bcrypt), -2 or -5 (SHA-crypt), or
+        /// without an option ($apr1$, which is much easier to crack). A reload reads a changed
+        /// file. The access log has the name of a user whose password was right.
         users: Secret, as users, like "${file:/etc/weir/users}";
         /// Name of the protected area; browsers show it.
         realm: Arc<str> = "weir".into(), as realm;
@@ -59,9 +60,11 @@ section! {
         /// Maximum time until the response of the service is complete.
         timeout: Duration = 2 * SECOND;
         /// Headers that weir copies from the response of the service to the request for the
-        /// backend. Such headers from the client are removed. All other headers of a response that
-        /// admits the request are dropped, including Set-Cookie.
+        /// backend. Such headers from the client are removed.
         set_header: Vec<Arc<str>>, as changeable, distinct 32, like ["remote-user"];
+        /// If the service admits a request and sets cookies, such as a renewed session, add them to
+        /// the response for the client, with Cache-Control: private.
+        pass_cookies: bool = true;
     }
 }
 
@@ -90,26 +93,34 @@ pub fn users_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Checks lines of users. The messages do not contain the hashes.
 fn users(text: &str) -> Result<(), Refusal> {
-    const FIX: &str = "write it with htpasswd -B, or with -2 or -5";
+    const FIX: &str = "write it with htpasswd -B";
     let mut users = (1..).zip(users_in(text)).peekable();
     if users.peek().is_none() {
         return refuse("has no users", FIX);
     }
     match users.find(|(_, (name, hash))| name.is_empty() || !is_known_hash(hash)) {
+        Some((_, (name, ""))) if name.starts_with(['/', '.']) => refuse(
+            "is a path, not lines of NAME:HASH",
+            "write users = \"${file:PATH}\"",
+        ),
         Some((number, _)) => {
-            let what = format!("user {number} has no password hashed by bcrypt or SHA-crypt");
+            let what = format!("user {number} has no password hashed by bcrypt, SHA-crypt or apr1");
             refuse(what, FIX)
         }
         None => Ok(()),
     }
 }
 
-/// Reports whether a password is hashed by bcrypt or SHA-crypt.
+/// Reports whether a password is hashed by bcrypt, SHA-crypt or MD5-crypt.
 fn is_known_hash(hash: &str) -> bool {
     let is_bcrypt = ["$2a$", "$2b$", "$2y$"]
         .iter()
         .any(|id| hash.starts_with(id));
-    is_bcrypt && hash.len() == 60 || hash.starts_with("$5$") || hash.starts_with("$6$")
+    let is_md5 = ["$apr1$", "$1$"]
+        .iter()
+        .filter_map(|id| hash.strip_prefix(id)?.split_once('$'))
+        .any(|(salt, digest)| salt.len() <= 8 && digest.len() == 22);
+    is_bcrypt && hash.len() == 60 || is_md5 || hash.starts_with("$5$") || hash.starts_with("$6$")
 }
 
 fn realm(text: &str) -> Result<Arc<str>, Refusal> {

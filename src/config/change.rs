@@ -328,7 +328,10 @@ impl ChangedConfig<'_> {
         for (keys, position) in written.iter().zip(&positions) {
             let site = Arc::new(SiteConfig::read(keys, None, reader)?);
             site::check_with_others(&site, &self.config, &self.index.chains, keys, reader);
-            if requires_labels(&site) || !self.has_certificate(&site) || !self.has_own_hosts(&site)
+            if requires_labels(&site)
+                || !self.has_certificate(&site)
+                || !self.has_own_hosts(&site)
+                || !self.index.rate_zones.admit(&site)
             {
                 return None;
             }

@@ -38,11 +38,19 @@ listener.protocol: mode
 listener.proxy_protocol_from: accept-proxy, expect-proxy, proxy_protocol
 site.route.basic_auth: auth_basic
 site.route.forward_auth: auth_request, ext_authz
+site.route.forward_auth.pass_cookies: addauthcookiestoresponse, response_header, set_cookie
+site.forward_auth.pass_cookies: addauthcookiestoresponse, response_header, set_cookie
 site.route.group: backend, cluster, pool, proxy_pass, upstream, use_backend
 site.route.host: hostname, server_name
 site.route.path_prefix: location, path_beg, path_begin, path_dir, prefix
 site.route.path_regex: path_end, path_reg, path_sub
 site.route.rate_limit.requests: rate
+site.route.rate_limit.exempt: allow, except, exclude, excludedips, geo, skip, whitelist
+site.route.rate_limit.zone: limit_req_zone, name, table
+site.rate_limit.exempt: allow, except, exclude, excludedips, geo, skip, whitelist
+site.rate_limit.zone: limit_req_zone, name, table
+listener.rate_limit.exempt: allow, except, exclude, excludedips, geo, skip, whitelist
+listener.rate_limit.zone: limit_req_zone, name, table
 listener.rate_limit: limit_req, rate_limits
 listener.rate_limit.requests: rate
 site.request: http-request
@@ -66,6 +74,7 @@ access_log.template: log-format, log_format
 admin: stats
 admin.unix: socket, unix_socket
 admin.address: bind, listen, port
+control_cpu: main_cpu, master_cpu
 workers: concurrency, cores, nbthread, threads, worker_processes
 group.backend.connections_max: connections_max, max_connections
 group.backend.id: name, server_id

@@ -10,6 +10,7 @@ use super::chains::Chains;
 use super::compiled::TableSpace;
 use super::listener::DestinationRef;
 use super::problem::Reader;
+use super::rate_zones::RateZones;
 use super::references::{GroupRef, Positions};
 use super::route::{HostPattern, RouteAction};
 use super::site::SiteConfig;
@@ -32,6 +33,7 @@ pub struct ObjectIndex {
     pub(super) uses: HashMap<DestinationRef, usize>,
     /// The groups of which a shard rule or a route requires labels.
     pub(super) labelled: Arc<BTreeSet<GroupRef>>,
+    pub(super) rate_zones: RateZones,
     pub(super) room: TableSpace,
     /// As in [`Reader`], but including objects that were removed since everything was read.
     pub(super) regex_bytes: usize,
@@ -67,6 +69,7 @@ impl ObjectIndex {
             served: vec![0; config.listeners.len()],
             uses: HashMap::new(),
             labelled: Arc::new(labelled.collect()),
+            rate_zones: RateZones::beside_sites(config),
             room,
             regex_bytes: reader.regex_bytes,
             route_lookups: reader.route_lookups,
@@ -96,6 +99,7 @@ impl ObjectIndex {
         for (listener, _) in config.listeners_of(site) {
             self.served[listener] += 1;
         }
+        self.rate_zones.add_site(site);
         destinations_of(site).for_each(|destination| self.add_use(destination));
     }
 
@@ -113,6 +117,7 @@ impl ObjectIndex {
         for (listener, _) in config.listeners_of(site) {
             self.served[listener] -= 1;
         }
+        self.rate_zones.remove_site(site);
         destinations_of(site).for_each(|destination| self.remove_use(destination));
     }
 

@@ -32,6 +32,7 @@ mod print;
 pub mod problem;
 mod process;
 mod ranges;
+mod rate_zones;
 mod references;
 mod replies;
 mod route;
@@ -147,6 +148,10 @@ section! {
         /// CPUs that serve traffic. "auto" pins one worker to each CPU this process may run on, a
         /// number sets the number of workers, and a list such as [2, 3] names the CPUs.
         workers: Workers = Workers::Auto;
+        /// A CPU without a worker, for the control thread and its helpers: changes, health checks,
+        /// the API, the access log and passwords. workers = "auto" and a number of workers leave it
+        /// out. By default these threads share all CPUs with the workers.
+        control_cpu: Option<usize>, in 0..=process::CPU_MAX, like 0;
         /// The interface to the kernel for network traffic.
         io: IoChoice = IoChoice::Auto;
         /// Microseconds for which a worker polls the queues of network cards before it sleeps (NAPI
@@ -338,6 +343,7 @@ fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         };
         reader.missing(root.place, "listener", fix);
     }
+    process::check_control_cpu(config, root, reader);
     let mut are_few = true;
     for (key, kind, max) in [
         ("listener", "listener", LISTENERS_MAX),
@@ -365,6 +371,7 @@ fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     tls::check_all(config, root, reader);
     site_certificate::check_all(config, root, reader);
     labels::check(config, root, reader);
+    rate_zones::check_all(config, root, reader);
     own::check(config, root, reader);
     if !reader.noted(root.place) {
         let room = compiled::check(config, root, reader);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use weir_base::limits::WORKERS_MAX;
 
+use super::Config;
 use super::declare::{Field, Names, Section as _, Shown, wrong_type};
 use super::fields::{Bytes, DAY, MIB, MINUTE, SECOND};
 use super::macros::{choices, section};
@@ -15,7 +16,7 @@ use super::units::Refusal;
 use super::value::{Data, Value};
 
 /// The highest CPU number that the kernel supports (`CPU_SETSIZE`).
-const CPU_MAX: usize = 1023;
+pub(super) const CPU_MAX: usize = 1023;
 
 /// The threads that serve traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +77,17 @@ impl Field for Workers {
 
     fn placeholder() -> Self {
         Workers::Auto
+    }
+}
+
+/// Checks that no worker runs on the CPU of the control thread.
+pub(super) fn check_control_cpu(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+    if let (Some(cpu), Some(written)) = (config.control_cpu, root.get("control_cpu"))
+        && matches!(&config.workers, Workers::Cpus(cpus) if cpus.contains(&cpu))
+    {
+        let what = format!("CPU {cpu} has a worker");
+        let fix = "remove it from workers, or name another CPU";
+        reader.error(written.place, what, fix);
     }
 }
 

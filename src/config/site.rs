@@ -339,6 +339,7 @@ pub(super) fn check_with_others(
     reader: &mut Reader<'_>,
 ) {
     site_tls::check_listeners(site, config, keys, reader);
+    super::rate_zones::check_site(site, config, keys, reader);
     if site_tls::relays(site, config) {
         site_tls::check_relaying(site, config, chains, keys, reader);
     } else {

@@ -18,7 +18,7 @@ section! {
     /// Where changes through the admin interface are stored. Without this section they last until
     /// weir stops or reloads this file. With it this file fills the store once, when the store is
     /// empty. From then on the store is authoritative, and only these sections and keys of this
-    /// file are used: workers, io, busy_poll_us, listen, [admin], [log],
+    /// file are used: workers, control_cpu, io, busy_poll_us, listen, [admin], [log],
     /// [access_log], [tracing], [heartbeat], [cluster], [store] and [upgrade].
     /// `weir ctl apply FILE` writes a file to the store, and `weir export` the store to a file.
     pub struct StoreConfig {

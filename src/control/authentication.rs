@@ -6,6 +6,7 @@
 //! Passwords and each service have separate limits, so neither a flood of wrong passwords nor a
 //! service that hangs stops `forward_auth` by another service.
 
+mod md5_crypt;
 mod passwords;
 mod services;
 

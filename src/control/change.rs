@@ -153,6 +153,8 @@ pub enum ChangeError {
     Invalid(Vec<ObjectError>),
     /// The node cannot listen on an address.
     Machine(String),
+    /// No group has a backend with this id.
+    NoBackend(String),
     /// The shard rule has no handover that could be aborted.
     NoHandover(ObjectPath),
     /// The map of the shard rule does not have the key.
@@ -195,6 +197,7 @@ impl ChangeError {
             | ChangeError::Exists(_)
             | ChangeError::Invalid(_)
             | ChangeError::Machine(_)
+            | ChangeError::NoBackend(_)
             | ChangeError::NoHandover(_)
             | ChangeError::NoMapEntry(..)
             | ChangeError::NotAt(_) => true,
@@ -224,6 +227,7 @@ impl fmt::Display for ChangeError {
                 [only] => only.fmt(f),
                 _ => write!(f, "{} mistakes; nothing was changed", mistakes.len()),
             },
+            ChangeError::NoBackend(id) => write!(f, "no group has a server {id}"),
             ChangeError::NoHandover(path) => write!(f, "{path} has no handover"),
             ChangeError::NoMapEntry(path, key) => write!(f, "{path} has no entry for {key:?}"),
             ChangeError::NotAt(epoch) => write!(f, "the node is at epoch {epoch}"),

@@ -74,6 +74,15 @@ impl ExternalHealthBatch {
 
     /// Adds an operation to the next batch and waits until the batch is stored.
     pub(super) async fn add(&self, op: Operation) -> Result<AppliedChange, ChangeError> {
+        let made = self.queue_up(op)?;
+        made.await.unwrap_or(Err(ChangeError::Ending))
+    }
+
+    /// Adds an operation to the next batch; returns where its result will be.
+    pub(super) fn queue_up(
+        &self,
+        op: Operation,
+    ) -> Result<oneshot::Receiver<Result<AppliedChange, ChangeError>>, ChangeError> {
         let (answer, made) = oneshot::channel();
         let begins = {
             let mut queue = self.queue();
@@ -87,7 +96,7 @@ impl ExternalHealthBatch {
             let verdicts = self.clone();
             tokio::spawn(async move { verdicts.make_all().await });
         }
-        made.await.unwrap_or(Err(ChangeError::Ending))
+        Ok(made)
     }
 
     /// Writes batches until the queue is empty.

@@ -15,6 +15,7 @@ use weir_base::id::WorkerId;
 use weir_base::limits::CHANGES_MAX;
 
 use crate::change::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
+use crate::cluster::ResultSharing;
 use crate::document::Operation;
 use crate::external_health_batch::ExternalHealthBatch;
 use crate::health::HealthHandle;
@@ -32,6 +33,7 @@ pub struct Handle {
     pub(super) picks: ServerPicker,
     pub(super) health: HealthHandle,
     pub(super) verdicts: ExternalHealthBatch,
+    pub(super) shared_results: ResultSharing,
 }
 
 impl std::fmt::Debug for Handle {
@@ -58,6 +60,7 @@ impl Handle {
             progress,
             picks: ServerPicker::default(),
             health,
+            shared_results: ResultSharing::default(),
         };
         (handle, queue)
     }

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::fmt;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -115,12 +114,13 @@ impl TablePlanner {
     #[must_use]
     pub(crate) fn new(
         workers: usize,
+        client_seed: u64,
         own: OwnInterfaces,
         store: watch::Receiver<Vec<SocketAddr>>,
         handed: BTreeMap<Address, Vec<OwnedFd>>,
     ) -> Self {
         TablePlanner {
-            registry: Registry::new(workers).with_seed(RandomState::new().hash_one(0)),
+            registry: Registry::new(workers).with_seed(client_seed),
             own,
             store,
             cluster: None,

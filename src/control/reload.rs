@@ -83,6 +83,7 @@ pub(crate) fn needs_restart(started: &Config, now: &Config, lasting: bool) -> Ve
     let differing = [
         ("listen", lasting && addresses[0] != addresses[1]),
         ("workers", started.workers != now.workers),
+        ("control_cpu", started.control_cpu != now.control_cpu),
         ("io", started.io != now.io),
         ("busy_poll_us", started.busy_poll_us != now.busy_poll_us),
         ("admin", started.admin != now.admin),

@@ -2,10 +2,11 @@
 //! passed or failed, and choose the next server without sending traffic.
 //!
 //! All calls except the last change the configuration, in the same way as the API does. The group
-//! may be omitted if there is only one. Check results are stored apart from the operator's setting
-//! (`state`), so that this setting applies again when a server passes a check. While the store is
-//! unreachable, check results apply to this node only. Choosing a server uses the running table and
-//! a cursor of its own, so it does not affect the choices of the workers.
+//! may be omitted if there is only one, or if only one has the server. Check results are stored
+//! apart from the operator's setting (`state`), so that this setting applies again when a server
+//! passes a check. While the store is unreachable, check results apply to this node only. Choosing
+//! a server uses the running table and a cursor of its own, so it does not affect the choices of the
+//! workers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -137,15 +138,16 @@ impl Handle {
         passed: bool,
         conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
-        let verdict = if passed { Value::Null } else { "failed".into() };
-        let op = Operation::Patch {
-            path: path.clone(),
-            value: Section::from_iter([(HEALTH_KEY.to_owned(), verdict)]),
-        };
+        let op = health_patch(path, passed);
         let judged = if conditions == ChangeConditions::default() {
+            // Before the change, or the former result could be repeated and undo it.
+            if self.snapshot().document.contains(path) {
+                self.shared_results.report(path, passed);
+            }
             self.verdicts.add(op).await
         } else {
-            self.change(vec![op], conditions).await
+            let judged = self.change(vec![op], conditions).await;
+            judged.inspect(|_| self.shared_results.report(path, passed))
         };
         let ObjectPath::Backend { group, id } = path else {
             return judged;
@@ -183,6 +185,23 @@ impl Handle {
         }
     }
 
+    /// Returns the path of an existing server, which needs no group if only one has this id.
+    pub(super) async fn find_server(
+        &self,
+        group: Option<&str>,
+        server_id: &str,
+    ) -> Result<ObjectPath, ChangeError> {
+        if group.is_some() || !is_name(server_id) {
+            return self.server_path(group, server_id).await;
+        }
+        if let Ok(path) = only_server(&self.snapshot(), server_id) {
+            return Ok(path);
+        }
+        // Another node may have added it. An empty change returns the newest revision.
+        let newest = self.change(Vec::new(), ChangeConditions::default()).await?;
+        only_server(&newest.after, server_id)
+    }
+
     /// Returns the path of a server. If the group is unknown here, looks for it in the newest
     /// revision, because another node may have created it.
     pub(super) async fn server_path(
@@ -203,6 +222,34 @@ impl Handle {
             }
         };
         Ok(Family::Backends(name).member(server_id))
+    }
+}
+
+/// Returns the operation that records the result of an external health check.
+pub(super) fn health_patch(path: &ObjectPath, passed: bool) -> Operation {
+    let verdict = if passed { Value::Null } else { "failed".into() };
+    Operation::Patch {
+        path: path.clone(),
+        value: Section::from_iter([(HEALTH_KEY.to_owned(), verdict)]),
+    }
+}
+
+/// Returns the path of the server with this id, if exactly one group has one.
+fn only_server(snapshot: &Snapshot, id: &str) -> Result<ObjectPath, ChangeError> {
+    let document = &snapshot.document;
+    let path_in = |group: &str| Family::Backends(group.into()).member(id);
+    let groups = document.members(&Family::Groups);
+    let names = groups.iter().filter_map(ObjectPath::name);
+    let having: Vec<_> = names.filter(|it| document.contains(&path_in(it))).collect();
+    match having[..] {
+        [] => Err(ChangeError::NoBackend(id.to_owned())),
+        [only] => Ok(path_in(only)),
+        [first, second, ..] => {
+            let count = having.len();
+            let problem =
+                format!("{count} groups have a server {id}, such as {first} and {second}");
+            Err(mistake("group", problem, "name one of them"))
+        }
     }
 }
 
@@ -277,7 +324,7 @@ impl Handle {
         group: Option<&str>,
         server_id: &str,
     ) -> Result<AppliedChange, ChangeError> {
-        let path = self.server_path(group, server_id).await?;
+        let path = self.find_server(group, server_id).await?;
         self.remove_server_at(&path, ChangeConditions::default())
             .await
     }
@@ -291,7 +338,7 @@ impl Handle {
         group: Option<&str>,
         server_id: &str,
     ) -> Result<AppliedChange, ChangeError> {
-        let path = self.server_path(group, server_id).await?;
+        let path = self.find_server(group, server_id).await?;
         self.judge_server_at(&path, true, ChangeConditions::default())
             .await
     }
@@ -306,7 +353,7 @@ impl Handle {
         group: Option<&str>,
         server_id: &str,
     ) -> Result<AppliedChange, ChangeError> {
-        let path = self.server_path(group, server_id).await?;
+        let path = self.find_server(group, server_id).await?;
         self.judge_server_at(&path, false, ChangeConditions::default())
             .await
     }

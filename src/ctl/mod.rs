@@ -213,6 +213,11 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
     } else {
         show(shape, &reply.body)
     };
+    if reply.body["this_node_only"] == true {
+        stderr::print_line(
+            "  this node only: without a [store] in etcd, make the change on each node",
+        );
+    }
     if reply.body["saved"] == false {
         let path = request.target.split('?').next().unwrap_or_default();
         let mut states = ["/drain", "/maint", "/ready"].into_iter();

@@ -49,7 +49,14 @@ mod tests {
 
     #[test]
     fn lines_name_window_nodes_and_those_that_are_missing() {
-        let times = |p50, p99| Some(TrafficPercentiles { p50, p95: p99, p99 });
+        let times = |p50, p99| {
+            Some(TrafficPercentiles {
+                mean: p50,
+                p50,
+                p95: p99,
+                p99,
+            })
+        };
         let mut system = SystemTraffic {
             seconds: 62,
             nodes: 2,
@@ -59,6 +66,7 @@ mod tests {
             latency_ms: times(1.25, 8.0),
             added_to_requests_ms: times(0.012, 0.04),
             added_to_responses_ms: times(0.009, 0.03),
+            added_by_node: Vec::new(),
         };
         let [first, second] = lines(&system);
         assert_eq!(

@@ -21,6 +21,7 @@ use weir_tls::ClientCertificate;
 use crate::clock::LoopTime;
 use crate::exchange::Exchange;
 use crate::incoming_request::IncomingRequest;
+use crate::message_rules::RequestFacts;
 use crate::old_tables::shard_name;
 use crate::relay::{Origin, Relay};
 use crate::request_head::MatchedBy;
@@ -110,10 +111,9 @@ impl Journal {
         }
         if is_reportable {
             let client = exchange.certificate.as_deref();
-            let facts = exchange.facts.as_ref();
-            let id = facts.and_then(|facts| facts.request_id.as_deref());
+            let facts = exchange.facts.as_deref();
             let record = &mut exchange.record;
-            write_texts(record, request, matched, client, id, sampled);
+            write_texts(record, request, matched, client, facts, sampled);
             for name in self.log.iter().flat_map(|log| &log.captured().request) {
                 record.capture(head.field(name).unwrap_or_default());
             }
@@ -398,7 +398,7 @@ fn write_texts(
     request: &IncomingRequest<'_, '_, '_>,
     matched: MatchedBy,
     client: Option<&ClientCertificate>,
-    id: Option<&[u8]>,
+    facts: Option<&RequestFacts>,
     trace: Option<Trace>,
 ) {
     let IncomingRequest {
@@ -409,6 +409,8 @@ fn write_texts(
     } = *request;
     let trace = trace.map(|trace| trace.context.to_raw());
     let route = matched.route.map(|at| &listener.route(at).name);
+    let id = facts.and_then(|facts| facts.request_id.as_deref());
+    let grant = facts.and_then(RequestFacts::grant);
     record.write(&RecordTexts {
         method: head.method_text(),
         target: head.target(),
@@ -422,6 +424,7 @@ fn write_texts(
         trace: trace.as_ref().map_or(b"", |raw| &raw[..]),
         client_subject: certificate_text(client, CertificateField::Subject),
         client_fingerprint: certificate_text(client, CertificateField::Fingerprint),
+        user: grant.map_or(b"", |grant| grant.user.as_bytes()),
         request_id: id.unwrap_or_default(),
         captured: b"",
         refusal: b"",

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weir_balance::authentication::{AuthRefusal, AuthResult};
+use weir_balance::authentication::{AuthGrant, AuthRefusal, AuthResult};
 use weir_balance::rules::{self, MessageRules, Variables};
 use weir_base::cold::unlikely;
 use weir_base::hex;
@@ -57,6 +57,14 @@ impl RequestFacts {
             request_id: trusted_id(source, head).map(Box::from),
             defers_response_rules: false,
         })
+    }
+
+    /// Returns what the authentication has found out about a client that may pass.
+    pub(super) fn grant(&self) -> Option<&AuthGrant> {
+        match &self.authentication {
+            Some(AuthResult::Admitted(grant)) => Some(grant),
+            _ => None,
+        }
     }
 
     /// Returns the response to a client that is not authenticated.
@@ -112,10 +120,7 @@ pub(super) fn id_of<'e>(exchange: &'e Exchange, digits: &'e mut [u8; 16]) -> &'e
 #[cold]
 pub(super) fn edit_request(exchange: &Exchange, facts: &RequestFacts, head: Vec<u8>) -> Vec<u8> {
     let levels = levels_of(exchange);
-    let of_authentication = match &facts.authentication {
-        Some(AuthResult::Admitted(changes)) => Some(changes),
-        _ => None,
-    };
+    let of_authentication = facts.grant().map(|grant| &grant.request);
     let levels: Vec<_> = of_authentication
         .into_iter()
         .chain(levels.iter().flatten().map(|rules| &rules.request))
@@ -142,7 +147,8 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &RequestFacts, head: Vec
         (route, is_error && !is_return),
         (listener, is_error),
     ];
-    let of_authentication = facts.refusal().map(|refusal| &refusal.fields);
+    let of_authentication = facts.authentication.as_ref();
+    let of_authentication = of_authentication.and_then(AuthResult::response_changes);
     let levels = levels
         .into_iter()
         .filter_map(|(rules, is_error)| Some(rules?.response_changes(is_error)));

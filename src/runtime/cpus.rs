@@ -55,6 +55,12 @@ pub struct Topology {
 /// The reason why the workers cannot be placed as requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CpusError {
+    /// The CPU for the control thread may not be used by this process, or is its only one.
+    ControlCpu {
+        cpu: usize,
+        /// The CPUs it may use.
+        allowed: Vec<usize>,
+    },
     /// The list is empty or the count zero.
     None,
     /// A CPU in the list may not be used by this process.
@@ -71,6 +77,13 @@ pub enum CpusError {
     },
     /// A CPU is listed twice.
     Repeated(usize),
+    /// More workers than CPUs beside that of the control thread.
+    TooManyBesideControl {
+        /// Number of workers requested.
+        wanted: usize,
+        /// CPUs that are left for them.
+        left: Vec<usize>,
+    },
     /// More workers than CPUs.
     TooMany {
         /// Number of workers requested.
@@ -83,6 +96,23 @@ pub enum CpusError {
 impl fmt::Display for CpusError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            CpusError::ControlCpu { cpu, allowed } if allowed.contains(cpu) => write!(
+                f,
+                "control_cpu: CPU {cpu} is the only one this process may use, and the workers need \
+                 another; remove the key"
+            ),
+            CpusError::ControlCpu { cpu, allowed } => write!(
+                f,
+                "control_cpu: CPU {cpu} is not among those this process may use ({})",
+                ranges(allowed)
+            ),
+            CpusError::TooManyBesideControl { wanted, left } => write!(
+                f,
+                "workers: {wanted} workers requested, but control_cpu leaves CPUs for {} ({}); \
+                 \"auto\" uses all of them",
+                left.len(),
+                ranges(left)
+            ),
             CpusError::None => f.write_str("workers: at least one worker is needed"),
             CpusError::NotAllowed { cpu, allowed } => write!(
                 f,
@@ -125,6 +155,31 @@ pub fn choose(topology: &Topology, wanted: &WorkerPlacement) -> Result<Vec<usize
         }
         WorkerPlacement::Count(count) => placed(topology, *count),
         WorkerPlacement::List(cpus) => listed(topology, cpus),
+    }
+}
+
+/// Returns the CPU of each worker, if the control thread has the CPU `control` to itself.
+///
+/// # Errors
+/// When the machine does not have the requested CPUs.
+pub fn choose_beside(
+    topology: &Topology,
+    wanted: &WorkerPlacement,
+    control: usize,
+) -> Result<Vec<usize>, CpusError> {
+    let allowed = topology.allowed();
+    if !allowed.contains(&control) || allowed.len() == 1 {
+        let cpu = control;
+        return Err(CpusError::ControlCpu { cpu, allowed });
+    }
+    let mut rest = topology.clone();
+    rest.cpus.retain(|cpu| cpu.id != control);
+    match choose(&rest, wanted) {
+        Err(CpusError::TooMany { wanted, allowed }) => Err(CpusError::TooManyBesideControl {
+            wanted,
+            left: allowed,
+        }),
+        chosen => chosen,
     }
 }
 
@@ -332,6 +387,21 @@ mod tests {
             "workers: CPU 1 is not among those this process may use (2-7); \
              see taskset, a cpuset cgroup or systemd's CPUAffinity= and AllowedCPUs="
         );
+    }
+
+    #[test]
+    fn workers_leave_out_the_cpu_of_the_control_thread() {
+        let mut topology = two_nodes();
+        let beside = |wanted, cpu| choose_beside(&topology, &wanted, cpu);
+        let all = beside(WorkerPlacement::Auto, 0).unwrap();
+        assert_eq!(all, [1, 4, 5, 2, 3, 6, 7]);
+        assert_eq!(beside(WorkerPlacement::Count(2), 0).unwrap(), [1, 2]);
+        let error = |wanted, cpu| beside(wanted, cpu).unwrap_err().to_string();
+        assert!(error(WorkerPlacement::Count(8), 0).contains("leaves CPUs for 7 (1-7)"));
+        assert!(error(WorkerPlacement::Auto, 8).contains("CPU 8 is not among those"));
+        topology.cpus.truncate(1);
+        let error = choose_beside(&topology, &WorkerPlacement::Auto, 0).unwrap_err();
+        assert!(error.to_string().contains("is the only one"));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 mod buffer_ring;
 pub mod buffers;
+pub mod control_cpu;
 pub mod cpus;
 pub mod driver;
 pub mod epoll;

@@ -18,10 +18,12 @@ pub struct Explanation {
     pub denied_by: Option<String>,
     /// The listener, site and route that admit only some clients, if the request names none.
     pub depends_on_client: Vec<String>,
-    /// The rate limits that count the request.
+    /// The rate limits of the request, with their zones and exemptions.
     pub rate_limits: Vec<String>,
     /// `basic_auth` or `forward_auth`.
     pub authentication: Option<Word>,
+    /// True if the client gets the cookies that the service of `forward_auth` sets.
+    pub passes_cookies: bool,
     /// The shard rules that decide, in order.
     pub shards: Vec<ShardStep>,
     /// `ambiguous`, `denied`, `group`, `local`, `misdirected`, `no_route` or `rejected`.

@@ -38,7 +38,7 @@ pub use plan::{
     GroupPlan, Handover, HandoverWindow, MovedKeys, ObjectChange, Plan, RoutePlan, ShardPlan,
     Share, Sides, Target, Unserved,
 };
-pub use traffic::{Latency, SystemTraffic, TrafficPercentiles};
+pub use traffic::{AddedLatency, Latency, SystemTraffic, TrafficPercentiles};
 
 /// A word from a fixed list, such as a status or a source.
 pub type Word = Cow<'static, str>;

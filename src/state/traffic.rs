@@ -36,11 +36,22 @@ pub struct SystemTraffic {
     pub added_to_requests_ms: Option<TrafficPercentiles>,
     /// Time that weir itself took to pass on a response.
     pub added_to_responses_ms: Option<TrafficPercentiles>,
+    /// The same two times for each node, by name.
+    pub added_by_node: Vec<AddedLatency>,
 }
 
-/// Percentiles over all nodes, in milliseconds.
+/// The time that one node itself took to pass on messages in the last minute.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
+pub struct AddedLatency {
+    pub node: String,
+    pub to_requests_ms: Option<TrafficPercentiles>,
+    pub to_responses_ms: Option<TrafficPercentiles>,
+}
+
+/// Mean and percentiles of a time, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct TrafficPercentiles {
+    pub mean: f64,
     pub p50: f64,
     pub p95: f64,
     pub p99: f64,

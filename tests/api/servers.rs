@@ -120,6 +120,26 @@ fn rpc_needs_a_group_name_if_there_are_several_groups() {
 }
 
 #[test]
+fn server_needs_no_group_if_its_id_is_unique() {
+    let one = Upstream::named("one");
+    let proxy = Settings::http_to(&[&one]).group("b", &[&one]).start();
+    let api = proxy.api();
+    let added = json!({"group": "b", "server_id": "x9", "address": "127.0.0.1:9"});
+    rpc(&api, "add_server", added).expect(200);
+    let unique = json!({"server_id": "x9"});
+    let in_both = json!({"server_id": one.address().to_string()});
+    for call in ["health_check_failed", "health_check_passed"] {
+        let reply = rpc(&api, call, unique.clone()).expect(200);
+        assert_eq!(reply["path"], "groups/b/backends/x9");
+        assert_eq!(rpc(&api, call, in_both.clone()).refused(422), ["- group"]);
+    }
+    let refused = rpc(&api, "remove_server", in_both).refused(422);
+    assert_eq!(refused, ["- group"]);
+    rpc(&api, "remove_server", unique.clone()).expect(200);
+    rpc(&api, "remove_server", unique).refused(404);
+}
+
+#[test]
 fn next_server_needs_no_body_and_no_arguments_with_one_group() {
     let one = Upstream::named("one");
     let proxy = Settings::http_to(&[&one]).start();

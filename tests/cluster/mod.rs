@@ -16,3 +16,4 @@ mod store;
 mod upgrades;
 mod verdicts;
 mod waiting;
+mod without_store;

@@ -1,5 +1,6 @@
 //! Kernel resources: worker threads, system calls, memory per connection and CPU steering.
 
+mod control_cpu;
 mod steering;
 
 use std::net::SocketAddr;

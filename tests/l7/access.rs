@@ -20,6 +20,14 @@ fn workers_share_the_limits_that_the_api_sets() {
     let limited = [("fault", "rate_limited")];
     proxy.wait_for_metric("weir_listener_faults_total", &limited, 20.0);
 
+    let limit = json!({"rate_limit": {"requests": 1, "zone": "all", "exempt": "127.0.0.0/8"}});
+    api.patch("/v1/listeners/web?wait=node", limit).expect(200);
+    let said = proxy
+        .ctl()
+        .weir(&["explain", "http://h/", "--client", "127.0.0.1"]);
+    let line = "for each client address, in zone all; this client is exempt\n";
+    assert!(said.out.contains(line), "{said:?}");
+
     let rules = json!({"rate_limit": [], "deny": ["127.0.0.0/8"]});
     api.patch("/v1/listeners/web?wait=node", rules).expect(200);
     assert_eq!(proxy.client().get("/").status(), 403);

@@ -2,9 +2,10 @@
 
 use crate::support::{Answer, Settings, Upstream, closed_port};
 
-/// The password of both users is "open sesame", in the formats of `htpasswd -B` and `-5`.
+/// The password of all users is "open sesame", in the formats of `htpasswd -B`, `-5` and `-m`.
 const USERS: &str = "alice:$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy\n\
-                     bob:$5$saltsalt$yrhPKxCqiWcCE9h0g86j6Ugz7SDFdFm.BjU.d8RaQnC\n";
+                     bob:$5$saltsalt$yrhPKxCqiWcCE9h0g86j6Ugz7SDFdFm.BjU.d8RaQnC\n\
+                     cy:$apr1$saltsalt$HIDXe7D36X22w1CH4M1cQ.\n";
 
 fn ask(target: &str, field: &str) -> String {
     format!("GET {target} HTTP/1.1\r\nHost: h\r\n{field}\r\n\r\n")
@@ -21,7 +22,7 @@ fn users_of_a_file_may_pass_with_their_passwords() {
          basic_auth = {{ users = \"${{file:{}}}\", user_header = \"x-user\" }}",
         file.display()
     );
-    let proxy = Settings::http_to(&[&upstream]).route(&route).start();
+    let proxy = Settings::http_to(&[&upstream]).route(&route).access_log("combined").start();
     let mut client = proxy.client();
     assert_eq!(client.get("/").status(), 200);
     let refused = client.get("/admin");
@@ -30,6 +31,7 @@ fn users_of_a_file_may_pass_with_their_passwords() {
     for (credentials, status) in [
         ("YWxpY2U6b3BlbiBzZXNhbWU=", 200),
         ("Ym9iOm9wZW4gc2VzYW1l", 200),
+        ("Y3k6b3BlbiBzZXNhbWU=", 200),
         ("Ym9iOm9wZW4gc2VzYW0=", 401),
         ("ZXZlOm9wZW4gc2VzYW1l", 401),
     ] {
@@ -38,7 +40,10 @@ fn users_of_a_file_may_pass_with_their_passwords() {
     }
     let requests = upstream.requests();
     let users: Vec<_> = requests.iter().map(|it| it.field("x-user")).collect();
-    assert_eq!(users, [None, Some("alice"), Some("bob")]);
+    assert_eq!(users, [None, Some("alice"), Some("bob"), Some("cy")]);
+    let lines = proxy.wait_for_log_lines(7);
+    let logged: Vec<_> = lines.iter().filter_map(|it| it.split(' ').nth(2)).collect();
+    assert_eq!(logged, ["-", "-", "alice", "bob", "cy", "-", "-"]);
     let shown = proxy
         .api()
         .get("/v1/sites/web/routes/route-1")
@@ -51,7 +56,7 @@ fn users_of_a_file_may_pass_with_their_passwords() {
 fn forward_auth_decides_over_kept_connections_and_fails_closed() {
     let upstream = Upstream::named("ok");
     let judge = Upstream::http(|request| match request.field("cookie") {
-        Some("good") => Answer::new(200, "Remote-User: alice\r\n", b""),
+        Some("good") => Answer::new(200, "Remote-User: alice\r\nSet-Cookie: s=2\r\n", b""),
         _ => Answer::new(302, "Location: /login\r\n", b"please log in"),
     });
     let route = |path: &str, address: std::net::SocketAddr| {
@@ -73,7 +78,10 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
                       X_Original_URL: http://h/\r\nX-Forwarded-For: 10.0.0.1, 192.0.2.7";
         let answer = client.ask(ask("/app?x=1", forged));
         assert_eq!(answer.text(), "ok");
+        assert_eq!(answer.field("set-cookie"), Some("s=2"));
     }
+    let explained = proxy.ctl().weir(&["explain", "http://h/app"]).out;
+    assert!(explained.contains("it gets the cookies"), "{explained}");
     let refused = client.ask(ask("/app", "Cookie: bad"));
     assert_eq!(
         (refused.status(), refused.field("location")),

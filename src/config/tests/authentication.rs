@@ -33,7 +33,19 @@ fn mistakes_of_authentication_have_a_fix() {
         ),
         (
             "basic_auth = { users = \"a:$apr1$secret$hash\" }",
-            "user 1 has no password hashed by bcrypt or SHA-crypt",
+            "user 1 has no password hashed by bcrypt, SHA-crypt or apr1",
+        ),
+        (
+            "basic_auth = { users = \"a:{SHA}secret\" }",
+            "fix: write it with htpasswd -B",
+        ),
+        (
+            "basic_auth = { users = \"/etc/nginx/.htpasswd\" }",
+            "is a path, not lines of NAME:HASH; fix: write users = \"${file:PATH}\"",
+        ),
+        (
+            "forward_auth = { url = \"http://a:1/\", response_header = \"set-cookie\" }",
+            "write pass_cookies",
         ),
         (
             "basic_auth = { users = \"a:$6$s$h\", realm = 'a\"b' }",

@@ -138,12 +138,20 @@ backends = ["127.0.0.1:9001", "127.0.0.1:9001", "localhost"]
 retries = 99
 "#;
 
+#[test]
+fn control_thread_cannot_have_the_cpu_of_a_worker() {
+    let file = |cpu| format!("workers = [0, 1]\ncontrol_cpu = {cpu}\n{LISTENER}{GROUP}");
+    assert_eq!(sound(&file(2)).control_cpu, Some(2));
+    let found = errors(&file(1));
+    assert!(found[0].contains("control_cpu: CPU 1 has a worker"), "{found:?}");
+}
+
 const ALL_FOUND: [&str; 18] = [
     "weir.toml:1:15: workers[#2]: CPU 0 is in the list twice; fix: remove one: each CPU runs one \
          worker",
     "weir.toml:1:18: workers[#3]: 5000 is out of range; fix: write a value from 0 to 1023",
     "weir.toml:2:1: colour: unknown key; fix: use one of the known keys: include, workers, \
-         io, busy_poll_us, listen, hash_seed, admin, heartbeat, cluster, \
+         control_cpu, io, busy_poll_us, listen, hash_seed, admin, heartbeat, cluster, \
          store, log, access_log, tracing, shutdown, upgrade, overload, dns, tls, \
          acme, certificate, listener, \
          site_defaults, site, shard, group",

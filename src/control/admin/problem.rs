@@ -107,9 +107,10 @@ pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response
         ChangeError::Invalid(mistakes) => {
             return invalid(StatusCode::UNPROCESSABLE_ENTITY, mistakes);
         }
-        ChangeError::Absent(_) | ChangeError::NoHandover(_) | ChangeError::NoMapEntry(..) => {
-            StatusCode::NOT_FOUND
-        }
+        ChangeError::Absent(_)
+        | ChangeError::NoBackend(_)
+        | ChangeError::NoHandover(_)
+        | ChangeError::NoMapEntry(..) => StatusCode::NOT_FOUND,
         ChangeError::Conflict(_) | ChangeError::Machine(_) => StatusCode::CONFLICT,
         ChangeError::Exists(_) | ChangeError::NotAt(_) => StatusCode::PRECONDITION_FAILED,
         ChangeError::Busy

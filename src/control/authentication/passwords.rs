@@ -1,4 +1,4 @@
-//! Verifies passwords against the hashes that htpasswd writes: bcrypt or SHA-crypt.
+//! Verifies passwords against the hashes that htpasswd writes: bcrypt, SHA-crypt or MD5-crypt.
 //!
 //! A hash takes up to a second, so passwords wait for their turn. Requests with the same password
 //! wait for one hash. Each client may have only a few passwords waiting, so that a client that
@@ -24,6 +24,8 @@ use weir_balance::authentication::{
     AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId,
 };
 use weir_balance::client_limits::hash_of_customer;
+
+use super::md5_crypt;
 
 /// Maximum number of passwords hashed at one time, so that the workers keep most of the CPUs.
 pub(super) const HASHES_MAX: usize = 2;
@@ -164,6 +166,8 @@ fn is_user(rules: &AuthRules, credentials: &Credentials) -> bool {
 fn is_right(password: &[u8], hash: &str) -> bool {
     if hash.starts_with("$2") {
         bcrypt::verify(password, hash).unwrap_or(false)
+    } else if hash.starts_with("$apr1$") || hash.starts_with("$1$") {
+        md5_crypt::verify(password, hash)
     } else {
         ShaCrypt::default().verify_password(password, hash).is_ok()
     }
@@ -305,6 +309,8 @@ mod tests {
         for hash in [
             "$2b$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy",
             "$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy",
+            "$apr1$saltsalt$HIDXe7D36X22w1CH4M1cQ.",
+            "$1$salt$F/1p4euZe7FzHhgkm6r8e0",
             "$5$saltsalt$yrhPKxCqiWcCE9h0g86j6Ugz7SDFdFm.BjU.d8RaQnC",
             "$5$rounds=1000$saltsalt$nKsyTQBmKz4GdCft0Sv/FbzLiu0y3wFdEXOzudLQLJ5",
             "$6$saltsalt$e/5XKibXPLqVcfjpD.ouauaJrAOL5V0uo80Lt7n7EbRdRiCx3HbQ90yjOHr.G0T.\

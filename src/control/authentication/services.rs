@@ -191,7 +191,8 @@ impl Answer {
         match self.status {
             200..=299 => {
                 let names: Vec<&str> = rules.headers().iter().map(|name| &**name).collect();
-                rules.admit(self.fields_named(&names))
+                let cookies = self.fields_named(&["set-cookie"]);
+                rules.admit(self.fields_named(&names), cookies)
             }
             300..=499 => {
                 let kind = self

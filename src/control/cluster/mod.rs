@@ -8,6 +8,8 @@ mod check_sharing;
 mod facts;
 mod limit_sharing;
 mod own_state;
+mod rate_sharing;
+mod result_sharing;
 mod seeds;
 mod socket;
 mod task;
@@ -20,9 +22,10 @@ pub(crate) use check_sharing::CheckSharing;
 pub(crate) use facts::UNHEARD;
 pub(crate) use limit_sharing::{HandedLimits, LimitSharing, backend_key};
 pub(crate) use own_state::OwnState;
+pub(crate) use result_sharing::ResultSharing;
 pub(crate) use seeds::follow as follow_addresses;
 pub(crate) use socket::{
-    ClusterSocket, name_of, random_bytes, signing_keys_of, ticket_keys_of, vault_of,
+    ClusterSocket, client_seed_of, name_of, random_bytes, signing_keys_of, ticket_keys_of, vault_of,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

@@ -20,6 +20,7 @@ use weir_tls::TicketKeys;
 use super::check_sharing::CheckSharing;
 use super::limit_sharing::LimitSharing;
 use super::own_state::OwnState;
+use super::rate_sharing::RateSharing;
 use super::task::ClusterTask;
 use super::warnings::Warnings;
 use super::{ClusterHandle, ClusterView, seeds};
@@ -93,14 +94,12 @@ impl ClusterSocket {
             stats: Arc::default(),
             origin,
         };
-        let setting = NodeSettings {
-            me,
-            keys,
-            nonce: random_bytes(),
-            seed: random_bytes(),
-        };
+        if own.store.is_none() {
+            own.handle.shared_results.start();
+        }
         let life = ClusterTask {
-            circle: Membership::new(setting, Duration::ZERO),
+            circle: membership_of(me, keys),
+            rates: RateSharing::default(),
             socket,
             origin,
             own,
@@ -190,6 +189,27 @@ impl Drop for ClusterSocket {
             task.abort();
         }
     }
+}
+
+fn membership_of(me: NodeIdentity, keys: ClusterKeys) -> Membership {
+    let setting = NodeSettings {
+        me,
+        keys,
+        nonce: random_bytes(),
+        seed: random_bytes(),
+    };
+    Membership::new(setting, Duration::ZERO)
+}
+
+/// Returns the secret seed of the hashes by which limits tell clients apart. The nodes of a cluster
+/// derive the same one from their key file; without a cluster it is random.
+///
+/// # Errors
+/// If the key file cannot be used.
+pub(crate) fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
+    let keys = keys_for(settings, "weir hashes of clients")?;
+    let seed = keys.first().and_then(|key| key.first_chunk().copied());
+    Ok(u64::from_be_bytes(seed.unwrap_or_else(random_bytes)))
 }
 
 /// Returns the keys that encrypt secrets in a store that nodes share; none without a cluster.

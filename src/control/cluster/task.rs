@@ -19,6 +19,7 @@ use super::ClusterView;
 use super::check_sharing::CheckSharing;
 use super::limit_sharing::LimitSharing;
 use super::own_state::OwnState;
+use super::rate_sharing::RateSharing;
 use super::seeds;
 use super::warnings::Warnings;
 use crate::monitor::{Monitor, TELL_EVERY};
@@ -47,6 +48,7 @@ pub(super) struct ClusterTask {
     pub(super) show: watch::Sender<Arc<ClusterView>>,
     pub(super) stats: Arc<ClusterStats>,
     pub(super) sharing: Option<LimitSharing>,
+    pub(super) rates: RateSharing,
     pub(super) observing: CheckSharing,
     pub(super) monitor: Monitor,
     /// Other nodes that are registered in the shared store.
@@ -92,6 +94,10 @@ impl ClusterTask {
                     self.send_measurements();
                 }
                 _ = limit.tick(), if self.sharing.is_some() => self.share_limits(),
+                requests = self.rates.admitted(self.origin) => {
+                    let now = self.now();
+                    self.rates.send(&requests, &mut self.circle, now);
+                }
                 () = self.observing.found_something() => {}
                 () = seeds::changed(&mut self.registered) => {}
                 changed = self.progress.changed() => match changed {
@@ -112,9 +118,7 @@ impl ClusterTask {
                     return;
                 }
             }
-            self.handle_quota_messages();
-            self.handle_findings();
-            self.handle_measurements();
+            self.handle_messages();
             self.send_all();
             self.show();
             if may_have_more {
@@ -185,6 +189,16 @@ impl ClusterTask {
         );
     }
 
+    /// Handles the messages that have arrived.
+    fn handle_messages(&mut self) {
+        self.rates.receive(&mut self.circle);
+        let handle = &self.own.handle;
+        handle.shared_results.receive(&mut self.circle, handle);
+        self.handle_quota_messages();
+        self.handle_findings();
+        self.handle_measurements();
+    }
+
     /// Handles measurements of other nodes, and heartbeats that they have received.
     fn handle_measurements(&mut self) {
         while let Some((from, figures)) = self.circle.poll_stats() {
@@ -198,8 +212,11 @@ impl ClusterTask {
         }
     }
 
-    /// Sends the measurements of this node, and the heartbeats that it has received.
+    /// Sends the measurements of this node, and the heartbeats and external results that it has
+    /// received.
     fn send_measurements(&mut self) {
+        let (handle, now) = (&self.own.handle, self.now());
+        handle.shared_results.send(&mut self.circle, handle, now);
         for figures in self.monitor.messages() {
             self.circle.say_figures(&figures);
         }
@@ -260,11 +277,14 @@ impl ClusterTask {
     fn show(&mut self) {
         let before = Arc::clone(&self.show.borrow());
         let there = self.circle.peers().filter(|peer| peer.standing.is_there());
-        self.own.handle.verdicts.share_with(there.count() + 1);
+        if self.own.store.is_some() {
+            self.own.handle.verdicts.share_with(there.count() + 1);
+        }
         if let Some(limits) =
             (self.own.view.load().as_ref()).and_then(|view| view.table.client_limits.as_ref())
         {
-            limits.share_with(1 + self.circle.peers().filter(|peer| serves(peer)).count());
+            let serving = self.circle.peers().filter(|peer| serves(peer));
+            self.rates.share(limits, 1 + serving.count());
         }
         let roll = ClusterView {
             me: self.circle.me().clone(),

@@ -13,11 +13,12 @@ use super::path::ObjectPath;
 use super::{Document, Family, LISTS, Section};
 
 /// Top-level keys of a file that belong to the process.
-pub const PROCESS_KEYS: [&str; 12] = [
+pub const PROCESS_KEYS: [&str; 13] = [
     "access_log",
     "admin",
     "busy_poll_us",
     "cluster",
+    "control_cpu",
     "heartbeat",
     "io",
     "listen",

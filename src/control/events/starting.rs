@@ -52,7 +52,7 @@ impl Control {
         let publisher = Publisher::new(std::mem::take(&mut setup.ends));
         let (stats, mut claim) = (Arc::<ControlStats>::default(), setup.claim.take());
         let mut handed = claim.as_mut().map(TakeoverClaim::take).unwrap_or_default();
-        let mut plans = plans_of(&setup.initial.config, &publisher, &mut handed).await;
+        let mut plans = plans_of(&setup.initial.config, &publisher, &mut handed).await?;
         let first = first_snapshot(setup.initial.stated(), &handed.state);
         let cluster = setup.initial.config.cluster.as_ref();
         let observing = cluster.map(cluster::CheckSharing::of);
@@ -301,7 +301,8 @@ async fn plans_of(
     config: &Config,
     publisher: &Publisher,
     handed: &mut InheritedState,
-) -> TablePlanner {
+) -> io::Result<TablePlanner> {
+    let seed = cluster::client_seed_of(config.cluster.as_ref())?;
     let listeners = std::mem::take(&mut handed.listeners);
     let members = config.store.iter().flat_map(StoreConfig::members);
     let (tell, mut store) = watch::channel(Vec::new());
@@ -316,7 +317,13 @@ async fn plans_of(
     let own = sockets.iter().fold(config.own_interfaces(), |own, path| {
         own.with_socket("admin", Some(path))
     });
-    TablePlanner::new(publisher.workers(), own, store, listeners)
+    Ok(TablePlanner::new(
+        publisher.workers(),
+        seed,
+        own,
+        store,
+        listeners,
+    ))
 }
 
 /// Opens the connection to the other nodes, if the node is part of a cluster.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use weir_cluster::{Durations, Moment, TrafficMessage};
-use weir_state::{SystemTraffic, TrafficPercentiles};
+use weir_state::{AddedLatency, SystemTraffic, TrafficPercentiles};
 use weir_telemetry::histogram::LatencyHistogram;
 use weir_telemetry::quantiles::quantiles;
 use weir_telemetry::stats::{ListenerStats, WorkerStats};
@@ -145,6 +145,11 @@ impl ClusterTraffic {
         };
         let millis = current.values().map(|report| report.millis).max();
         let missing = others.iter().filter(|node| !current.contains_key(node));
+        let added_by_node = current.iter().map(|(node, report)| AddedLatency {
+            node: node.to_string(),
+            to_requests_ms: percentiles([&report.to_backend].into_iter()),
+            to_responses_ms: percentiles([&report.to_client].into_iter()),
+        });
         SystemTraffic {
             seconds: u64::from(millis.unwrap_or(0).div_ceil(1000)),
             nodes: current.len(),
@@ -156,6 +161,7 @@ impl ClusterTraffic {
             latency_ms: all(|report| &report.latency),
             added_to_requests_ms: all(|report| &report.to_backend),
             added_to_responses_ms: all(|report| &report.to_client),
+            added_by_node: added_by_node.collect(),
         }
     }
 }
@@ -173,6 +179,7 @@ fn percentiles<'d>(all: impl Iterator<Item = &'d Durations>) -> Option<TrafficPe
     let of = quantiles([&merged].into_iter());
     let millis = |micros: u64| micros as f64 / 1e3;
     (of.count > 0).then(|| TrafficPercentiles {
+        mean: millis(merged.sum_micros() / of.count),
         p50: millis(of.p50),
         p95: millis(of.p95),
         p99: millis(of.p99),
@@ -224,6 +231,25 @@ mod tests {
         let later = traffic.system(&[two], seconds(20));
         assert_eq!((later.nodes, later.availability), (0, None));
         assert_eq!(later.missing, ["two"]);
+    }
+
+    #[test]
+    fn each_node_has_the_latency_that_it_adds() {
+        let mut traffic = ClusterTraffic::default();
+        for (node, micros) in [("slow", [30, 50]), ("fast", [4, 6])] {
+            let report = TrafficMessage {
+                to_backend: micros.into_iter().map(|micros| (micros, 10)).collect(),
+                ..TrafficMessage::default()
+            };
+            traffic.record(&node.into(), report, seconds(1));
+        }
+        let nodes = traffic.system(&[], seconds(1)).added_by_node;
+        let added = nodes.iter().map(|added| {
+            let times = added.to_requests_ms.unwrap();
+            (&*added.node, times.mean, times.p99)
+        });
+        let expected = [("fast", 0.005, 0.006), ("slow", 0.04, 0.05)];
+        assert_eq!(added.collect::<Vec<_>>(), expected);
     }
 
     #[test]

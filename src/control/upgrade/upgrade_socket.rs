@@ -13,6 +13,7 @@ use rustix::process::geteuid;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use weir_runtime::control_cpu;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;
@@ -37,16 +38,16 @@ pub fn spawn() -> io::Result<(Child, UpgradeChannel)> {
     let mut words = std::env::args_os();
     let program: OsString = words.next().unwrap_or_else(|| "weir".into());
     let (ours, theirs) = UnixStream::pair()?;
-    let child = Command::new(&program)
+    let mut command = Command::new(&program);
+    command
         .args(words)
         .env(VARIABLE, STDIN)
         .env_remove(WATCHDOG_PID)
-        .stdin(Stdio::from(OwnedFd::from(theirs)))
-        .spawn()
-        .map_err(|error| {
-            let text = format!("{} cannot be started: {error}", program.display());
-            io::Error::new(error.kind(), text)
-        })?;
+        .stdin(Stdio::from(OwnedFd::from(theirs)));
+    let child = control_cpu::unpinned(|| command.spawn()).map_err(|error| {
+        let text = format!("{} cannot be started: {error}", program.display());
+        io::Error::new(error.kind(), text)
+    })?;
     Ok((child, UpgradeChannel::new(ours)))
 }
 

@@ -260,7 +260,12 @@ pub(super) fn explain(explanation: &Explanation) -> String {
         out.push_str(&format!("limit of {}\n", in_one_line(limit)));
     }
     if let Some(method) = &explanation.authentication {
-        out.push_str(&format!("the client must pass {method}\n"));
+        let effect = match &**method {
+            "basic_auth" => "; the access log has the name of the user",
+            _ if explanation.passes_cookies => "; it gets the cookies that the service sets",
+            _ => "; cookies that the service sets are dropped",
+        };
+        out.push_str(&format!("the client must pass {method}{effect}\n"));
     }
     out.extend(explanation.shards.iter().map(shard_step));
     if let Some(former) = &explanation.former {

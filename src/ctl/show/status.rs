@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use weir_state::{Backend, Group, Listener, Member, Status, Store};
+use weir_state::{AddedLatency, Backend, Group, Listener, Member, Status, Store};
 
 use super::table::{Table, in_one_line};
 use super::{joined, or_dash, status_of};
+use crate::format::micros;
 use crate::system;
 
 /// Formats the epoch of a node and of its workers.
@@ -70,6 +71,10 @@ pub(super) fn whole(status: &Status) -> String {
             "other certificates on {others}: compare weir ctl certificate list\n"
         ));
     }
+    if status.system.added_by_node.len() > 1 {
+        out.push('\n');
+        out.push_str(&added_latency(&status.system.added_by_node));
+    }
     out.push('\n');
     out.push_str(&listeners(&status.listeners));
     out.push('\n');
@@ -120,6 +125,22 @@ fn clock(member: &Member) -> Option<String> {
         in_one_line(&member.node),
         seconds.abs()
     ))
+}
+
+/// Formats the time that each node itself adds.
+fn added_latency(nodes: &[AddedLatency]) -> String {
+    let heads = ["NODE", "ADDS TO A REQUEST", "ADDS TO A RESPONSE"];
+    let mut table = Table::new(&heads);
+    for added in nodes {
+        let [request, response] = [added.to_requests_ms, added.to_responses_ms].map(|times| {
+            or_dash(times.map(|times| {
+                let [mean, p99] = [times.mean, times.p99].map(|millis| micros(Some(millis * 1e3)));
+                format!("mean {mean}, p99 {p99}")
+            }))
+        });
+        table.row([in_one_line(&added.node), request, response]);
+    }
+    table.render()
 }
 
 fn listeners(listeners: &[Listener]) -> String {

@@ -43,8 +43,8 @@ pub(super) fn connections(
     Some(ClientConnections::new(max, &listener.name, limits))
 }
 
-/// Compiles rate limits. Each keeps its state while its position in its listener, site or route,
-/// the `scope`, stays the same.
+/// Compiles rate limits. Each keeps its state while its zone stays the same or, if it has none, its
+/// position in its listener, site or route, the `scope`.
 fn rates_of<'r>(
     rates: &'r [RateLimit],
     scope: &'r str,
@@ -52,6 +52,10 @@ fn rates_of<'r>(
 ) -> impl Iterator<Item = ClientRate> + 'r {
     rates.iter().enumerate().map(move |(at, rate)| {
         let key = rate.key.as_ref().map(source_of);
-        ClientRate::new(rate, key, &format!("{scope}/{at}"), limits)
+        let name = match &rate.zone {
+            Some(zone) => format!("zone {zone}"),
+            None => format!("{scope}/{at}"),
+        };
+        ClientRate::new(rate, key, &name, limits)
     })
 }

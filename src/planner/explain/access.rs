@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
+use weir_balance::access::AccessRules;
 use weir_balance::site::RoutePosition;
 use weir_balance::table::Listener;
-use weir_config::Authentication;
+use weir_config::{Authentication, RateLimit};
 
 /// The effect of access rules on a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,10 +14,12 @@ pub struct AccessExplanation {
     pub denied_by: Option<String>,
     /// The listener, site and route that admit only some clients, if the request has no client.
     pub depends_on_client: Vec<String>,
-    /// The rate limits that count the request, in their order.
+    /// The rate limits of the request, in their order, with their exemptions.
     pub rate_limits: Vec<String>,
     /// The kind of authentication that the route requires, if any.
     pub authentication: Option<&'static str>,
+    /// True if the client gets the cookies that the service of `forward_auth` sets.
+    pub passes_cookies: bool,
 }
 
 /// Explains the access rules of a listener, and those of a site and its route. Without an address,
@@ -43,6 +46,9 @@ pub(super) fn explain(
             Authentication::Basic(_) => "basic_auth",
             Authentication::Forward(_) => "forward_auth",
         });
+        explanation.passes_cookies = rules.is_some_and(
+            |rules| matches!(&rules.method, Authentication::Forward(it) if it.pass_cookies),
+        );
     }
     for (name, rules, limits) in levels {
         match (rules, client) {
@@ -53,8 +59,24 @@ pub(super) fn explain(
             (Some(_), None) => explanation.depends_on_client.push(name.clone()),
             _ => {}
         }
-        let limits = limits.iter().map(|limit| format!("{name}: {limit}"));
-        explanation.rate_limits.extend(limits);
+        let rates = rules.map_or(&[][..], AccessRules::rates);
+        for (limit, rate) in limits.iter().zip(rates) {
+            let exemption = match client {
+                Some(client) if !rate.counts(client) => "; this client is exempt".to_owned(),
+                Some(_) => String::new(),
+                None => exemptions_of(limit),
+            };
+            let line = format!("{name}: {limit}{exemption}");
+            explanation.rate_limits.push(line);
+        }
     }
     explanation
+}
+
+fn exemptions_of(limit: &RateLimit) -> String {
+    match &limit.exempt[..] {
+        [] => String::new(),
+        [only] => format!("; exempt: {only}"),
+        [first, others @ ..] => format!("; exempt: {first} and {} more", others.len()),
+    }
 }

@@ -168,3 +168,22 @@ fn client_has_a_number_of_connections() {
     let clients: Vec<_> = (0..3).map(|_| world.connect()).collect();
     assert!(clients.iter().all(|client| ending(client).is_none()));
 }
+
+#[test]
+fn limits_of_a_zone_count_together_but_not_exempt_clients() {
+    let limit = "rate_limit = { requests = 3, per = \"1h\", exempt = \"10.0.0.0/8\"";
+    let routes = format!(
+        "{TRUSTED}[[site.route]]\npath = \"/a\"\n{limit}, zone = \"login\" }}\n\
+         [[site.route]]\npath = \"/b\"\n{limit}, zone = \"login\" }}\n\
+         [[site.route]]\npath = \"/c\"\n{limit} }}\n"
+    );
+    let mut world = World::site(1, &routes, "");
+    let mut statuses = |client| {
+        ["/a", "/b", "/a", "/b", "/a", "/c"].map(|path| {
+            let request = from(client).replacen('/', path, 1);
+            world.fetch(&request).0
+        })
+    };
+    assert_eq!(statuses("10.0.0.1"), [200; 6]);
+    assert_eq!(statuses("192.0.2.1"), [200, 200, 200, 429, 429, 200]);
+}

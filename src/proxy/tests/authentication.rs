@@ -9,7 +9,7 @@ use crate::tests::site::{millis, reply, request_with, send, text};
 use crate::tests::world::World;
 
 /// Decides at once. Each user's password is the user's name. As a service it admits requests with
-/// the cookie `good`, has no room for `/busy`, and never answers `/lost`.
+/// the cookie `good`, renews the cookie `old`, has no room for `/busy`, and never answers `/lost`.
 pub(super) struct Judge;
 
 impl Authenticator for Judge {
@@ -34,8 +34,11 @@ impl Authenticator for Judge {
                 if request.contains("X-Forwarded-Uri: /lost\r\n") {
                     return true;
                 }
+                let user = vec![HeaderLine::new("Remote-User", "alice")];
                 if request.contains("\r\nCookie: good\r\n") {
-                    rules.admit(vec![HeaderLine::new("Remote-User", "alice")])
+                    rules.admit(user, Vec::new())
+                } else if request.contains("\r\nCookie: old\r\n") {
+                    rules.admit(user, vec![HeaderLine::new("Set-Cookie", "good")])
                 } else {
                     AuthResult::Refused(Box::new(AuthRefusal {
                         status: 302,
@@ -120,6 +123,33 @@ fn service_decides_and_names_the_user() {
     assert!(
         !fields.contains("root") && !fields.contains("admin"),
         "{fields}"
+    );
+}
+
+#[test]
+fn renewed_cookie_reaches_only_its_client_whoever_responds() {
+    let service = "forward_auth = { url = \"http://10.0.0.9:80/v\" }";
+    for (keys, status) in [
+        (service.to_owned(), 200),
+        (format!("{service}\nreturn = {{ status = 204 }}"), 204),
+    ] {
+        let mut world = World::site(1, &format!("[[site.route]]\npath = \"/a\"\n{keys}"), "");
+        let client = world.connect();
+        let renewed = world.ask(&client, &with("Cookie: old")).unwrap();
+        assert_eq!(renewed.status(), status);
+        assert_eq!(renewed.field("set-cookie"), Some("good"));
+        assert_eq!(renewed.field("cache-control"), Some("private"));
+        let next = world.ask(&client, &with("Cookie: good")).unwrap();
+        assert_eq!(next.field("set-cookie"), None);
+        assert_eq!(next.field("cache-control"), None);
+    }
+    let without = FORWARD.replace("set_header = [", "pass_cookies = false, set_header = [");
+    let mut world = World::site(1, &without, "");
+    let client = world.connect();
+    let response = world.ask(&client, &with("Cookie: old")).unwrap();
+    assert_eq!(
+        (response.status(), response.field("set-cookie")),
+        (200, None)
     );
 }
 

@@ -95,7 +95,11 @@ impl LineWriter {
         texts: &RecordTexts<'_>,
     ) {
         put_client(out, record.client.ip());
-        out.put(b" - - [");
+        if texts.user.is_empty() {
+            out.put(b" - - [");
+        } else {
+            combined_user(out, texts.user);
+        }
         out.put(self.stamp.combined(record.ended_unix_micros));
         out.put(b"] \"");
         request_line(out, record, texts, b"-");
@@ -169,6 +173,7 @@ impl LineWriter {
         json_text(out, b",\"refusal\":\"", texts.refusal);
         let id = record.request_id(texts, &mut digits);
         json_text(out, b",\"request_id\":\"", id);
+        json_text(out, b",\"user\":\"", texts.user);
         json_text(out, b",\"user_agent\":\"", texts.user_agent);
         json_text(out, b",\"referer\":\"", texts.referer);
         json_text(out, b",\"client_subject\":\"", texts.client_subject);
@@ -194,6 +199,20 @@ pub(super) fn request_line(
             escape::combined(out, part);
         }
     }
+}
+
+/// Writes the fields between the client and the time. The user has no quotes, so its spaces are
+/// escaped.
+#[cold]
+fn combined_user(out: &mut LineBuffer<'_>, user: &[u8]) {
+    out.put(b" - ");
+    for (at, word) in user.split(|byte| *byte == b' ').enumerate() {
+        if at > 0 {
+            out.put(b"\\x20");
+        }
+        escape::combined(out, word);
+    }
+    out.put(b" [");
 }
 
 fn combined_quoted(out: &mut LineBuffer<'_>, text: &[u8]) {

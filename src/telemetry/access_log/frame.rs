@@ -36,7 +36,7 @@ const READS_LINE: u8 = 1;
 const READS_SPANS: u8 = 2;
 
 /// Number of texts in a record.
-pub(super) const TEXTS: usize = 12;
+pub(super) const TEXTS: usize = 13;
 
 /// The texts of a record; empty where the request had none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +61,8 @@ pub struct RecordTexts<'a> {
     pub client_subject: &'a [u8],
     /// The fingerprint of the client's certificate.
     pub client_fingerprint: &'a [u8],
+    /// The user of `basic_auth`, if the password was right.
+    pub user: &'a [u8],
     /// The id of the request if a trusted proxy has given it one. If this is empty, the id is
     /// `AccessRecord::request_number`.
     pub request_id: &'a [u8],
@@ -92,6 +94,7 @@ impl<'a> RecordTexts<'a> {
             trace,
             client_subject,
             client_fingerprint,
+            user,
             request_id,
             captured,
             refusal: _,
@@ -107,6 +110,7 @@ impl<'a> RecordTexts<'a> {
             trace,
             client_subject,
             client_fingerprint,
+            user,
             request_id,
             captured,
         ]

@@ -120,6 +120,7 @@ fn text_of(
         LogValue::Target => Some(texts.target),
         LogValue::TlsCipher => record.tls.map(|suite| suite.name().as_bytes()),
         LogValue::TlsVersion => record.tls.map(|suite| suite.version().as_bytes()),
+        LogValue::User => Some(texts.user),
         LogValue::ClientAddress => {
             let mut address = Vec::new();
             put_client(&mut address, record.client.ip());

@@ -44,6 +44,7 @@ const TEXTS: RecordTexts<'static> = RecordTexts {
     trace: b"",
     client_subject: b"",
     client_fingerprint: b"",
+    user: b"",
     request_id: b"",
     captured: b"",
     refusal: b"",
@@ -86,6 +87,18 @@ fn combined_lines_equal_those_of_apache_and_nginx() {
         line(LineFormat::Combined, &tcp, &RecordTexts::default()),
         "2001:db8::1 - - [28/Jul/2025:10:53:20 +0000] \"-\" - 1000 \"-\" \"-\"\n"
     );
+}
+
+#[test]
+fn user_is_one_field_whatever_its_name() {
+    let texts = RecordTexts {
+        user: b"ann \"b\"",
+        ..TEXTS
+    };
+    let combined = line(LineFormat::Combined, &record(), &texts);
+    assert!(combined.starts_with(r#"192.0.2.7 - ann\x20\"b\" [28/Jul"#));
+    let json = line(LineFormat::Json, &record(), &texts);
+    assert!(json.contains(r#","user":"ann \"b\"","#), "{json}");
 }
 
 #[test]

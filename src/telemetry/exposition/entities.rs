@@ -18,6 +18,9 @@ pub(super) const LISTENER_BOUNDS: [u64; 18] = powers_of_two(9, 1);
 /// for listeners, because there are many backends.
 pub(super) const BACKEND_BOUNDS: [u64; 9] = powers_of_two(10, 2);
 
+/// Bounds for the time that a worker itself takes: 4 us to 66 ms, each four times the previous one.
+pub(super) const ADDED_BOUNDS: [u64; 8] = powers_of_two(2, 2);
+
 const fn powers_of_two<const N: usize>(first: u32, step: u32) -> [u64; N] {
     let mut bounds = [0; N];
     let mut exponent = first;

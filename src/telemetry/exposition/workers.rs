@@ -5,7 +5,7 @@ use std::sync::Arc;
 use weir_base::id::WorkerId;
 use weir_state::Worker;
 
-use crate::exposition::entities::{Families, MetricLines};
+use crate::exposition::entities::{ADDED_BOUNDS, Families, MetricLines};
 use crate::exposition::page::{MetricKind, MetricsWriter, labels};
 use crate::exposition::{LISTENER_BOUNDS, MetricsSnapshot};
 use crate::histogram::LatencyHistogram;
@@ -79,6 +79,19 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
         |worker| u64::from(worker.io == "io_uring"),
     );
     batches(page, facts.workers);
+    added_latency(page, facts.workers);
+}
+
+fn added_latency(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
+    page.family(
+        "weir_added_latency_seconds",
+        MetricKind::Histogram,
+        "Time this node itself took to pass on a request or a response, for a sample of them.",
+    );
+    let requests = workers.iter().map(|it| &it.forwarding.to_backend);
+    page.histogram(&labels(&[("to", "request")]), &ADDED_BOUNDS, requests);
+    let responses = workers.iter().map(|it| &it.forwarding.to_client);
+    page.histogram(&labels(&[("to", "response")]), &ADDED_BOUNDS, responses);
 }
 
 fn batches(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {

@@ -212,6 +212,7 @@ fn shown(
             .collect(),
         rate_limits: access.rate_limits.iter().map(ToString::to_string).collect(),
         authentication: access.authentication.map(Into::into),
+        passes_cookies: access.passes_cookies,
         shards: explanation
             .rulings
             .iter()

@@ -278,6 +278,7 @@ impl ChangeParams {
             done,
             not_waited_for,
             set_keys: Vec::new(),
+            this_node_only: sources.cluster.is_some() && sources.store.is_none(),
         })
     }
 }

@@ -89,7 +89,7 @@ pub(super) async fn remove_server(
     };
     let path = sources
         .handle
-        .server_path(named.group.as_deref(), &named.server_id)
+        .find_server(named.group.as_deref(), &named.server_id)
         .await;
     let removed = match path {
         Ok(path) => {
@@ -129,7 +129,7 @@ async fn verdict(
     };
     let path = sources
         .handle
-        .server_path(named.group.as_deref(), &named.server_id)
+        .find_server(named.group.as_deref(), &named.server_id)
         .await;
     let (path, judged) = match path {
         Ok(path) => {
@@ -142,7 +142,15 @@ async fn verdict(
         }
         Err(refusal) => (None, Err(refusal)),
     };
-    respond(sources, params, path.as_ref(), judged).await
+    match params.made(sources, judged, &[]).await {
+        Ok(mut made) => {
+            // Nodes without a common store send these results to each other.
+            made.this_node_only = false;
+            let body = path.as_ref().map(|path| shown(&made.done.after, path));
+            made.answer(StatusCode::OK, &body)
+        }
+        Err(refusal) => refusal,
+    }
 }
 
 /// Responds to GET, which has the arguments in the query.

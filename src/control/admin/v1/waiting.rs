@@ -27,6 +27,8 @@ pub(super) struct Made {
     pub(super) not_waited_for: Vec<String>,
     /// The keys that the change has set.
     pub(super) set_keys: Vec<SetKey>,
+    /// True if this node is in a cluster whose other nodes do not get the change.
+    pub(super) this_node_only: bool,
 }
 
 #[derive(Serialize)]
@@ -37,6 +39,8 @@ struct Waited<'b, B> {
     not_waited_for: &'b [String],
     /// Whether the change outlasts a reload and a restart.
     saved: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    this_node_only: bool,
     /// The lines of the configuration file that a reload would bring back.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     file_differs: &'b [String],
@@ -56,6 +60,7 @@ impl Made {
             body,
             not_waited_for: &self.not_waited_for,
             saved,
+            this_node_only: self.this_node_only,
             file_differs: &file_differs,
         };
         tagged(status, after.epoch, &body)

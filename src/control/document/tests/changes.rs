@@ -83,6 +83,13 @@ fn action() -> impl Strategy<Value = Section> {
     .prop_map(section)
 }
 
+/// Rarely a rate limit, in a zone whose other limits may have another rate.
+fn rate_limit() -> impl Strategy<Value = Section> {
+    let limits = [5, 6].map(|requests| json!({"zone": "z", "requests": requests}));
+    let values = std::iter::repeat_n(Value::Null, 12).chain(limits);
+    key("rate_limit", values.collect())
+}
+
 fn route() -> impl Strategy<Value = Value> {
     let keys = (
         action(),
@@ -90,8 +97,9 @@ fn route() -> impl Strategy<Value = Value> {
         key("path_regex", json!([null, null, null, "^/x", "("])),
         key("require", json!([null, null, null, null, null, "gpu"])),
         key("sni", json!([null, null, null, null, "a.example"])),
+        rate_limit(),
     );
-    keys.prop_map(|(a, b, c, d, e)| joined([a, b, c, d, e]))
+    keys.prop_map(|(a, b, c, d, e, f)| joined([a, b, c, d, e, f]))
 }
 
 fn site() -> impl Strategy<Value = Value> {

@@ -33,6 +33,28 @@ fn backend(slot: u32, id: &str, status: &'static str, served: u64) -> Backend {
     }
 }
 
+fn system() -> SystemTraffic {
+    let times = |p50, p95, p99| {
+        Some(TrafficPercentiles {
+            mean: p50,
+            p50,
+            p95,
+            p99,
+        })
+    };
+    SystemTraffic {
+        seconds: 62,
+        nodes: 2,
+        missing: vec!["edge-3".to_owned()],
+        requests_per_second: 84.0,
+        availability: Some(0.9999),
+        latency_ms: times(1.5, 2.5, 9.0),
+        added_to_requests_ms: times(0.012, 0.02, 0.04),
+        added_to_responses_ms: None,
+        added_by_node: Vec::new(),
+    }
+}
+
 /// Returns a response `second` seconds after the first, in which each backend serves `per_second`
 /// requests per second.
 fn answer(second: u64, per_second: [u64; 3]) -> Status {
@@ -57,7 +79,6 @@ fn answer(second: u64, per_second: [u64; 3]) -> Status {
         }),
         ..Member::default()
     };
-    let times = |p50, p95, p99| Some(TrafficPercentiles { p50, p95, p99 });
     let owned = |name: Option<&str>, share| OwnedKeys {
         name: name.map(str::to_owned),
         share,
@@ -83,16 +104,7 @@ fn answer(second: u64, per_second: [u64; 3]) -> Status {
             member("edge-2", "alive", Some(6)),
             member("edge-3", "suspect", None),
         ],
-        system: SystemTraffic {
-            seconds: 62,
-            nodes: 2,
-            missing: vec!["edge-3".to_owned()],
-            requests_per_second: 84.0,
-            availability: Some(0.9999),
-            latency_ms: times(1.5, 2.5, 9.0),
-            added_to_requests_ms: times(0.012, 0.02, 0.04),
-            added_to_responses_ms: None,
-        },
+        system: system(),
         listeners: vec![Listener {
             name: "web".to_owned(),
             connections: 12,
