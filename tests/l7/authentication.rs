@@ -22,7 +22,10 @@ fn users_of_a_file_may_pass_with_their_passwords() {
          basic_auth = {{ users = \"${{file:{}}}\", user_header = \"x-user\" }}",
         file.display()
     );
-    let proxy = Settings::http_to(&[&upstream]).route(&route).access_log("combined").start();
+    let proxy = Settings::http_to(&[&upstream])
+        .route(&route)
+        .access_log("combined")
+        .start();
     let mut client = proxy.client();
     assert_eq!(client.get("/").status(), 200);
     let refused = client.get("/admin");

@@ -143,7 +143,10 @@ fn control_thread_cannot_have_the_cpu_of_a_worker() {
     let file = |cpu| format!("workers = [0, 1]\ncontrol_cpu = {cpu}\n{LISTENER}{GROUP}");
     assert_eq!(sound(&file(2)).control_cpu, Some(2));
     let found = errors(&file(1));
-    assert!(found[0].contains("control_cpu: CPU 1 has a worker"), "{found:?}");
+    assert!(
+        found[0].contains("control_cpu: CPU 1 has a worker"),
+        "{found:?}"
+    );
 }
 
 const ALL_FOUND: [&str; 18] = [
