@@ -66,8 +66,7 @@ impl AccessRules {
             deny: NetworkSet::new(deny),
             rates: rates.collect(),
         };
-        let is_empty = rules.allow.is_none() && rules.deny.is_empty() && rules.rates.is_empty();
-        (!is_empty).then_some(rules)
+        (rules.refuses_addresses() || !rules.rates.is_empty()).then_some(rules)
     }
 
     /// Reports whether a client with this address may pass.
@@ -75,6 +74,12 @@ impl AccessRules {
     pub fn admits(&self, client: IpAddr) -> bool {
         let is_allowed = self.allow.as_ref().is_none_or(|it| it.contains(client));
         is_allowed && !self.deny.contains(client)
+    }
+
+    /// Reports whether some addresses may not pass.
+    #[must_use]
+    pub fn refuses_addresses(&self) -> bool {
+        self.allow.is_some() || !self.deny.is_empty()
     }
 
     /// Returns the rate limits, in the order of the configuration.

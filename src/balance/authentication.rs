@@ -184,7 +184,7 @@ impl AuthRules {
     pub fn admit(&self, lines: Vec<HeaderLine>, mut cookies: Vec<HeaderLine>) -> AuthResult {
         let passes_cookies = matches!(&self.method, Authentication::Forward(it) if it.pass_cookies);
         let response = (passes_cookies && !cookies.is_empty()).then(|| {
-            // The backend does not know of the cookies, and may let shared caches keep its response.
+            // The backend does not know of the cookies, and may let shared caches store them.
             cookies.push(HeaderLine::new("Cache-Control", "private"));
             FieldChanges::new(&[], cookies)
         });

@@ -20,7 +20,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(1);
 const NEW_PAGES_MAX: usize = 4;
 
 /// The name of a group and the id of a backend in it.
-pub type BackendName = (Arc<str>, Arc<str>);
+pub type GroupAndBackend = (Arc<str>, Arc<str>);
 
 /// The result of an external health check. Of two with the same version, the failure is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,22 +30,22 @@ pub struct ExternalResult {
 }
 
 /// Results that fit into one datagram.
-pub type ResultPage = Vec<(BackendName, ExternalResult)>;
+pub type ResultPage = Vec<(GroupAndBackend, ExternalResult)>;
 
 /// The latest result for each backend.
 #[derive(Default)]
 pub struct ExternalResults {
-    latest: BTreeMap<BackendName, ExternalResult>,
+    latest: BTreeMap<GroupAndBackend, ExternalResult>,
     /// The backends whose results were reported here and have not been sent yet.
-    unsent: BTreeSet<BackendName>,
+    unsent: BTreeSet<GroupAndBackend>,
     /// The last backend that was repeated in this round.
-    repeated: Option<BackendName>,
+    repeated: Option<GroupAndBackend>,
     repeat_at: Moment,
 }
 
 impl ExternalResults {
     /// Records a result that was reported to this node.
-    pub fn report(&mut self, backend: BackendName, has_failed: bool, unix_micros: u64) {
+    pub fn report(&mut self, backend: GroupAndBackend, has_failed: bool, unix_micros: u64) {
         let known = self.latest.get(&backend);
         let least = known.map_or(0, |known| known.version.saturating_add(1));
         let result = ExternalResult {
@@ -58,7 +58,7 @@ impl ExternalResults {
 
     /// Records a result from another node, unless a later one is known. Returns whether that turns
     /// a failure into a pass or the reverse, or is the first result.
-    pub fn merge(&mut self, backend: &BackendName, result: ExternalResult) -> bool {
+    pub fn merge(&mut self, backend: &GroupAndBackend, result: ExternalResult) -> bool {
         let known = self.latest.get(backend).copied();
         if known.is_some_and(|known| known >= result) {
             return false;
@@ -68,7 +68,7 @@ impl ExternalResults {
     }
 
     /// Forgets a backend that has been removed.
-    pub fn remove(&mut self, backend: &BackendName) {
+    pub fn remove(&mut self, backend: &GroupAndBackend) {
         self.latest.remove(backend);
     }
 
@@ -84,8 +84,8 @@ impl ExternalResults {
             pages.push(page);
         }
         if now >= self.repeat_at {
-            let after = self.repeated.as_ref();
-            let after = after.map_or(Bound::Unbounded, Bound::Excluded);
+            let last = self.repeated.as_ref();
+            let after = last.map_or(Bound::Unbounded, Bound::Excluded);
             let page = page_of(self.latest.range((after, Bound::Unbounded)));
             self.repeated = page.last().map(|(backend, _)| backend.clone());
             if page.is_empty() {
@@ -99,7 +99,9 @@ impl ExternalResults {
 }
 
 /// Returns as many of the results as fit into a datagram.
-fn page_of<'r>(results: impl Iterator<Item = (&'r BackendName, &'r ExternalResult)>) -> ResultPage {
+fn page_of<'r>(
+    results: impl Iterator<Item = (&'r GroupAndBackend, &'r ExternalResult)>,
+) -> ResultPage {
     let mut size = 0;
     let fitting = results.take_while(|((group, id), _)| {
         size += 11 + group.len() + id.len();
@@ -144,7 +146,7 @@ pub(super) fn read(
 mod tests {
     use super::*;
 
-    fn backend(number: usize) -> BackendName {
+    fn backend(number: usize) -> GroupAndBackend {
         ("app".into(), format!("b{number}").into())
     }
 

@@ -31,7 +31,7 @@ mod traffic_message;
 mod wire;
 
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
-pub use external_results::{BackendName, ExternalResult, ExternalResults, ResultPage};
+pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, ResultPage};
 pub use key::key_of;
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, RELAYED_BYTES_MAX};

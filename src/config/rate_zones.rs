@@ -85,10 +85,14 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
         zones.check(&listener.rate_limits, keys, reader);
     }
     let defaults = &config.site_defaults;
-    let of_defaults = root.get(SITE_DEFAULTS);
-    let of_defaults = of_defaults.map(|keys| (&**defaults, &defaults.routes[..], keys));
-    let sites = config.sites.iter().zip(items_of(root, "site"));
-    let sites = sites.map(|(site, keys)| (site, defaults.own_routes(site), keys));
+    let of_defaults = root
+        .get(SITE_DEFAULTS)
+        .map(|keys| (&**defaults, &defaults.routes[..], keys));
+    let sites = config
+        .sites
+        .iter()
+        .zip(items_of(root, "site"))
+        .map(|(site, keys)| (site, defaults.own_routes(site), keys));
     for (site, routes, keys) in of_defaults.into_iter().chain(sites) {
         zones.check(&site.rate_limits, keys, reader);
         for (route, keys) in routes.iter().zip(items_of(keys, "route")) {
@@ -108,12 +112,11 @@ pub(super) fn check_site(
     let mut limits = limits_of(site).enumerate();
     let twice = limits.find_map(|(at, limit)| {
         let zone = limit.zone.as_ref()?;
-        let has_zone = |limits: &[RateLimit]| limits.iter().any(|it| it.zone == limit.zone);
-        if at >= site.rate_limits.len() && has_zone(&site.rate_limits) {
+        if at >= site.rate_limits.len() && has_zone(&site.rate_limits, zone) {
             return Some((zone, "the site and one of its routes".to_owned()));
         }
         let mut listeners = config.listeners_of(site).map(|(_, listener)| listener);
-        let listener = listeners.find(|listener| has_zone(&listener.rate_limits))?;
+        let listener = listeners.find(|listener| has_zone(&listener.rate_limits, zone))?;
         Some((zone, format!("the site and listener {}", listener.name)))
     });
     if let Some((zone, places)) = twice {
@@ -121,6 +124,10 @@ pub(super) fn check_site(
         let fix = "remove one of the two limits, or give it another zone";
         reader.error(last_place_of(zone, keys), what, fix);
     }
+}
+
+fn has_zone(limits: &[RateLimit], zone: &str) -> bool {
+    limits.iter().any(|it| it.zone.as_deref() == Some(zone))
 }
 
 /// Returns where a site or one of its routes names a zone. If it has the zone from the defaults,

@@ -5,8 +5,8 @@
 //! may be omitted if there is only one, or if only one has the server. Check results are stored
 //! apart from the operator's setting (`state`), so that this setting applies again when a server
 //! passes a check. While the store is unreachable, check results apply to this node only. Choosing
-//! a server uses the running table and a cursor of its own, so it does not affect the choices of the
-//! workers.
+//! a server uses the running table and a cursor of its own, so it does not affect the choices of
+//! the workers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

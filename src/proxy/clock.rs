@@ -7,8 +7,12 @@ use weir_base::cold::unlikely;
 use weir_base::ticks::TICK_MILLIS;
 use weir_runtime::driver::SystemCalls;
 
-/// The duration of one in this many iterations is measured. The number is odd, because iterations
-/// that receive a request and those that receive its response may alternate.
+/// This many iterations at the start of each second are all measured, so that a few requests are
+/// enough for a figure.
+const MEASURED_FIRST: u64 = 3 * MEASURED_EVERY;
+
+/// After them, the duration of one in this many iterations is measured. The number is odd, because
+/// iterations that receive a request and those that receive its response may alternate.
 const MEASURED_EVERY: u64 = 31;
 
 /// The time of the present iteration.
@@ -32,9 +36,18 @@ impl LoopTime {
     }
 }
 
+/// The measured duration of an iteration.
+#[derive(Clone, Copy)]
+pub(super) struct IterationSample {
+    pub(super) micros: u64,
+    /// The number of iterations that it stands for.
+    pub(super) weight: u64,
+}
+
 pub(super) struct Clock {
     pub(super) now: LoopTime,
     started: Instant,
+    /// Iterations since [`Clock::begin_second`].
     iterations: u64,
     date_second: u64,
     date_text: [u8; 29],
@@ -60,11 +73,21 @@ impl Clock {
         self.now.tick = self.now.micros / (TICK_MILLIS * 1000);
     }
 
-    /// Returns the microseconds since the present iteration began, if its duration is measured.
+    /// Returns the duration of the present iteration so far, if it is measured.
     #[inline]
-    pub(super) fn duration(&self, calls: &impl SystemCalls) -> Option<u64> {
-        let is_measured = self.iterations.is_multiple_of(MEASURED_EVERY);
-        unlikely(is_measured).then(|| self.read(calls).saturating_sub(self.now.micros))
+    pub(super) fn duration(&self, calls: &impl SystemCalls) -> Option<IterationSample> {
+        let is_first = self.iterations <= MEASURED_FIRST;
+        let is_measured = is_first | self.iterations.is_multiple_of(MEASURED_EVERY);
+        unlikely(is_measured).then(|| IterationSample {
+            micros: self.read(calls).saturating_sub(self.now.micros),
+            weight: if is_first { 1 } else { MEASURED_EVERY },
+        })
+    }
+
+    /// Must be called once a second.
+    pub(super) fn begin_second(&mut self, calls: &impl SystemCalls) {
+        self.iterations = 0;
+        self.follow_wall_clock(calls);
     }
 
     fn read(&self, calls: &impl SystemCalls) -> u64 {
@@ -73,7 +96,7 @@ impl Clock {
     }
 
     /// Reads the wall clock again, because it may have been set since.
-    pub(super) fn follow_wall_clock(&mut self, calls: &impl SystemCalls) {
+    fn follow_wall_clock(&mut self, calls: &impl SystemCalls) {
         let unix = u64::try_from(calls.unix_time().as_micros()).unwrap_or(0);
         self.now.unix_base_micros = unix.saturating_sub(self.now.micros);
     }

@@ -18,7 +18,7 @@ use weir_telemetry::access_log::{
 use weir_telemetry::stats::WorkerStats;
 use weir_tls::ClientCertificate;
 
-use crate::clock::LoopTime;
+use crate::clock::{IterationSample, LoopTime};
 use crate::exchange::Exchange;
 use crate::incoming_request::IncomingRequest;
 use crate::message_rules::RequestFacts;
@@ -160,12 +160,13 @@ impl Journal {
     /// Records the duration of a loop iteration for all messages that were passed on in it: those
     /// since `before`.
     #[cold]
-    pub(super) fn record_forwarding(&self, micros: u64, before: ForwardedMessages) {
+    pub(super) fn record_forwarding(&self, sample: IterationSample, before: ForwardedMessages) {
+        let IterationSample { micros, weight } = sample;
         let (now, stats) = (self.forwarded, &self.stats.forwarding);
         let requests = now.requests - before.requests;
-        stats.to_backend.record_many(micros, requests);
+        stats.to_backend.record_many(micros, requests * weight);
         let responses = now.responses - before.responses;
-        stats.to_client.record_many(micros, responses);
+        stats.to_client.record_many(micros, responses * weight);
     }
 
     /// Counts and logs a finished exchange.

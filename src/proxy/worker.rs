@@ -212,7 +212,7 @@ impl<D: Driver> Worker<D> {
 
     fn clean_up(&mut self) {
         let conns = &mut self.data_plane.parts.conns;
-        conns.clock.follow_wall_clock(&conns.driver);
+        conns.clock.begin_second(&conns.driver);
         for at in self.data_plane.parts.listeners.closable() {
             self.data_plane.close_socket(at);
         }
@@ -267,8 +267,8 @@ impl<D: Driver> EventLoop for Worker<D> {
             self.data_plane.serve_streams();
         }
         let parts = &self.data_plane.parts;
-        if let Some(micros) = parts.conns.clock.duration(&parts.conns.driver) {
-            parts.journal.record_forwarding(micros, forwarded);
+        if let Some(sample) = parts.conns.clock.duration(&parts.conns.driver) {
+            parts.journal.record_forwarding(sample, forwarded);
         }
         !self.stopped
     }

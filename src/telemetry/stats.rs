@@ -288,8 +288,8 @@ impl PhaseStats {
 }
 
 /// Time from the start of the loop iteration that has received a message to the end of that
-/// iteration, when the message is passed on. It is measured in some iterations only, because each
-/// measurement reads the clock.
+/// iteration, when the message is passed on. A busy worker measures some iterations only, because
+/// each measurement reads the clock, and counts each of them for those that it has left out.
 #[derive(Default)]
 pub struct ForwardingStats {
     /// Times of requests.

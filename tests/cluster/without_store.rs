@@ -75,16 +75,18 @@ fn latency_that_a_node_adds_is_in_its_metrics_and_in_the_status_of_all() {
     let nodes = Nodes::new(2);
     let [busy, idle] = start(&nodes, || Settings::http_to(&[&upstream]));
     let mut client = busy.client();
-    eventually_within(2 * PATIENCE, "the idle node has the figures", || {
-        assert!((0..50).all(|_| client.get("/").status() == 200));
-        let added = &idle.status()["system"]["added_by_node"];
-        added[0]["to_requests_ms"]["mean"].is_number() && added[1]["node"] == "n1"
-    });
     let measured = |node: &Proxy| {
         let metrics = node.metrics();
         metrics.count("weir_added_latency_seconds_count", &[("to", "request")])
     };
-    assert!(measured(&busy) > 0.0 && measured(&idle) == 0.0);
+    assert_eq!(client.get("/").status(), 200);
+    eventually_within(PATIENCE, "one request is enough", || measured(&busy) > 0.0);
+    eventually_within(2 * PATIENCE, "the idle node has the figures", || {
+        assert_eq!(client.get("/").status(), 200);
+        let added = &idle.status()["system"]["added_by_node"];
+        added[0]["to_requests_ms"]["mean"].is_number() && added[1]["node"] == "n1"
+    });
+    assert_eq!(measured(&idle), 0.0);
     let status = idle.ctl().run("status");
     let line = status.lines().find(|line| line.starts_with("n0 "));
     assert!(line.is_some_and(|line| line.contains("mean ")), "{status}");

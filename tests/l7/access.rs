@@ -17,6 +17,8 @@ fn workers_share_the_limits_that_the_api_sets() {
     let passed = statuses.iter().filter(|status| **status == 200);
     assert_eq!(passed.count(), 20);
     assert!(statuses.ends_with(&[429; 20]), "{statuses:?}");
+    let said = proxy.ctl().weir(&["explain", "http://h/"]);
+    assert!(!said.out.contains("admits only some clients"), "{said:?}");
     let limited = [("fault", "rate_limited")];
     proxy.wait_for_metric("weir_listener_faults_total", &limited, 20.0);
 

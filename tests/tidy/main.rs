@@ -119,10 +119,9 @@ const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FILES: [(&str, usize); 0] = [];
 
 /// Functions over the limit (`file::function`), with their current size.
-const LONG_FUNCTIONS: [(&str, usize); 3] = [
-    ("src/control/cluster/socket.rs::open", 73),
+const LONG_FUNCTIONS: [(&str, usize); 2] = [
     ("src/control/events/starting.rs::start", 76),
-    ("src/ctl/top/screen/tests.rs::answer", 97),
+    ("src/ctl/top/screen/tests.rs::answer", 87),
 ];
 
 /// Maximum number of files with `impl` blocks of one type. To split a long file, extract a new type

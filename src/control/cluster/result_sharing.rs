@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use weir_cluster::{BackendName, ExternalResults, Membership, Moment};
+use weir_cluster::{ExternalResults, GroupAndBackend, Membership, Moment};
 
 use crate::change::Snapshot;
 use crate::clock::unix_micros;
@@ -69,17 +69,17 @@ impl ResultSharing {
 }
 
 /// Returns whether a backend is marked as failed on this node; `None` if there is no such backend.
-fn has_failed(snapshot: &Snapshot, backend: &BackendName) -> Option<bool> {
+fn has_failed(snapshot: &Snapshot, backend: &GroupAndBackend) -> Option<bool> {
     let value = snapshot.document.value(&path_of(backend))?;
     Some(value.contains_key(HEALTH_KEY))
 }
 
-fn apply(handle: &Handle, backend: &BackendName, has_failed: bool) {
+fn apply(handle: &Handle, backend: &GroupAndBackend, has_failed: bool) {
     let patch = health_patch(&path_of(backend), !has_failed);
     drop(handle.verdicts.queue_up(patch));
 }
 
-fn path_of(backend: &BackendName) -> ObjectPath {
+fn path_of(backend: &GroupAndBackend) -> ObjectPath {
     let (group, id) = backend.clone();
     ObjectPath::Backend { group, id }
 }

@@ -61,12 +61,7 @@ impl ClusterSocket {
         limits: LimitSharing,
     ) -> io::Result<ClusterSocket> {
         let keys = read_keys(settings)?;
-        let at = settings.bind;
-        let socket = match handed {
-            Some((address, fd)) if address == at => UdpSocket::from_std(fd.into()),
-            _ => UdpSocket::bind(at).await,
-        }
-        .map_err(|error| io::Error::new(error.kind(), format!("cluster.bind {at}: {error}")))?;
+        let socket = bind(settings.bind, handed).await?;
         let duplicate = socket.as_fd().try_clone_to_owned()?;
         let origin = observing.origin();
         let me = NodeIdentity {
@@ -113,7 +108,7 @@ impl ClusterSocket {
             warnings: Warnings::default(),
         };
         Ok(ClusterSocket {
-            address: at,
+            address: settings.bind,
             duplicate,
             cluster,
             waiting: Some((life, settings.seeds.clone())),
@@ -189,6 +184,14 @@ impl Drop for ClusterSocket {
             task.abort();
         }
     }
+}
+
+async fn bind(at: SocketAddr, handed: Option<(SocketAddr, OwnedFd)>) -> io::Result<UdpSocket> {
+    match handed {
+        Some((address, fd)) if address == at => UdpSocket::from_std(fd.into()),
+        _ => UdpSocket::bind(at).await,
+    }
+    .map_err(|error| io::Error::new(error.kind(), format!("cluster.bind {at}: {error}")))
 }
 
 fn membership_of(me: NodeIdentity, keys: ClusterKeys) -> Membership {

@@ -56,7 +56,9 @@ pub(super) fn explain(
                 explanation.denied_by = Some(name);
                 break;
             }
-            (Some(_), None) => explanation.depends_on_client.push(name.clone()),
+            (Some(rules), None) if rules.refuses_addresses() => {
+                explanation.depends_on_client.push(name.clone());
+            }
             _ => {}
         }
         let rates = rules.map_or(&[][..], AccessRules::rates);

@@ -86,7 +86,7 @@ fn added_latency(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
     page.family(
         "weir_added_latency_seconds",
         MetricKind::Histogram,
-        "Time this node itself took to pass on a request or a response, for a sample of them.",
+        "Time this node itself took to pass on a request or a response; sampled under load.",
     );
     let requests = workers.iter().map(|it| &it.forwarding.to_backend);
     page.histogram(&labels(&[("to", "request")]), &ADDED_BOUNDS, requests);
