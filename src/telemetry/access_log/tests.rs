@@ -234,7 +234,7 @@ fn long_texts_are_cut() {
         target: &long,
         ..RecordTexts::default()
     });
-    assert_eq!(cut.len(), HEADER_BYTES + 12 * 2 + 3 + LOG_TEXT_BYTES_MAX);
+    assert_eq!(cut.len(), HEADER_BYTES + 13 * 2 + 3 + LOG_TEXT_BYTES_MAX);
 }
 
 #[test]
