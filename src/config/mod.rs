@@ -12,6 +12,8 @@ mod change;
 mod check;
 mod cluster;
 mod compiled;
+mod compression;
+mod cors;
 pub(crate) mod declare;
 mod expression;
 pub(crate) mod fields;
@@ -36,6 +38,7 @@ mod ranges;
 mod rate_zones;
 mod references;
 mod replies;
+mod response_rules;
 mod route;
 mod rules;
 mod shard;
@@ -47,6 +50,8 @@ mod socket_file;
 mod source;
 mod sticky;
 mod store;
+mod switch;
+mod template;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -72,6 +77,8 @@ pub use check::{
 };
 pub use cluster::Cluster;
 pub use compiled::{Capacity, Shortage, TableSpace};
+pub use compression::{Compression, ContentCoding};
+pub use cors::{Cors, OriginPattern};
 pub use declare::{Shown, ShownKey};
 pub use expression::{RegexText, compile_regex};
 pub use fields::{Bytes, Secret};
@@ -93,7 +100,7 @@ pub use logs::{
 };
 pub use manual::{manual, reference};
 pub use members::{Clash, Members, MembersForm, load_members};
-pub use object_list::{ObjectList, common_ends};
+pub use object_list::{ObjectList, shared_ends};
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use print::sections_to_toml;
 pub use problem::{ConfigErrors, Problem};
@@ -101,6 +108,7 @@ pub use process::{Dns, DnsResolver, IoChoice, Overload, RefuseWith, Shutdown, Up
 pub use ranges::{Bound, KeyRange};
 pub use references::{GroupRef, ListenerRef, ShardRef};
 pub use replies::{ErrorPage, FixedResponse, Redirect, Scheme};
+pub use response_rules::{Replacements, ResponseCondition, TextPart, TextReplacement};
 pub use route::{
     CertificateCondition, ExcludedRequests, HeaderCondition, HeaderTest, HostPattern,
     QueryCondition, RouteAction, RouteConfig, RouteTimeouts,
@@ -121,6 +129,8 @@ pub use socket_file::{FileMode, SocketFile};
 pub use source::{Opened, Source};
 pub use sticky::{Queue, SameSite, StickyConfig};
 pub use store::{Password, StoreConfig};
+pub use switch::Switch;
+pub use template::Template;
 pub use tls::{
     CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerTls,
     TlsConfig, TlsVersion, default_certificate_name,

@@ -104,13 +104,13 @@ fn mistakes_are_named() {
          kind = \"http\"",
     );
     check_error(
-        "kind = \"http\"\nexpect = [200]\n",
-        "11:11: group[app].check.expect[#1]: expected a string, found an integer; fix: write \
-         expect = [\"200-399\"]",
+        "kind = \"http\"\nexpect = [600]\n",
+        "11:11: group[app].check.expect[#1]: 600 is out of range; fix: write a value from 100 to \
+         599",
     );
     check_error(
-        "kind = \"http\"\nexpect = [\"2xx\"]\n",
-        "11:11: group[app].check.expect[#1]: \"2xx\" is neither a status nor a range; fix: write \
+        "kind = \"http\"\nexpect = [\"two\"]\n",
+        "11:11: group[app].check.expect[#1]: \"two\" is neither a status nor a range; fix: write \
          \"200\" or \"200-399\"; a text belongs into body (HTTP) or dialogue (TCP)",
     );
     check_error(
