@@ -60,23 +60,12 @@ pub enum AuthResult {
     Failed,
 }
 
-impl AuthResult {
-    /// Returns the changes to the response that the client gets.
-    #[must_use]
-    pub fn response_changes(&self) -> Option<&FieldChanges> {
-        match self {
-            AuthResult::Admitted(grant) => grant.response.as_ref(),
-            AuthResult::Refused(refusal) => Some(&refusal.fields),
-            AuthResult::Denied(_) | AuthResult::Failed => None,
-        }
-    }
-}
-
 /// The effects of authentication on a request that may pass.
 #[derive(Debug)]
 pub struct AuthGrant {
     pub request: RequestChanges,
-    response: Option<FieldChanges>,
+    /// The cookies that the service of `forward_auth` has set.
+    pub response: Option<FieldChanges>,
     /// The name of the user, for the log; empty if a service has decided.
     pub user: Box<str>,
 }

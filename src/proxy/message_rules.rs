@@ -201,13 +201,15 @@ pub(super) fn edit_response(
         (route, is_error && !is_return),
         (listener, is_error),
     ];
-    let of_authentication = facts.authentication.as_ref();
-    let of_authentication = of_authentication.and_then(AuthResult::response_changes);
+    let of_authentication = facts.refusal().map(|refusal| &refusal.fields);
+    // Renewed cookies come last, so that no rule lets shared caches store them.
+    let cookies = facts.grant().and_then(|grant| grant.response.as_ref());
     let levels = levels
         .into_iter()
         .filter_map(|(rules, is_error)| Some(rules?.response_changes(exchange.status, is_error)))
         .flatten();
-    let levels: Vec<_> = of_authentication.into_iter().chain(levels).collect();
+    let of_rules = of_authentication.into_iter().chain(levels);
+    let levels: Vec<_> = of_rules.chain(cookies).collect();
     if levels.is_empty() {
         return head;
     }

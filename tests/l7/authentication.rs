@@ -65,6 +65,7 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
     let route = |path: &str, address: std::net::SocketAddr| {
         format!(
             "path_prefix = \"{path}\"\ngroup = \"app\"\n\
+             response.remove_header = \"cache-control\"\n\
              forward_auth = {{ url = \"http://{address}/verify?a=b\", \
              set_header = \"remote-user\" }}"
         )
@@ -82,6 +83,7 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
         let answer = client.ask(ask("/app?x=1", forged));
         assert_eq!(answer.text(), "ok");
         assert_eq!(answer.field("set-cookie"), Some("s=2"));
+        assert_eq!(answer.field("cache-control"), Some("private"));
     }
     let explained = proxy.ctl().weir(&["explain", "http://h/app"]).out;
     assert!(explained.contains("it gets the cookies"), "{explained}");
