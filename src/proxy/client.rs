@@ -23,8 +23,10 @@ use weir_telemetry::overload::Shed;
 
 use crate::authentication::PendingAuthentication;
 use crate::body_key::BodyKeyScan;
+use crate::buffering;
 use crate::connections::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::connections::tls;
+use crate::dispatch::drop_copy;
 use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, response_limits};
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
@@ -249,10 +251,13 @@ pub(super) fn take_body<D: Driver>(
 /// Sets the deadline after a part of a request has arrived, and pauses reading from the client if
 /// necessary.
 #[inline(always)]
-pub(super) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) {
+pub(super) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if unlikely(exchange.buffered.is_some()) {
+        buffering::request::send(parts, exchange);
+    }
     let client = exchange.client;
     match exchange.phase {
-        Phase::Done => return,
+        Phase::Buffering | Phase::Done => return,
         // A queued request has the deadline of the queue.
         Phase::Queued(_) if exchange.has_request() => return,
         Phase::Queued(_) => return parts.conns.pause_reading(client),
@@ -294,9 +299,8 @@ pub(super) fn send_local_reply<D: Driver>(
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
 pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
-    if let Some(copy) = exchange.copy.take() {
-        parts.conns.give_back(copy);
-    }
+    drop_copy(&mut parts.conns, exchange);
+    buffering::request::release(parts, exchange);
     if let Some(backend) = exchange.placement.backend()
         && exchange.blames_backend()
     {

@@ -13,9 +13,10 @@ use super::path::ObjectPath;
 use super::{Document, Family, LISTS, Section};
 
 /// Top-level keys of a file that belong to the process.
-pub const PROCESS_KEYS: [&str; 13] = [
+pub const PROCESS_KEYS: [&str; 14] = [
     "access_log",
     "admin",
+    "buffer",
     "busy_poll_us",
     "cluster",
     "control_cpu",
