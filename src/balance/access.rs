@@ -66,8 +66,7 @@ impl AccessRules {
             deny: NetworkSet::new(deny),
             rates: rates.collect(),
         };
-        let is_empty = rules.allow.is_none() && rules.deny.is_empty() && rules.rates.is_empty();
-        (!is_empty).then_some(rules)
+        (rules.refuses_addresses() || !rules.rates.is_empty()).then_some(rules)
     }
 
     /// Reports whether a client with this address may pass.
@@ -75,6 +74,18 @@ impl AccessRules {
     pub fn admits(&self, client: IpAddr) -> bool {
         let is_allowed = self.allow.as_ref().is_none_or(|it| it.contains(client));
         is_allowed && !self.deny.contains(client)
+    }
+
+    /// Reports whether some addresses may not pass.
+    #[must_use]
+    pub fn refuses_addresses(&self) -> bool {
+        self.allow.is_some() || !self.deny.is_empty()
+    }
+
+    /// Returns the rate limits, in the order of the configuration.
+    #[must_use]
+    pub fn rates(&self) -> &[ClientRate] {
+        &self.rates
     }
 
     /// Checks whether the client of a request may pass, and counts the request for the rate limits.
@@ -103,7 +114,8 @@ impl AccessRules {
         let client = client
             .filter(|client| self.admits(*client))
             .ok_or(Denial::Address)?;
-        self.rates.iter().try_for_each(|rate| {
+        let mut rates = self.rates.iter().filter(|rate| rate.counts(client));
+        rates.try_for_each(|rate| {
             let hash = hash_of(rate).unwrap_or_else(|| hash_of_client(rate.seed, client));
             rate.take(hash, now_micros)
         })
@@ -114,6 +126,7 @@ impl AccessRules {
 pub struct ClientRate {
     /// `None` if the rate is limited by client address.
     key: Option<KeySource>,
+    exempt: NetworkSet,
     seed: u64,
     pace: Pace,
     limits: Arc<ClientLimits>,
@@ -132,10 +145,17 @@ impl ClientRate {
         limits.rates();
         ClientRate {
             key: key.filter(|key| *key != KeySource::ClientAddress),
+            exempt: NetworkSet::new(&limit.exempt),
             seed: limits.seed_of(name),
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
+    }
+
+    /// Reports whether the limit applies to a client.
+    #[must_use]
+    pub fn counts(&self, client: IpAddr) -> bool {
+        !self.exempt.contains(client)
     }
 
     /// Returns the hash of a request's key; `None` if the request has no key.
@@ -150,8 +170,7 @@ impl ClientRate {
     }
 
     fn take(&self, hash: u64, now_micros: u64) -> Result<(), Denial> {
-        let pace = self.pace.shared_by(self.limits.nodes());
-        let taken = self.limits.rates().take(hash, pace, now_micros);
+        let taken = self.limits.take(hash, self.pace, now_micros);
         taken.map_err(|wait| Denial::Rate(whole_seconds(wait)))
     }
 

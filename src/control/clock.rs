@@ -11,6 +11,11 @@ pub(crate) fn unix_time() -> Duration {
     now.unwrap_or_default()
 }
 
+/// Returns the time since 1970 in microseconds.
+pub(crate) fn unix_micros() -> u64 {
+    u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX)
+}
+
 /// Waits until the deadline; for ever if there is none.
 pub(crate) async fn sleep_until_some(deadline: Option<Instant>) {
     match deadline {

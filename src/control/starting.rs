@@ -128,7 +128,7 @@ impl StartingParts {
         let signals = SignalSource::new(setup.signals, setup.orders.take())?;
         let publisher = Publisher::new(std::mem::take(&mut setup.ends));
         let (initial, stats) = (&mut setup.initial, Arc::<ControlStats>::default());
-        let planner = planner_of(&initial.config, &publisher, handed).await;
+        let planner = planner_of(&initial.config, &publisher, handed).await?;
         let before = &handed.state;
         let first = Snapshot::after(
             before,
@@ -274,7 +274,8 @@ async fn planner_of(
     config: &Config,
     publisher: &Publisher,
     handed: &mut InheritedState,
-) -> TablePlanner {
+) -> io::Result<TablePlanner> {
+    let seed = cluster::client_seed_of(config.cluster.as_ref())?;
     let listeners = std::mem::take(&mut handed.listeners);
     let members = config.store.iter().flat_map(StoreConfig::members);
     let (tell, mut store) = watch::channel(Vec::new());
@@ -289,5 +290,11 @@ async fn planner_of(
     let own = sockets.iter().fold(config.own_interfaces(), |own, path| {
         own.with_socket("admin", Some(path))
     });
-    TablePlanner::new(publisher.workers(), own, store, listeners)
+    Ok(TablePlanner::new(
+        publisher.workers(),
+        seed,
+        own,
+        store,
+        listeners,
+    ))
 }

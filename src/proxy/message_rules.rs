@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weir_balance::authentication::{AuthRefusal, AuthResult};
+use weir_balance::authentication::{AuthGrant, AuthRefusal, AuthResult};
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::head::{HeadText, copy_request};
 use weir_balance::rules::{self, MessageRules, Variables, compression, cors};
@@ -88,6 +88,14 @@ impl RequestFacts {
         }
     }
 
+    /// Returns what the authentication has found out about a client that may pass.
+    pub(super) fn grant(&self) -> Option<&AuthGrant> {
+        match &self.authentication {
+            Some(AuthResult::Admitted(grant)) => Some(grant),
+            _ => None,
+        }
+    }
+
     /// Returns the response to a client that is not authenticated.
     pub(super) fn refusal(&self) -> Option<&AuthRefusal> {
         match &self.authentication {
@@ -149,10 +157,7 @@ pub(super) fn edit_request(
         head = compression::restore_if_match(head);
     }
     let levels = levels_of(exchange);
-    let of_authentication = match &facts.authentication {
-        Some(AuthResult::Admitted(changes)) => Some(changes),
-        _ => None,
-    };
+    let of_authentication = facts.grant().map(|grant| &grant.request);
     let levels: Vec<_> = of_authentication
         .into_iter()
         .chain(levels.iter().flatten().map(|rules| &rules.request))
@@ -204,11 +209,14 @@ pub(super) fn edit_response(
         (listener, is_error),
     ];
     let of_authentication = facts.refusal().map(|refusal| &refusal.fields);
+    // Renewed cookies come last, so that no rule lets shared caches store them.
+    let cookies = facts.grant().and_then(|grant| grant.response.as_ref());
     let levels = levels
         .into_iter()
         .filter_map(|(rules, is_error)| Some(rules?.response_changes(exchange.status, is_error)))
         .flatten();
-    let levels: Vec<_> = of_authentication.into_iter().chain(levels).collect();
+    let of_rules = of_authentication.into_iter().chain(levels);
+    let levels: Vec<_> = of_rules.chain(cookies).collect();
     if levels.is_empty() {
         return head;
     }

@@ -217,7 +217,7 @@ impl<D: Driver> Worker<D> {
 
     fn clean_up(&mut self) {
         let conns = &mut self.data_plane.parts.conns;
-        conns.clock.follow_wall_clock(&conns.driver);
+        conns.clock.begin_second(&conns.driver);
         conns.store.warn(conns.clock.now.unix_time().as_secs());
         for at in self.data_plane.parts.listeners.closable() {
             self.data_plane.close_socket(at);
@@ -278,8 +278,8 @@ impl<D: Driver> EventLoop for Worker<D> {
             self.data_plane.serve_streams();
         }
         let parts = &self.data_plane.parts;
-        if let Some(micros) = parts.conns.clock.duration(&parts.conns.driver) {
-            parts.journal.record_forwarding(micros, forwarded);
+        if let Some(sample) = parts.conns.clock.duration(&parts.conns.driver) {
+            parts.journal.record_forwarding(sample, forwarded);
         }
         !self.stopped
     }

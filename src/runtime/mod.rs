@@ -4,6 +4,7 @@
 pub mod buffer_files;
 mod buffer_ring;
 pub mod buffers;
+pub mod control_cpu;
 pub mod cpus;
 pub mod driver;
 pub mod epoll;

@@ -20,6 +20,7 @@ use weir_tls::TicketKeys;
 use super::check_sharing::CheckSharing;
 use super::limit_sharing::LimitSharing;
 use super::own_state::OwnState;
+use super::rate_sharing::RateSharing;
 use super::task::ClusterTask;
 use super::warnings::Warnings;
 use super::{ClusterHandle, ClusterView, seeds};
@@ -60,12 +61,7 @@ impl ClusterSocket {
         limits: LimitSharing,
     ) -> io::Result<ClusterSocket> {
         let keys = read_keys(settings)?;
-        let at = settings.bind;
-        let socket = match handed {
-            Some((address, fd)) if address == at => UdpSocket::from_std(fd.into()),
-            _ => UdpSocket::bind(at).await,
-        }
-        .map_err(|error| io::Error::new(error.kind(), format!("cluster.bind {at}: {error}")))?;
+        let socket = bind(settings.bind, handed).await?;
         let duplicate = socket.as_fd().try_clone_to_owned()?;
         let origin = observing.origin();
         let me = NodeIdentity {
@@ -93,14 +89,12 @@ impl ClusterSocket {
             stats: Arc::default(),
             origin,
         };
-        let setting = NodeSettings {
-            me,
-            keys,
-            nonce: random_bytes(),
-            seed: random_bytes(),
-        };
+        if own.store.is_none() {
+            own.handle.shared_results.start();
+        }
         let life = ClusterTask {
-            circle: Membership::new(setting, Duration::ZERO),
+            circle: membership_of(me, keys),
+            rates: RateSharing::default(),
             socket,
             origin,
             own,
@@ -114,7 +108,7 @@ impl ClusterSocket {
             warnings: Warnings::default(),
         };
         Ok(ClusterSocket {
-            address: at,
+            address: settings.bind,
             duplicate,
             cluster,
             waiting: Some((life, settings.seeds.clone())),
@@ -190,6 +184,35 @@ impl Drop for ClusterSocket {
             task.abort();
         }
     }
+}
+
+async fn bind(at: SocketAddr, handed: Option<(SocketAddr, OwnedFd)>) -> io::Result<UdpSocket> {
+    match handed {
+        Some((address, fd)) if address == at => UdpSocket::from_std(fd.into()),
+        _ => UdpSocket::bind(at).await,
+    }
+    .map_err(|error| io::Error::new(error.kind(), format!("cluster.bind {at}: {error}")))
+}
+
+fn membership_of(me: NodeIdentity, keys: ClusterKeys) -> Membership {
+    let setting = NodeSettings {
+        me,
+        keys,
+        nonce: random_bytes(),
+        seed: random_bytes(),
+    };
+    Membership::new(setting, Duration::ZERO)
+}
+
+/// Returns the secret seed of the hashes by which limits tell clients apart. The nodes of a cluster
+/// derive the same one from their key file; without a cluster it is random.
+///
+/// # Errors
+/// If the key file cannot be used.
+pub(crate) fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
+    let keys = keys_for(settings, "weir hashes of clients")?;
+    let seed = keys.first().and_then(|key| key.first_chunk().copied());
+    Ok(u64::from_be_bytes(seed.unwrap_or_else(random_bytes)))
 }
 
 /// Returns the keys that encrypt secrets in a store that nodes share; none without a cluster.
