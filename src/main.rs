@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use weir::{demo, machine, node, simulate};
 use weir_cli::{Cli, Task, refused, stderr};
+use weir_control::config_file;
 
 fn main() -> ExitCode {
     let cli = match Cli::parse_words(std::env::args_os()) {
@@ -19,6 +20,7 @@ fn main() -> ExitCode {
         Task::Demo(demo) => demo::run(&demo),
         Task::Explain(explain) => return weir_ctl::explain(&explain).into(),
         Task::Export(export) => node::export(&export),
+        Task::Import(import) => weir_import::run(&import, |path| Ok(config_file::load(path)?.1)),
         Task::Man(man) => return weir_ctl::man(&man).into(),
         Task::Plan(plan) => return weir_ctl::plan(&plan).into(),
         Task::Run(start) => node::run(&start),

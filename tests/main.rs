@@ -21,6 +21,7 @@ mod dashboard;
 mod discovery;
 mod examples;
 mod health;
+mod import;
 mod kernel;
 mod l4;
 mod l7;

@@ -11,6 +11,7 @@ mod bench;
 mod check_machine;
 mod ctl;
 mod hints;
+mod import;
 mod log;
 pub mod output;
 mod plan_explain;
@@ -26,6 +27,7 @@ pub use ctl::{
     StateScope, StoreCommand, Wait,
 };
 pub use hints::refused;
+pub use import::ImportArgs;
 pub use log::{LogArgs, Since, StatusFilter};
 pub use plan_explain::{Explain, HeaderField, PlanArgs, Top, Url};
 pub use sim::Sim;
@@ -81,7 +83,7 @@ Environment:
   WEIR_LOG    log filter, overrides [log] level, e.g. WEIR_LOG=weir=debug
   WEIR_ADMIN  address of the admin interface for weir ctl; WEIR_TOKEN  its API token
 
-weir ctl has different exit codes: see weir ctl --help";
+weir ctl and weir import have different exit codes: see their --help";
 
 /// A load balancer for TCP, HTTP and HTTPS, with one pinned thread per CPU.
 #[derive(Debug, Parser)]
@@ -109,6 +111,8 @@ pub enum Command {
     Explain(Explain),
     /// Print the effective configuration as a configuration file
     Export(Export),
+    /// Translate a configuration of nginx or HAProxy, and test the result
+    Import(ImportArgs),
     /// Print the manual page, or write the pages of all commands to a directory
     Man(Man),
     /// Show the effect of a configuration file or a transaction without applying it
@@ -255,6 +259,7 @@ pub enum Task {
     Demo(Demo),
     Explain(Box<Explain>),
     Export(Export),
+    Import(Box<ImportArgs>),
     Man(Man),
     Plan(Box<PlanArgs>),
     Run(Start),
@@ -306,6 +311,7 @@ impl Cli {
             Command::Man(man) => Task::Man(man),
             Command::Demo(demo) => Task::Demo(demo),
             Command::Export(export) => Task::Export(export),
+            Command::Import(import) => Task::Import(Box::new(import)),
             Command::Top(top) => Task::Top(top),
             Command::Sim(sim) => Task::Sim(sim),
             Command::Run(run) => {

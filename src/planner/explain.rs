@@ -236,6 +236,26 @@ pub fn explain(
     sketch: &HypotheticalRequest,
     now_micros: u64,
 ) -> Explanation {
+    let mut explanation = explain_destination(table, listener, sketch, now_micros);
+    if let RouteOutcome::Group(group) = explanation.outcome {
+        let (group, protocol) = (table.group(group), listener.config.protocol);
+        explanation.choice = Some(choice(group, protocol, sketch, now_micros));
+    }
+    if listener.config.protocol == Protocol::Http {
+        explanation.changes = changes_of(table, listener, &explanation, sketch);
+    }
+    explanation
+}
+
+/// Does the same as [`explain`] up to the group or weir's own answer. It chooses no backend and
+/// applies no rules, which takes most of the time.
+#[must_use]
+pub fn explain_destination(
+    table: &Table,
+    listener: &Listener,
+    sketch: &HypotheticalRequest,
+    now_micros: u64,
+) -> Explanation {
     let is_own = listener.owns_path(sketch.path());
     // Most clients ask for the host of their request in the handshake.
     let name = sketch.server_name.as_ref().unwrap_or(&sketch.host);
@@ -277,28 +297,18 @@ pub fn explain(
             group.map_or_else(RouteOutcome::Rejected, RouteOutcome::Group)
         }
     };
-    let choice = match outcome {
-        RouteOutcome::Group(group) => {
-            let group = table.group(group);
-            Some(choice(group, listener.config.protocol, sketch, now_micros))
-        }
-        _ => None,
-    };
     let mut explanation = Explanation {
         route,
         access,
         rulings,
         former,
         outcome,
-        choice,
+        choice: None,
         answer: None,
         changes: Vec::new(),
     };
     if outcome == RouteOutcome::Local {
         explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
-    }
-    if listener.config.protocol == Protocol::Http {
-        explanation.changes = changes_of(table, listener, &explanation, sketch);
     }
     explanation
 }

@@ -19,7 +19,7 @@ use source::{
 
 /// Each top-level module with its layer and the modules of the same layer that it may import. All
 /// other imports must be from lower layers.
-const LAYERS: [(&str, u32, &[&str]); 26] = [
+const LAYERS: [(&str, u32, &[&str]); 27] = [
     ("workspace-hack", 0, &[]),
     ("base", 0, &[]),
     ("state", 0, &[]),
@@ -47,6 +47,7 @@ const LAYERS: [(&str, u32, &[&str]); 26] = [
     ("demo", 6, &["cli", "node"]),
     ("cli", 6, &[]),
     ("ctl", 6, &["cli"]),
+    ("import", 6, &["cli"]),
     ("machine", 6, &["cli"]),
     ("simulate", 6, &["cli"]),
     ("main", 7, &[]),
@@ -81,7 +82,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "thread_rng",
             "thread::sleep",
         ],
-        &["runtime", "control", "node", "demo", "bench"],
+        &["runtime", "control", "node", "demo", "bench", "import"],
         "logic takes time and randomness as parameters, so that tests control them",
     ),
     (
@@ -95,6 +96,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
         ],
         &[
             "runtime", "control", "ctl", "node", "demo", "link", "simulate", "bench", "machine",
+            "import",
         ],
         "logic does no I/O: it takes bytes and returns bytes",
     ),

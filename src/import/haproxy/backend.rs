@@ -1,0 +1,545 @@
+//! A backend of HAProxy as a group: its servers, policy, health checks and sticky sessions.
+
+use super::{HaproxyFile, ProxySection, table};
+use crate::directive::{Directive, milliseconds};
+use crate::document::{SectionKind, TomlKeys, TomlSection, quoted};
+use crate::files;
+use crate::keys;
+use crate::report::is_among;
+
+/// Options of a server that are times or numbers of its group.
+const TIMES: [(&str, &str); 4] = [
+    ("inter", "check.interval"),
+    ("fastinter", "check.interval_fast"),
+    
+    ("slowstart", "check.slow_start"),
+    ("agent-inter", "agent.interval"),
+];
+const NUMBERS: [(&str, &str); 4] = [
+    ("rise", "check.rise"),
+    ("fall", "check.fall"),
+    ("port", "check.port"),
+    ("agent-port", "agent.port"),
+];
+
+/// Returns the keys and the backends of the group for a proxy, or for `only` one of its servers.
+/// `port` is that of servers without one.
+pub(super) fn group(
+    file: &HaproxyFile<'_>,
+    proxy: &ProxySection<'_>,
+    only: Option<&str>,
+    port: Option<u16>,
+    is_tcp: bool,
+) -> (TomlKeys, Vec<TomlSection>) {
+    let (mut defaults, mut backends, mut of_first) = (Vec::new(), Vec::new(), None);
+    for line in proxy.all("default-server server server-template") {
+        if line.name() == "default-server" {
+            defaults.push(line);
+            continue;
+        }
+        let at = if line.name() == "server" { 2 } else { 3 };
+        if only.is_some_and(|name| name != line.word(1)) {
+            continue;
+        }
+        let Some(mut own) = address(line, line.word(at), port) else {
+            file.report.missing(
+                line.id,
+                "weir needs an address with a port, or the path of a unix socket",
+            );
+            continue;
+        };
+        let defaults = defaults
+            .iter()
+            .flat_map(|it| it.rest(1).iter().map(|word| (&**word, *it)));
+        let words: Vec<_> = defaults
+            .chain(line.rest(at + 1).iter().map(|it| (&**it, line)))
+            .collect();
+        file.report.carried(line.id);
+        let shared = server_options(file, &words, line, &mut own);
+        let first: &TomlKeys = of_first.get_or_insert_with(|| shared.clone());
+        let is_vital = |name: &str| is_among(name, "tls.* protocol proxy_protocol");
+        let vital = |keys: &TomlKeys| {
+            TomlKeys(
+                keys.0
+                    .iter()
+                    .filter(|it| is_vital(it.name))
+                    .cloned()
+                    .collect(),
+            )
+        };
+        if vital(first) != vital(&shared) {
+            file.report.missing(
+                line.id,
+                "is left out: all backends of a group have the same protocol and TLS",
+            );
+            continue;
+        } else if first.0.len() != shared.0.len() || !shared.0.iter().all(|it| first.0.contains(it))
+        {
+            file.report.different(
+                line.id,
+                "all backends of a group are checked like its first one",
+            );
+        }
+        if only.is_some() {
+            own.0.retain(|key| key.name != "weight");
+        }
+        backends.push(TomlSection::new(SectionKind::Backend, own, line.id));
+    }
+    let mut keys = TomlKeys::default();
+    if let Some(of_first) = of_first {
+        policy(proxy, &mut keys);
+        traffic(proxy, is_tcp, &mut keys);
+        stickiness(proxy, is_tcp, &mut keys);
+        keys.extend(&of_first);
+        if !keys.has("check") {
+            check(proxy, &mut keys);
+        }
+    }
+    (keys, backends)
+}
+
+fn address(line: &Directive, text: &str, port: Option<u16>) -> Option<TomlKeys> {
+    let (from, mut keys) = (line.id, TomlKeys::default());
+    let bare = ["ipv4@", "ipv6@", "unix@", "tcp@"]
+        .iter()
+        .find_map(|it| text.strip_prefix(it))
+        .unwrap_or(text);
+    keys.set_text("id", line.word(1), from);
+    if bare.starts_with('_') {
+        keys.set_text("srv", bare.split(':').next()?, from);
+        return Some(keys);
+    }
+    let address = match bare.rsplit_once(':') {
+        _ if bare.starts_with('/') => format!("unix:{bare}"),
+        _ if bare.contains('@') => return None,
+        None => format!("{bare}:{}", port?),
+        Some((host, "")) => format!("{host}:{}", port?),
+        Some((_, offset)) if offset.starts_with(['+', '-']) => return None,
+        Some(("" | "*" | "0.0.0.0", port)) => format!("127.0.0.1:{port}"),
+        Some((host, port)) if host.contains(':') && !host.starts_with('[') => {
+            format!("[{host}]:{port}")
+        }
+        Some(_) => bare.to_owned(),
+    };
+    keys.set_text("address", &address, from);
+    Some(keys)
+}
+
+/// Adds the options of a server to its keys, and returns those that belong to the group in weir.
+/// Each word comes with its line, which may be a `default-server`.
+fn server_options(
+    file: &HaproxyFile<'_>,
+    words: &[(&str, &Directive)],
+    server: &Directive,
+    own: &mut TomlKeys,
+) -> TomlKeys {
+    let (report, mut keys) = (file.report, TomlKeys::default());
+    let mut rest = words.iter();
+    while let Some(&(word, line)) = rest.next() {
+        let from = line.id;
+        report.carried(from);
+        let mut value = || rest.next().map_or("", |(it, _)| *it);
+        let find =
+            |table: &[(&str, &'static str)]| Some(table.iter().find(|(it, _)| *it == word)?.1);
+        match (word, find(&TIMES), find(&NUMBERS)) {
+            (_, Some(key), _) => {
+                keys::timeout(&mut keys, key, milliseconds(value(), 1), from, report)
+            }
+            (_, _, Some(key)) => keys.set(key, value().parse().unwrap_or(0), from),
+            ("weight", ..) => own.set("weight", value().parse().unwrap_or(-1), from),
+            ("maxconn", ..) => own.set(
+                "requests_max",
+                value()
+                    .parse()
+                    .ok()
+                    .filter(|it| *it > 0)
+                    .map_or(quoted("none"), |it: u32| it.to_string()),
+                from,
+            ),
+            ("backup", ..) => own.set("backup", true, from),
+            ("disabled", ..) => own.set_text("state", "maint", from),
+            ("send-proxy", ..) => keys.set_text("proxy_protocol", "v1", from),
+            ("send-proxy-v2" | "send-proxy-v2-ssl" | "send-proxy-v2-ssl-cn", ..) => {
+                keys.set_text("proxy_protocol", "v2", from)
+            }
+            ("proto" | "alpn", ..) => match value() {
+                "h2" => keys.set_text("protocol", "h2", from),
+                "fcgi" => report.missing(from, "weir speaks only HTTP to backends"),
+                _ => {}
+            },
+            ("on-marked-down", ..) if !value().is_empty() => {
+                keys.set_text("on_down", "close", from)
+            }
+            ("source", ..) => keys.push_text("source", value(), from),
+            ("agent-send", ..) => keys.set_text("agent.send", value(), from),
+            ("downinter", ..) if !value().is_empty() => report.different(from, "a backend that is down is checked less and less often; see check.interval_down_max"),
+("check-ssl", ..) => keys.set("check.tls", true, from),
+            _ if is_among(word, "check no-check ssl no-ssl agent-check")
+                || is_among(word, table::TUNING_FLAGS) => {}
+            _ if is_among(word, "verify ca-file crt sni verifyhost ssl-min-ver")
+                || is_among(word, table::TUNING_OPTIONS) =>
+            {
+                value();
+            }
+            _ => {
+                let skipped = if is_among(word, "track addr redir on-marked-up usesrc agent-addr") {
+                    value()
+                } else {
+                    ""
+                };
+                report.missing(
+                    from,
+                    format!(
+                        "{} is not carried over",
+                        [word, skipped].join(" ").trim_end()
+                    ),
+                );
+            }
+        }
+    }
+    let is_on = |name: &str| {
+        let last = words
+            .iter()
+            .rfind(|(it, _)| it.trim_start_matches("no-") == name);
+        last.is_some_and(|(it, _)| *it == name)
+    };
+    if !is_on("agent-check") {
+        keys.0.retain(|key| !key.name.starts_with("agent."));
+    }
+    if !is_on("check") {
+        keys.0.retain(|key| !key.name.starts_with("check."));
+        keys.set("check", false, server.id);
+    }
+    if is_on("ssl") {
+        server_tls(file, words, server, &mut keys);
+    }
+    keys
+}
+
+fn server_tls(
+    file: &HaproxyFile<'_>,
+    words: &[(&str, &Directive)],
+    server: &Directive,
+    keys: &mut TomlKeys,
+) {
+    let (from, report) = (server.id, file.report);
+    let after = |name| {
+        Some(
+            words
+                .get(words.iter().rposition(|(it, _)| *it == name)? + 1)?
+                .0,
+        )
+    };
+    let global = file
+        .global
+        .setting("ssl-server-verify")
+        .map(|it| it.word(1));
+    let is_verified = after("verify").or(global) != Some("none");
+    keys.set("tls.insecure_skip_verify", !is_verified, from);
+    let sni = after("sni").and_then(|it| it.strip_prefix("str(")?.strip_suffix(')'));
+    match after("verifyhost").or(sni) {
+        Some(name) => keys.set_text("tls.server_name", name, from),
+        None if is_verified || after("sni").is_some() => {
+            report.different(
+                from,
+                "weir asks for the name in the address, and verifies it; see tls.server_name",
+            );
+        }
+        None => {}
+    }
+    let authorities = after("ca-file").filter(|it| is_verified && *it != "@system-ca");
+    let authorities = authorities.map(|it| file.path("ca-base", it));
+    let own = after("crt").map(|it| file.path("crt-base", it));
+    keys::backend_tls_files(
+        keys,
+        authorities.as_deref(),
+        own.as_deref().map(|it| (it, it)),
+        from,
+        report,
+    );
+}
+
+fn policy(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
+    let Some(line) = proxy.setting("balance") else {
+        return;
+    };
+    let (name, argument) = line.word(1).split_once('(').unwrap_or((line.word(1), ""));
+    let (policy, key) = match name {
+        "" | "roundrobin" | "static-rr" => return,
+        "leastconn" => ("least_connections", None),
+        "random" => ("least_request", None),
+        "source" => ("rendezvous", None),
+        "uri" if line.has("whole") => ("rendezvous", Some("url = true".to_owned())),
+        "uri" => ("rendezvous", Some("path = true".to_owned())),
+        "url_param" => (
+            "rendezvous",
+            Some(format!("query = {}", quoted(line.word(2)))),
+        ),
+        "hdr" => (
+            "rendezvous",
+            Some(format!(
+                "header = {}",
+                quoted(argument.trim_end_matches(')'))
+            )),
+        ),
+        _ => {
+            return proxy.report.missing(
+                line.id,
+                "the group has round_robin; see policy, and backup for standby servers",
+            );
+        }
+    };
+    keys.set_text("policy", policy, line.id);
+    if let Some(key) = key {
+        keys.set("hash_on", format_args!("{{ {key} }}"), line.id);
+    }
+    if policy == "rendezvous" {
+        proxy.report.different(
+            line.id,
+            "weir has another hash function, so clients change their backend once",
+        );
+        if let Some(factor) = proxy.setting("hash-balance-factor") {
+            keys.set(
+                "bounded_load",
+                factor.word(1).parse().unwrap_or(0),
+                factor.id,
+            );
+        }
+    }
+}
+
+/// Adds timeouts, retries and the reuse of connections.
+fn traffic(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
+    let report = proxy.report;
+    let timeouts = [
+        ("timeout:connect contimeout", "timeouts.connect"),
+        ("timeout:queue", "queue.timeout"),
+        ("timeout:server srvtimeout", "timeouts.response"),
+        ("timeout:tunnel", "timeouts.tunnel"),
+    ];
+    for (keywords, key) in &timeouts[..if is_tcp { 2 } else { 4 }] {
+        if let Some((time, line)) = proxy.timeout(keywords) {
+            keys::timeout(keys, key, time, line.id, report);
+        }
+    }
+    if let Some(line) = proxy.setting("retries")
+        && let Some(number) = report.read(line.id, line.word(1).parse::<u32>().ok())
+    {
+        keys.set("retries", number.min(weir_config::RETRIES_MAX), line.id);
+    }
+    if let Some(line) = proxy.setting("source") {
+        let source = report.read(
+            line.id,
+            Some(line.word(1)).filter(|_| line.words.len() == 2),
+        );
+        source
+            .iter()
+            .for_each(|it| keys.push_text("source", it, line.id));
+    }
+    if is_tcp {
+        if let Some(line) = proxy.setting("timeout:server srvtimeout") {
+            report.different(
+                line.id,
+                "timeouts.idle of the listener holds for both sides",
+            );
+        }
+        return;
+    }
+    if let Some(line) = proxy.setting("retry-on") {
+        for case in line.rest(1) {
+            let cases = match &**case {
+                "none" | "conn-failure" => "connect-failure",
+                "empty-response" | "response-timeout" | "junk-response" | "0rtt-rejected" => {
+                    "reset"
+                }
+                "all-retryable-errors" => "connect-failure reset 500 gateway-error",
+                status => status,
+            };
+            cases
+                .split(' ')
+                .for_each(|it| keys.push_text("retry.on", it, line.id));
+        }
+        report.different(
+            line.id,
+            "once it has sent a request, weir repeats it only if it is idempotent",
+        );
+    }
+    match proxy.setting("http-reuse") {
+        Some(line) if line.has("safe") => keys.set_text("reuse", "safe", line.id),
+        Some(line) if line.has("never") => keys.set("idle_connections_max", 0, line.id),
+        _ => {}
+    }
+    if let Some(line) = proxy.setting(
+        "option:accept-invalid-http-response option:accept-unsafe-violations-in-http-response",
+    ) {
+        keys.set("legacy_responses", true, line.id);
+    }
+    if let Some(line) = proxy.setting("option:http-buffer-request") {
+        keys.set_text("request_buffering", "16KiB", line.id);
+    }
+}
+
+fn stickiness(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
+    let report = proxy.report;
+    let cookie = proxy.setting("cookie appsession").filter(|_| !is_tcp);
+    if let Some((line, random)) = cookie.zip(files::random()) {
+        // The cookie of the application must stay as it is.
+        let name = if line.has("insert") {
+            line.word(1)
+        } else {
+            "weir"
+        };
+        keys.set_text("sticky.cookie", name, line.id);
+        keys.set_text("sticky.secret", &weir_tls::hex(&random), line.id);
+        if line.has("secure") {
+            keys.set("sticky.secure", true, line.id);
+        }
+        report.different(
+            line.id,
+            "weir sets a signed cookie, so clients change their backend once",
+        );
+        proxy.setting("dynamic-cookie-key");
+    }
+    for line in proxy.all("stick") {
+        if line.word(2) == "src" && line.words.len() == 3 && cookie.is_none() {
+            report.different(
+                line.id,
+                "weir hashes the address, so clients change their backend once",
+            );
+            keys.set("sticky.source", true, line.id);
+        } else {
+            report.missing(
+                line.id,
+                "weir keeps no table of clients; see [group.sticky] and hash_on",
+            );
+        }
+    }
+}
+
+fn check(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
+    let report = proxy.report;
+    if let Some((time, line)) = proxy.timeout("timeout:check") {
+        keys::timeout(keys, "check.timeout", time, line.id, report);
+    }
+    if let Some(line) = proxy.setting("option:httpchk") {
+        http_check(proxy, line, keys);
+    } else if let Some(line) = proxy.setting("option:redis-check") {
+        keys.put(
+            "check.dialogue",
+            "",
+            r#"{ send = "PING\r\n", expect = "PONG" }"#.to_owned(),
+            line.id,
+        );
+    } else if proxy.setting("option:tcp-check").is_some() {
+        for (number, line) in proxy.all("tcp-check").iter().enumerate() {
+            let text = line.word(3);
+            let step = match (line.word(1), line.word(2)) {
+                ("connect", "") if number == 0 => String::new(),
+                ("connect", "port") if number == 0 && line.words.len() == 4 => {
+                    keys.set("check.port", text.parse().unwrap_or(0), line.id);
+                    String::new()
+                }
+                ("comment", _) => String::new(),
+                ("send", text) if !text.to_ascii_uppercase().starts_with("AUTH") => {
+                    format!("send = {}", quoted(text))
+                }
+                ("expect", "string") => format!("expect = {}", quoted(&regex::escape(text))),
+                ("expect", "rstring") => format!("expect = {}", quoted(text)),
+                _ => {
+                    report.missing(line.id, "this step is left out; see dialogue in [group.check], which takes passwords as secret");
+                    continue;
+                }
+            };
+            report.carried(line.id);
+            if !step.is_empty() {
+                keys.put(
+                    "check.dialogue",
+                    &number.to_string(),
+                    format!("{{ {step} }}"),
+                    line.id,
+                );
+            }
+        }
+    }
+}
+
+fn http_check(proxy: &ProxySection<'_>, option: &Directive, keys: &mut TomlKeys) {
+    let report = proxy.report;
+    let (method, path) = match option.rest(2) {
+        [] => ("OPTIONS", "/"),
+        [path] => ("OPTIONS", &**path),
+        [method, path, ..] => (&**method, &**path),
+    };
+    keys.set_text("check.method", method, option.id);
+    keys.set_text(
+        "check.path",
+        if path == "*" { "/" } else { path },
+        option.id,
+    );
+    let rest = option.rest(4).join(" ");
+    let mut fields: Vec<_> = rest
+        .split("\r\n")
+        .filter_map(|it| it.split_once(':'))
+        .map(|(name, value)| (name, value, option))
+        .collect();
+    for line in proxy.all("http-check") {
+        let (from, text) = (line.id, line.word(3));
+        report.carried(from);
+        match (line.word(1), line.word(2)) {
+            ("send", _) => {
+                for (word, key) in [("meth", "check.method"), ("uri", "check.path")] {
+                    line.after(word)
+                        .iter()
+                        .for_each(|it| keys.set_text(key, it, from));
+                }
+                fields.extend(
+                    line.words
+                        .windows(3)
+                        .filter(|it| it[0] == "hdr")
+                        .map(|it| (&*it[1], &*it[2], line)),
+                );
+            }
+            ("connect", "") | ("comment", _) => {}
+            ("connect", "port") if line.words.len() == 4 => {
+                keys.set("check.port", text.parse().unwrap_or(0), from)
+            }
+            ("expect", "status") => text
+                .split(',')
+                .for_each(|it| keys.push_text("check.expect", it, from)),
+            ("expect", "string") => keys.set_text("check.body", &regex::escape(text), from),
+            ("expect", "rstring") => keys.set_text("check.body", text, from),
+            ("expect", _) if let Some(ranges) = status_ranges(line) => ranges
+                .iter()
+                .for_each(|it| keys.push_text("check.expect", it, from)),
+            _ => report.missing(from, "this step is left out; see [group.check]"),
+        }
+    }
+    for (name, value, line) in fields {
+        let text = format!("{name}: {}", value.trim());
+        if name.eq_ignore_ascii_case("host") {
+            keys.set_text("check.host", value.trim(), line.id);
+        } else if weir_config::credential(&text).is_some() {
+            report.missing(
+                line.id,
+                format!("secrets are not copied; add {name} to check.header"),
+            );
+        } else if !name.eq_ignore_ascii_case("connection") {
+            keys.push_text("check.header", &text, line.id);
+        }
+    }
+}
+
+/// Returns the statuses that `expect rstatus`, `expect ! rstatus` or `expect ! status` accept.
+fn status_ranges(line: &Directive) -> Option<Vec<String>> {
+    let exact = line.after("status").map(|it| format!("^{it}$"));
+    let expression = regex::Regex::new(line.after("rstatus").or(exact.as_deref())?).ok()?;
+    let all = 200..600_u16;
+    let passing: Vec<u16> = all
+        .filter(|it| expression.is_match(&it.to_string()) != line.has("!"))
+        .collect();
+    let runs = passing.chunk_by(|one, next| one + 1 == *next);
+    Some(
+        runs.map(|run| format!("{}-{}", run[0], run[run.len() - 1]))
+            .collect(),
+    )
+}

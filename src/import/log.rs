@@ -1,0 +1,279 @@
+//! Lines of access logs: the combined format, HAProxy's `httplog`, and JSON.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read as _};
+use std::net::IpAddr;
+use std::path::Path;
+
+use serde_json::Value;
+use weir_config::Config;
+
+use crate::model::LogHints;
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct LoggedRequest<'l> {
+    pub(crate) client: Option<IpAddr>,
+    pub(crate) method: &'l str,
+    pub(crate) target: &'l str,
+    pub(crate) host: Option<&'l str>,
+    pub(crate) port: Option<u16>,
+    pub(crate) is_tls: Option<bool>,
+    pub(crate) frontend: Option<&'l str>,
+    pub(crate) headers: Vec<(&'l str, &'l str)>,
+    pub(crate) status: u16,
+    pub(crate) responder: LoggedResponder<'l>,
+}
+
+/// Where the response came from.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum LoggedResponder<'l> {
+    #[default]
+    Unknown,
+    Proxy,
+    /// A backend of HAProxy, by its name.
+    Backend(&'l str),
+    /// A server, by its address.
+    Upstream(&'l str),
+}
+
+pub(crate) struct LogReader<'a> {
+    path: &'a Path,
+    hints: &'a LogHints,
+    /// The host for lines without one.
+    host: Option<&'a str>,
+}
+
+const LINE_BYTES_MAX: u64 = 256 << 10;
+
+impl<'a> LogReader<'a> {
+    /// Prepares to read a log. Lines without a host get `host`, or that of the one server that
+    /// writes to the file, or any host if `config` does the same for all.
+    pub(crate) fn new(
+        path: &'a Path,
+        host: Option<&'a str>,
+        hints: &'a LogHints,
+        config: &Config,
+    ) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        // Rotation appends to the name.
+        let writers = hints
+            .hosts
+            .iter()
+            .filter(|(file, _)| name.starts_with(&**file));
+        let hosts: Vec<&str> = writers
+            .flat_map(|(_, hosts)| hosts)
+            .map(String::as_str)
+            .collect();
+        let only = hosts
+            .first()
+            .filter(|first| hosts.iter().all(|it| it == *first));
+        let depends_on_host = config.sites.iter().any(|site| {
+            let mut headers = site.routes.iter().flat_map(|route| {
+                route
+                    .headers
+                    .iter()
+                    .chain(route.not.iter().flat_map(|not| &not.headers))
+            });
+            !site.hosts.is_empty() || headers.any(|it| &*it.name == "host")
+        });
+        let any = (!depends_on_host).then_some("");
+        let host = host.or(only.copied()).or(any);
+        LogReader {
+            path,
+            hints,
+            host: host.map(|it| if it.is_empty() { "localhost" } else { it }),
+        }
+    }
+
+    /// Calls `visit` with the number of each line and its request, until it returns false. Returns
+    /// the number of lines without a request.
+    ///
+    /// # Errors
+    /// If the file cannot be read, has no request, or has one whose host is not known.
+    pub(crate) fn read(
+        &self,
+        visit: &mut dyn FnMut(u64, &LoggedRequest<'_>) -> bool,
+    ) -> Result<u64, String> {
+        let name = self.path.display();
+        let mut input: Box<dyn BufRead> = if self.path == Path::new("-") {
+            Box::new(io::stdin().lock())
+        } else {
+            let file = File::open(self.path).map_err(|error| format!("{name}: {error}"))?;
+            Box::new(BufReader::with_capacity(1 << 16, file))
+        };
+        let (mut bytes, mut number, mut skipped) = (Vec::new(), 0, 0);
+        loop {
+            bytes.clear();
+            let read = input
+                .by_ref()
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut bytes);
+            if read.map_err(|error| format!("{name}: {error}"))? == 0 {
+                break;
+            }
+            number += 1;
+            let line = String::from_utf8_lossy(&bytes);
+            let object = line
+                .starts_with('{')
+                .then(|| serde_json::from_str(&line).ok())
+                .flatten();
+            let parsed = object
+                .as_ref()
+                .map_or_else(|| of_text(&line, self.hints), of_json);
+            let Some(mut request) = parsed else {
+                skipped += 1;
+                continue;
+            };
+            request.host = request.host.or(self.host);
+            if request.host.is_none() {
+                return Err(format!(
+                    "{name}:{number}: the line has no host, and the sites differ by host; fix: add \
+                     --host NAME, or log the host (vhost_combined, JSON, capture request header Host)"
+                ));
+            }
+            if !visit(number, &request) {
+                break;
+            }
+        }
+        if skipped == number {
+            return Err(format!(
+                "{name}:1: no line has a request in the combined format, httplog or JSON; fix: \
+                 for a compressed log, write zcat FILE | weir import --log - ..."
+            ));
+        }
+        Ok(skipped)
+    }
+}
+
+impl<'l> LoggedRequest<'l> {
+    /// Creates a request from a method and a path or URL.
+    pub(crate) fn new(method: &'l str, url: &'l str) -> Option<LoggedRequest<'l>> {
+        let mut request = LoggedRequest {
+            method,
+            target: url,
+            ..LoggedRequest::default()
+        };
+        if !url.starts_with('/') {
+            let (scheme, rest) = url.split_once("://")?;
+            let (host, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            request.is_tls = Some(scheme == "https");
+            request.host = Some(host);
+            request.target = if target.is_empty() { "/" } else { target };
+        }
+        let is_method = !method.is_empty() && method.bytes().all(|it| it.is_ascii_uppercase());
+        is_method.then_some(request)
+    }
+
+    fn of_line(line: &'l str) -> Option<LoggedRequest<'l>> {
+        let mut words = line.split(' ');
+        LoggedRequest::new(words.next()?, words.next()?)
+    }
+
+    fn add_header(&mut self, name: &'l str, value: &'l str) {
+        match value {
+            "" | "-" => {}
+            _ if name.eq_ignore_ascii_case("host") => self.host = Some(value),
+            _ => self.headers.push((name, value)),
+        }
+    }
+}
+
+fn of_text<'l>(line: &'l str, hints: &'l LogHints) -> Option<LoggedRequest<'l>> {
+    let (before, rest) = line.split_once(" [")?;
+    let (_, rest) = rest.split_once("] ")?;
+    match rest.strip_prefix('"') {
+        Some(rest) => of_combined(before, rest),
+        None => of_httplog(before, rest, hints),
+    }
+}
+
+/// Reads what stands before the time, and what follows it from inside the quotes of the request.
+fn of_combined<'l>(before: &'l str, rest: &'l str) -> Option<LoggedRequest<'l>> {
+    let mut parts = rest.split('"');
+    let mut request = LoggedRequest::of_line(parts.next()?)?;
+    request.status = parts
+        .next()?
+        .split_ascii_whitespace()
+        .next()?
+        .parse()
+        .ok()?;
+    for (name, value) in ["referer", "user-agent"].into_iter().zip(parts.step_by(2)) {
+        request.add_header(name, value);
+    }
+    let mut words = before.rsplit(' ').skip(2);
+    request.client = words.next()?.parse().ok();
+    if let Some(host) = words.next().filter(|it| !it.ends_with(':')) {
+        let (host, port) = host.rsplit_once(':').unwrap_or((host, ""));
+        request.host = Some(host);
+        request.port = port.parse().ok();
+    }
+    Some(request)
+}
+
+fn of_httplog<'l>(
+    before: &'l str,
+    rest: &'l str,
+    hints: &'l LogHints,
+) -> Option<LoggedRequest<'l>> {
+    let (fields, line) = rest.split_once(" \"")?;
+    let mut request = LoggedRequest::of_line(line)?;
+    let (fields, captures) = fields.split_once(" {").unwrap_or((fields, ""));
+    let mut words = fields.split(' ');
+    let (frontend, (backend, server)) = (words.next()?, words.next()?.split_once('/')?);
+    request.status = words.nth(1)?.parse().ok()?;
+    let is_local = words.nth(3)?.starts_with(['L', 'P']);
+    request.is_tls = Some(frontend.ends_with('~'));
+    let frontend = frontend.trim_end_matches('~');
+    request.frontend = Some(frontend);
+    request.responder = if server.starts_with('<') && (is_local || backend == frontend) {
+        LoggedResponder::Proxy
+    } else {
+        LoggedResponder::Backend(backend)
+    };
+    request.client = before.rsplit(' ').next()?.rsplit_once(':')?.0.parse().ok();
+    let names = hints.captures.get(frontend).into_iter().flatten();
+    for (name, value) in names.zip(captures.split('}').next()?.split('|')) {
+        request.add_header(name, value);
+    }
+    Some(request)
+}
+
+fn of_json(object: &Value) -> Option<LoggedRequest<'_>> {
+    let field = |names: &str| names.split(' ').find_map(|name| object.get(name));
+    let text = |names: &str| field(names)?.as_str();
+    let number = |names: &str| match field(names)? {
+        Value::String(text) => text.parse().ok(),
+        value => u16::try_from(value.as_u64()?).ok(),
+    };
+    let mut request =
+        match text("request http_request request_line").and_then(LoggedRequest::of_line) {
+            Some(request) => request,
+            None => LoggedRequest::new(
+                text("request_method method http_method")?,
+                text("request_uri target uri url path http_uri")?,
+            )?,
+        };
+    request.status = number("status status_code response_status")?;
+    request.port = number("server_port frontend_port");
+    request.client =
+        text("remote_addr client_ip client_address client").and_then(|it| it.parse().ok());
+    request.is_tls = text("scheme").map(|it| it == "https").or(request.is_tls);
+    request.frontend = text("frontend_name frontend").map(|it| it.trim_end_matches('~'));
+    for (name, names) in [
+        ("host", "host http_host vhost"),
+        ("referer", "http_referer http_referrer referer referrer"),
+        ("user-agent", "http_user_agent user_agent"),
+    ] {
+        request.add_header(name, text(names).unwrap_or_default());
+    }
+    request.responder = match (text("backend_name"), text("upstream_addr upstream")) {
+        (Some(_), _) if text("server_name").is_some_and(|it| it.starts_with('<')) => {
+            LoggedResponder::Proxy
+        }
+        (Some(name), _) => LoggedResponder::Backend(name),
+        (_, Some("" | "-")) => LoggedResponder::Proxy,
+        (_, Some(addresses)) => LoggedResponder::Upstream(addresses.rsplit(' ').next()?),
+        _ => LoggedResponder::Unknown,
+    };
+    Some(request)
+}

@@ -1,0 +1,122 @@
+//! `weir import`: translates configurations of nginx and HAProxy, and tests the result.
+#![doc = include_str!("README.md")]
+
+mod command;
+mod compare;
+mod directive;
+mod document;
+mod files;
+mod haproxy;
+mod keys;
+mod log;
+mod model;
+mod nginx;
+mod pattern;
+mod predicate;
+mod repair;
+mod replay;
+mod report;
+mod routes;
+mod sites;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use weir_config::Config;
+
+pub use command::run;
+use directive::EnvironmentLookup;
+use document::{PrintedSections, SectionKind, TomlSection};
+use model::{LogHints, UniqueNames};
+use report::{ImportReport, is_among};
+
+/// The result of an import.
+struct Imported {
+    /// Valid sections; none if no listener could be carried over.
+    sections: Vec<TomlSection>,
+    config: Option<Config>,
+    report: ImportReport,
+    log_hints: LogHints,
+}
+
+impl Imported {
+    /// Translates one file of nginx, or the files of HAProxy.
+    ///
+    /// # Errors
+    /// Why a file cannot be read, or a mistake in its syntax with the line.
+    fn new(paths: &[PathBuf], environment: EnvironmentLookup<'_>) -> Result<Imported, String> {
+        let mut texts = Vec::new();
+        for path in paths {
+            let text = files::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+            texts.push((path.clone(), text));
+        }
+        let report = ImportReport::default();
+        let translation = match &texts[..] {
+            [(_, text), ..] if is_of_haproxy(text) => {
+                haproxy::translate(&texts, environment, &report)
+            }
+            [(path, text)] => nginx::translate(path, text, environment, &report),
+            _ => Err("name only the main file of nginx, which includes the others".to_owned()),
+        }?;
+        let mut sections = sites::sections(&translation, &report);
+        let config = repair::repair(&mut sections, &report);
+        Ok(Imported {
+            sections,
+            config,
+            report,
+            log_hints: translation.log_hints,
+        })
+    }
+
+    /// Returns the configuration as one file.
+    fn text(&self) -> String {
+        self.main_file("", &self.sections)
+    }
+
+    /// Returns the main file, and one in `sites` for each site with its routes.
+    fn split(&self) -> (String, Vec<(PathBuf, String)>) {
+        let (mut others, mut sites) = (Vec::new(), Vec::new());
+        let mut names = UniqueNames::default();
+        for object in self.sections.chunk_by(|_, next| next.kind.is_inner()) {
+            let name = object[0].keys.find("name");
+            match name.filter(|_| object[0].kind == SectionKind::Site) {
+                Some(name) => {
+                    let file = format!("{}.toml", names.claim(&name.value));
+                    let text = self.print(object).trim_start().to_owned();
+                    sites.push((Path::new("sites").join(file), text));
+                }
+                None => others.extend_from_slice(object),
+            }
+        }
+        let include = if sites.is_empty() {
+            ""
+        } else {
+            "\ninclude = [\"sites/*.toml\"]\n"
+        };
+        (self.main_file(include, &others), sites)
+    }
+
+    fn main_file(&self, keys: &str, sections: &[TomlSection]) -> String {
+        format!(
+            "# Written by weir import. Each section has the line that it comes from.\n# {}.\n{keys}{}",
+            self.report.summary(),
+            self.print(sections)
+        )
+    }
+
+    fn print(&self, sections: &[TomlSection]) -> String {
+        PrintedSections::new(sections, Some(&self.report)).text
+    }
+}
+
+/// Reports whether the first directive of a file begins a section of HAProxy.
+fn is_of_haproxy(text: &str) -> bool {
+    let mut lines = text
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim());
+    lines.find(|line| !line.is_empty()).is_some_and(|line| {
+        let name = line.split_whitespace().next().unwrap_or_default();
+        (is_among(name, haproxy::SECTIONS) || name.starts_with('.')) && !line.ends_with([';', '{'])
+    })
+}

@@ -1,0 +1,176 @@
+//! What both translators make of a configuration: frontends with servers and their rules, and the
+//! sections that need no further work.
+
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use crate::document::{SectionKind, TomlKeys, TomlSection};
+use crate::files;
+use crate::pattern::Pattern;
+use crate::report::{DirectiveId, ImportReport};
+use crate::routes::ProxyRule;
+
+#[derive(Default)]
+pub(crate) struct Translation {
+    /// The sections that exist once, and the certificates.
+    pub(crate) settings: Vec<TomlSection>,
+    pub(crate) frontends: Vec<ImportedFrontend>,
+    /// Groups, each followed by its backends.
+    pub(crate) groups: Vec<TomlSection>,
+    pub(crate) log_hints: LogHints,
+    group_names: UniqueNames,
+    /// The names of the groups by their old name and content.
+    known_groups: HashMap<String, String>,
+    certificate_names: UniqueNames,
+known_certificates: HashMap<PathBuf, String>,
+certified_hosts: HashSet<Box<str>>,
+}
+
+/// What the old configuration tells about its logs.
+#[derive(Default)]
+pub(crate) struct LogHints {
+    /// For the name of a log file, a host of each server that writes to it; "" for one without.
+    pub(crate) hosts: HashMap<String, Vec<String>>,
+    /// For a frontend of HAProxy, the names of the request headers that it captures.
+    pub(crate) captures: HashMap<String, Vec<String>>,
+    /// For a frontend of HAProxy, its ports.
+    pub(crate) ports: HashMap<String, Vec<u16>>,
+    /// For a group, the name of the backend or upstream that it comes from.
+    pub(crate) old_names: HashMap<String, String>,
+}
+
+/// The addresses with one port on which the old proxy does the same. It becomes a listener.
+pub(crate) struct ImportedFrontend {
+    pub(crate) name: String,
+    /// 0 for a unix socket.
+    pub(crate) port: u16,
+    pub(crate) is_tcp: bool,
+    /// The keys of the listener, without its name and protocol.
+    pub(crate) keys: TomlKeys,
+    /// The name of the certificate for hosts to which none is made out.
+pub(crate) default_certificate: Option<String>,
+/// The servers that are chosen by host. Of two with the same host the first gets it.
+    pub(crate) servers: Vec<Rc<VirtualServer>>,
+    /// The server for all other hosts.
+    pub(crate) fallback: Rc<VirtualServer>,
+    pub(crate) from: DirectiveId,
+}
+
+impl ImportedFrontend {
+    pub(crate) fn is_tls(&self) -> bool {
+        self.keys.has("tls.min_version")
+    }
+}
+
+pub(crate) struct VirtualServer {
+    pub(crate) name: String,
+    pub(crate) hosts: Vec<Pattern>,
+    /// The keys that only a site can have.
+    pub(crate) keys: TomlKeys,
+    pub(crate) rules: Rc<[ProxyRule]>,
+    pub(crate) from: DirectiveId,
+}
+
+impl Translation {
+    /// Returns the keys of a section that exists once, and adds it if it is new.
+    pub(crate) fn section(&mut self, name: &'static str, from: DirectiveId) -> &mut TomlKeys {
+        let kind = SectionKind::Single(name);
+        let position = self.settings.iter().position(|it| it.kind == kind);
+        let position = position.unwrap_or_else(|| {
+            let section = TomlSection::new(kind, TomlKeys::default(), from);
+            self.settings.push(section);
+            self.settings.len() - 1
+        });
+        &mut self.settings[position].keys
+    }
+
+    /// Adds a certificate by the paths of its files, and returns its name; `None` if weir cannot use
+    /// the files.
+    pub(crate) fn certificate(&mut self, chain: &Path, key: &Path, from: DirectiveId, report: &ImportReport) -> Option<String> {
+        report.carried(from);
+        if let Some(name) = self.known_certificates.get(chain) {
+            return Some(name.clone());
+        }
+        let hosts = files::check_certificate(chain, key).inspect_err(|error| {
+            let fix = "import where it can be read, or add a [[certificate]]";
+            report.missing(from, format!("{error}; {fix}"));
+        });
+        let hosts = hosts.ok()?;
+        let name = self.certificate_names.claim(hosts.first().map_or("", |it| it));
+        self.certified_hosts.extend(hosts);
+        self.known_certificates.insert(chain.to_owned(), name.clone());
+        let mut keys = TomlKeys::default();
+        keys.set_text("name", &name, from);
+        keys.set_text("cert_file", &chain.to_string_lossy(), from);
+        if key != chain {
+            keys.set_text("key_file", &key.to_string_lossy(), from);
+        }
+        self.settings.push(TomlSection::new(SectionKind::Certificate, keys, from));
+        Some(name)
+    }
+
+    /// Reports whether one of the certificates is made out to a host.
+    pub(crate) fn is_certified(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        self.certified_hosts.contains(host) || wildcard.is_some_and(|it| self.certified_hosts.contains(&*it))
+    }
+
+    /// Adds a group unless it exists, and returns its name.
+    pub(crate) fn group(
+        &mut self,
+        old_name: &str,
+        keys: &TomlKeys,
+        backends: Vec<TomlSection>,
+        from: DirectiveId,
+    ) -> String {
+        let all = backends.iter().map(|it| &it.keys).chain([keys]);
+        let content: String = all.map(TomlKeys::fingerprint).collect();
+        let identity = format!("{old_name}\n{content}");
+        if let Some(name) = self.known_groups.get(&identity) {
+            return name.clone();
+        }
+        let name = self.group_names.claim(old_name);
+        self.known_groups.insert(identity, name.clone());
+        let old_names = &mut self.log_hints.old_names;
+        old_names.insert(name.clone(), old_name.to_owned());
+        let mut named = TomlKeys::default();
+        named.set_text("name", &name, from);
+        named.extend(keys);
+        let group = TomlSection::new(SectionKind::Group, named, from);
+        self.groups.push(group);
+        self.groups.extend(backends);
+        name
+    }
+}
+
+/// Makes valid names that differ from each other.
+#[derive(Default)]
+pub(crate) struct UniqueNames {
+    /// Each name that is taken, with the last number that was appended to it.
+    taken: HashMap<String, usize>,
+}
+
+impl UniqueNames {
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.taken.contains_key(name)
+    }
+
+    pub(crate) fn claim(&mut self, wanted: &str) -> String {
+        let parts = wanted.split(|it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it));
+        let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
+        let mut base = parts.join("-").trim_start_matches('.').to_owned();
+        base.truncate(56);
+        if base.is_empty() || base == "site_defaults" {
+            base = "default".to_owned();
+        }
+        let mut name = base.clone();
+        while self.has(&name) {
+            let number = self.taken.entry(base.clone()).or_insert(1);
+            *number += 1;
+            name = format!("{base}-{number}");
+        }
+        self.taken.insert(name.clone(), 1);
+        name
+    }
+}

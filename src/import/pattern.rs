@@ -1,0 +1,214 @@
+//! Patterns for one value of a request, and what can be known about two of them.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use regex::bytes::Regex;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Pattern {
+    Exact(String),
+    /// An empty prefix matches whatever is present.
+    Prefix(String),
+    Suffix(String),
+    Regex(Rc<Regex>),
+    /// An address with the number of bits that count.
+    Network(IpAddr, u32),
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Pattern) -> bool {
+        match (self, other) {
+            (Pattern::Exact(one), Pattern::Exact(other))
+            | (Pattern::Prefix(one), Pattern::Prefix(other))
+            | (Pattern::Suffix(one), Pattern::Suffix(other)) => one == other,
+            (Pattern::Regex(one), Pattern::Regex(other)) => one.as_str() == other.as_str(),
+            (Pattern::Network(..), Pattern::Network(..)) => self.text() == other.text(),
+            _ => false,
+        }
+    }
+}
+
+impl Pattern {
+    /// Compiles an expression; `None` if weir cannot. A plain text becomes a simpler pattern.
+    pub(crate) fn regex(text: &str, ignores_case: bool) -> Option<Pattern> {
+        let (literal, rest) = literal_beginning(text);
+        if text.starts_with('^') && !(ignores_case && literal.contains(char::is_alphabetic)) {
+            match rest {
+                "$" => return Some(Pattern::Exact(literal)),
+                "" | ".*" | ".*$" | "(.*)" | "(.*)$" => return Some(Pattern::Prefix(literal)),
+                _ => {}
+            }
+        }
+        let flag = if ignores_case { "(?i)" } else { "" };
+        let compiled = weir_config::compile_regex(&format!("{flag}{text}"));
+        compiled.ok().map(|regex| Pattern::Regex(Rc::new(regex)))
+    }
+
+    pub(crate) fn network(text: &str) -> Option<Pattern> {
+        let (address, bits) = text.split_once('/').unwrap_or((text, ""));
+        let address: IpAddr = match address {
+            "localhost" => [127, 0, 0, 1].into(),
+            address => address.parse().ok()?,
+        };
+        let all = if address.is_ipv4() { 32 } else { 128 };
+        let bits = match bits.parse::<std::net::Ipv4Addr>() {
+            Ok(mask) => mask.to_bits().leading_ones(),
+            Err(_) if bits.is_empty() => all,
+            Err(_) => bits.parse().ok().filter(|bits| *bits <= all)?,
+        };
+        Some(Pattern::Network(first_address(address, bits), bits))
+    }
+
+    /// Returns the pattern for a host name, which may begin with `*.`; `None` if it is no name.
+    pub(crate) fn host(name: &str) -> Option<Pattern> {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let bare = name.strip_prefix("*.").unwrap_or(&name);
+        let is_valid = |label: &str| {
+            let mut letters = label.chars();
+            !label.is_empty() && letters.all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
+        };
+        if !bare.split('.').all(is_valid) {
+            None
+        } else if bare == name {
+            Some(Pattern::Exact(name))
+        } else {
+            Some(Pattern::Suffix(format!(".{bare}")))
+        }
+    }
+
+    /// Returns the pattern as weir writes hosts, networks and plain values.
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Pattern::Exact(text) | Pattern::Prefix(text) => text.clone(),
+            Pattern::Suffix(text) => format!("*{text}"),
+            Pattern::Regex(regex) => regex.as_str().to_owned(),
+            Pattern::Network(address @ IpAddr::V4(_), 32) | Pattern::Network(address, 128) => {
+                address.to_string()
+            }
+            Pattern::Network(address, bits) => format!("{address}/{bits}"),
+        }
+    }
+
+    pub(crate) fn expression(&self) -> String {
+        let escaped = |text: &str| regex::escape(text).replace(r"\-", "-");
+        match self {
+            Pattern::Exact(text) => format!("^{}$", escaped(text)),
+            Pattern::Prefix(text) => format!("^{}", escaped(text)),
+            Pattern::Suffix(text) => format!("{}$", escaped(text)),
+            Pattern::Regex(_) | Pattern::Network(..) => self.text(),
+        }
+    }
+
+    pub(crate) fn matches(&self, value: &str) -> bool {
+        match self {
+            Pattern::Exact(text) => value == text,
+            Pattern::Prefix(text) => value.starts_with(text),
+            Pattern::Suffix(text) => value.ends_with(text),
+            Pattern::Regex(regex) => regex.is_match(value.as_bytes()),
+            Pattern::Network(..) => false,
+        }
+    }
+
+    /// Reports whether this certainly matches all that `other` matches.
+    pub(crate) fn covers(&self, other: &Pattern) -> bool {
+        match (self, other) {
+            (_, Pattern::Exact(value)) => self.matches(value),
+            (Pattern::Prefix(prefix), _) if prefix.is_empty() => true,
+            (Pattern::Prefix(prefix), _) => {
+                let (beginning, ignores_case) = other.beginning();
+                beginning.starts_with(prefix) && (!ignores_case || prefix == "/")
+            }
+            (Pattern::Suffix(end), Pattern::Suffix(other)) => other.ends_with(end),
+            (Pattern::Network(address, bits), Pattern::Network(other, other_bits)) => {
+                address.is_ipv4() == other.is_ipv4()
+                    && bits <= other_bits
+                    && first_address(*other, *bits) == *address
+            }
+            _ => self == other,
+        }
+    }
+
+    /// Reports whether certainly no value matches both.
+    pub(crate) fn excludes(&self, other: &Pattern) -> bool {
+        match (self, other) {
+            (Pattern::Exact(value), other) | (other, Pattern::Exact(value)) => {
+                !other.matches(value)
+            }
+            (Pattern::Suffix(_), Pattern::Suffix(_)) | (Pattern::Network(..), _) => {
+                !self.covers(other) && !other.covers(self)
+            }
+            _ => {
+                let (one, other) = (self.beginning().0, other.beginning().0);
+                let mut pairs = one.bytes().zip(other.bytes());
+                pairs.any(|(one, other)| !one.eq_ignore_ascii_case(&other))
+            }
+        }
+    }
+
+    /// Returns the text with which all matches begin, and whether its case is ignored.
+    pub(crate) fn beginning(&self) -> (String, bool) {
+        match self {
+            Pattern::Exact(text) | Pattern::Prefix(text) => (text.clone(), false),
+            Pattern::Regex(regex) => {
+                let text = regex.as_str();
+                let plain = text.strip_prefix("(?i)").unwrap_or(text);
+                (literal_beginning(plain).0, plain != text)
+            }
+            Pattern::Suffix(_) | Pattern::Network(..) => (String::new(), false),
+        }
+    }
+}
+
+fn first_address(address: IpAddr, bits: u32) -> IpAddr {
+    match address {
+        IpAddr::V4(it) => {
+            IpAddr::V4((it.to_bits() & u32::MAX.checked_shl(32 - bits).unwrap_or(0)).into())
+        }
+        IpAddr::V6(it) => {
+            IpAddr::V6((it.to_bits() & u128::MAX.checked_shl(128 - bits).unwrap_or(0)).into())
+        }
+    }
+}
+
+/// Splits an expression into the plain text with which each matching value begins, and the rest.
+pub(crate) fn literal_beginning(expression: &str) -> (String, &str) {
+    let anchored = expression.strip_prefix('^');
+    let Some(mut rest) = anchored.filter(|_| !has_outer_alternative(expression)) else {
+        return (String::new(), expression);
+    };
+    let mut literal = String::new();
+    loop {
+        let mut letters = rest.chars();
+        let letter = match letters.next() {
+            Some('\\') => letters.next().filter(char::is_ascii_punctuation),
+            letter => letter.filter(|it| !".^$*+?()[]{}|".contains(*it)),
+        };
+        match letter {
+            Some(letter) if !letters.as_str().starts_with(['*', '+', '?', '{']) => {
+                literal.push(letter);
+                rest = letters.as_str();
+            }
+            _ => return (literal, rest),
+        }
+    }
+}
+
+/// Reports whether an expression has a `|` outside of all brackets.
+pub(crate) fn has_outer_alternative(expression: &str) -> bool {
+    let (mut depth, mut is_in_class) = (0, false);
+    let mut letters = expression.chars();
+    while let Some(letter) = letters.next() {
+        match letter {
+            '\\' => drop(letters.next()),
+            '[' => is_in_class = true,
+            ']' => is_in_class = false,
+            _ if is_in_class => {}
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            '|' if depth <= 0 => return true,
+            _ => {}
+        }
+    }
+    false
+}

@@ -1,0 +1,186 @@
+//! Configurations of HAProxy.
+
+use super::Case;
+
+/// Returns a configuration with rules from line 5 on, and the backends a (the default), b and c.
+pub(super) fn with_rules(rules: &str) -> String {
+    format!(
+        "defaults\n mode http\nfrontend web\n bind :80\n{rules}\n default_backend a
+         backend a\n server s 10.0.0.1:80\nbackend b\n server s 10.0.0.2:80
+         backend c\n server s 10.0.0.3:80\n"
+    )
+}
+
+pub(super) const RULES: &str = r"acl shop hdr(host) -i shop.test
+    acl shop hdr_end(host) -i .shop.test
+    acl inside src 10.0.0.0/8
+    acl api path_beg /api/
+    use_backend b if api { path_end .js }
+    use_backend c if api or shop !{ cook(beta) 1 }
+    redirect prefix /new code 301 if { path_beg /old }
+    http-request allow if { path /admin/open }
+    http-request deny if { path_beg -i /admin } !inside
+    http-request deny deny_status 405 if METH_DELETE
+    http-request redirect scheme https unless { ssl_fc } || !{ urlp(tls) -m found }";
+
+#[test]
+fn rules_apply_in_the_order_of_haproxy_and_each_host_condition_is_a_site() {
+    let case = Case::of(&with_rules(RULES));
+    case.expect(
+        "/ => a
+         /api/a.js => b
+         /api/a => c
+         /a.js => a
+         http://shop.test/ => c
+         http://www.shop.test/ => c
+         http://shop.test/ cookie:beta=1 => a
+         /old?a => 301 http://any.test/new/old?a
+         DELETE /old => 405
+         DELETE /api/a => 405
+         /Admin => 403
+         /admin from=10.0.0.1 => a
+         DELETE /admin/open => a
+         /?tls=1 => 302 https://any.test/?tls=1",
+    );
+    case.has("hosts = [\"shop.test\", \"*.shop.test\"]");
+    assert_eq!(case.listed("Missing"), [0; 0]);
+}
+
+#[test]
+fn conditional_changes_combine_with_later_rules() {
+    let rules = r"http-request del-header X-Admin
+        http-request set-path /v1%[path] if { hdr(x-old) -m found }
+        use_backend c if { hdr(x-admin) yes }
+        use_backend b if METH_POST";
+    Case::of(&with_rules(rules)).expect(
+        "/a x-old:1 => a /v1/a
+         POST /a x-old:1 => b /v1/a
+         POST /a => b
+         /a x-admin:yes => a",
+    );
+}
+
+#[test]
+fn maps_and_files_of_patterns_are_followed() {
+    let old = with_rules(
+        "http-request deny if { src -f /etc/haproxy/blocked }
+         use_backend %[req.hdr(host),lower,map(hosts.map,c)]",
+    );
+    let blocked: String = (0..5000).map(|it| format!("10.1.{}.{}\n", it / 256, it % 256)).collect();
+    let hosts = "# host backend\nb.test b\nodd.test nothing\n";
+    Case::of_files(&[("old", &old), ("blocked", &blocked), ("hosts.map", hosts)]).expect(
+        "http://b.test/ => b
+         http://odd.test/ => a
+         http://other.test/ => c
+         http://b.test/ from=10.1.19.1 => 403",
+    );
+}
+
+#[test]
+fn restriction_that_cannot_be_translated_closes_what_it_may_concern_and_is_reported() {
+    for (rule, status) in [
+        ("http-request deny if { path_beg /a } { lua.is_bad -m bool }", 403),
+        ("http-request deny if { path_beg /a } !{ src -f /absent }", 403),
+        ("http-request redirect location /login if { path_beg /a } !{ var(txn.user) -m found }", 403),
+        ("http-request auth if { path_beg /a } !{ http_auth(absent) }", 403),
+        ("http-request lua.authorize if { path_beg /a }", 503),
+        ("http-request deny if { path /secret }\nhttp-request set-uri %[lua.uri] if { path /a }", 503),
+    ] {
+        let case = Case::of(&with_rules(rule));
+        case.expect(&format!("/a => {status}\n/b => a"));
+        assert_eq!(case.listed("Missing"), [4 + rule.lines().count()], "{}", case.all());
+    }
+}
+
+#[test]
+fn refusal_by_a_path_that_an_earlier_rule_has_changed_is_not_evaded() {
+    let rules = r"http-request replace-path ^/a(.*) \1 if { path_beg /a/ }
+        http-request deny if { path /secret }";
+    Case::of(&with_rules(rules)).expect("/a/secret => 403\n/secret => 403\n/b => a");
+}
+
+#[test]
+fn stick_table_with_a_refusal_is_a_rate_limit() {
+    let case = Case::of(&with_rules(
+        "stick-table type ip size 1m store conn_cur,http_req_rate(10s)
+         http-request track-sc0 src
+         http-request deny deny_status 429 if { sc_http_req_rate(0) gt 20 }
+         tcp-request connection reject if { sc0_conn_cur ge 10 }",
+    ));
+    case.has("rate_limit = [{ requests = 20, per = \"10s\" }]\nconnections_max_per_client = 9");
+    case.expect("/ => a");
+}
+
+#[test]
+fn secrets_appear_neither_in_the_configuration_nor_in_the_report() {
+    let old = with_rules(
+        "stats auth admin:hush
+         http-request auth realm Inside if { path_beg /a } !{ http_auth(people) }
+         http-request set-header Authorization \"Bearer ${TOKEN}\" if { path /token }
+         http-request set-header X-Api-Key hush",
+    );
+    let case = Case::of(&format!("{old}userlist people\n user ann insecure-password hush\n"));
+    case.expect("/a => a basic_auth\n/b => a");
+    case.has("users = \"ann:$2y$");
+    let all = case.all();
+    assert!(!all.contains("hush") && !all.contains("from-the-environment"), "{all}");
+}
+
+pub(super) const BACKEND: &str = r#"global
+    setenv CHECKED /health
+defaults
+    timeout connect 5000
+    default-server inter 3s fall 2
+listen db
+    bind ":${PORT}" accept-proxy
+    balance leastconn
+    timeout client 30m
+    tcp-request connection reject unless { src 10.0.0.0/8 }
+    option httpchk GET "$CHECKED"
+    http-check expect rstatus ^2
+.if defined(UNSET)
+    server old 10.0.0.9:1
+.else
+    server a 10.0.0.1 check port 8008 maxconn 100 weight 3 on-marked-down shutdown-sessions
+.endif
+    server b 10.0.0.2:5432 check port 8008 backup on-marked-down shutdown-sessions
+    retries 99999999999
+"#;
+
+#[test]
+fn defaults_environment_and_server_options_reach_the_group() {
+    let case = Case::of(BACKEND);
+    case.has(
+        r#"protocol = "tcp"
+           allow = ["10.0.0.0/8"]
+           timeouts.idle = "30m"
+           proxy_protocol_from = ["0.0.0.0/0", "::/0"]
+           policy = "least_connections"
+           timeouts.connect = "5s"
+           check.interval = "3s"
+           check.path = "/health"
+           check.expect = ["200-299"]
+           on_down = "close"
+           address = "10.0.0.1:8080"
+           requests_max = 100"#,
+    );
+    assert!(!case.imported.text().contains("10.0.0.9"));
+    assert_eq!(case.listed("Missing"), [19]);
+}
+
+#[test]
+fn value_that_weir_refuses_is_reported_at_its_line_and_the_rest_is_kept() {
+    let case = Case::of(
+        "listen web\n mode http\n bind :80\n bind 127.0.0.1:80
+         server a 10.0.0.1:80 weight 99999\n server b not..a..name:80",
+    );
+    case.expect("/ => web");
+    assert_eq!(case.listed("Missing"), [4, 5, 6]);
+}
+
+#[test]
+fn address_is_left_out_if_its_clients_cannot_be_verified() {
+    let case = Case::of(&with_rules("bind :443 ssl crt a.pem ca-file absent.pem verify required"));
+    assert!(!case.imported.text().contains("0.0.0.0:443"));
+    assert_eq!(case.listed("Missing"), [5]);
+}

@@ -1,0 +1,242 @@
+//! Configurations of nginx.
+
+use weir_fixtures::certificates::Authority;
+
+use super::Case;
+
+pub(super) const LOCATIONS: &str = r"server {
+    location / { proxy_pass http://root; }
+    location = /api/exact { proxy_pass http://exact; }
+    location /api/ {
+        proxy_pass http://api/v2/;
+        location ~ \.php$ { return 410; }
+    }
+    location /api/longer/ { proxy_pass http://longer; }
+    location ^~ /static/ { proxy_pass http://static; }
+    location /static/open/ { proxy_pass http://open; }
+    location ~* \.(js|php)$ { proxy_pass http://first; }
+    location ~ ^/user/(?<id>\d+)/(.*) { proxy_pass http://user/$id-$2$is_args$args; }
+    location ~ /\.(?!well-known) { deny all; }
+}";
+
+#[test]
+fn locations_are_chosen_in_the_order_of_nginx() {
+    let case = Case::of(LOCATIONS);
+    case.expect(
+        "/other => root
+         /api/exact => exact
+         /api/a?b => api /v2/a?b
+         /api?b => 301 http://any.test/api/?b
+         /api/a.php => 410
+         /api/a.JS => first
+         /api/longer/a => longer
+         /api/longer/a.php => first
+         /static/a.js => static
+         /static/open/a => open
+         /static/open/a.js => first
+         /user/7/a?b => user /7-a?b
+         /user/7/a.js => first
+         /.git/config => 403
+         /.well-known/a => root
+         /.well-known/.git => 403",
+    );
+    assert_eq!(case.listed("Missing"), [0; 0]);
+}
+
+#[test]
+fn servers_are_chosen_by_name_then_expression_then_default() {
+    Case::of(
+        r"server { listen 80; server_name a.test; return 201; }
+          server { listen 80; server_name .b.test; return 202; }
+          server { listen 80 default_server; server_name www.b.test; return 203; }
+          server { listen 80; server_name ~^api\d\. mail.*; return 204; }",
+    )
+    .expect(
+        "http://a.test/ => 201
+         http://b.test/ => 202
+         http://api1.b.test/ => 202
+         http://www.b.test/ => 203
+         http://api1.c.test/ => 204
+         http://mail.c.test/ => 204
+         http://other.test/ => 203",
+    );
+}
+
+#[test]
+fn server_of_certbot_redirects_and_its_certificate_stays_in_its_file() {
+    let issued = Authority::new().issue(&["a.test"]);
+    let old = "server { listen 443 ssl; listen [::]:443 ssl; server_name a.test;
+                   ssl_certificate chain.pem; ssl_certificate_key key.pem;
+                   location / { proxy_pass http://127.0.0.1:8000; } }
+               server { if ($host = a.test) { return 301 https://$host$request_uri; }
+                   listen 80; server_name a.test; return 404; }";
+    let case = Case::of_files(&[("old", old), ("chain.pem", &issued.chain), ("key.pem", &issued.key)]);
+    case.expect(
+        "http://a.test/a?b => 301 https://a.test/a?b
+         http://b.test/ => 404",
+    );
+    case.has("address = [\"0.0.0.0:443\", \"[::]:443\"]\n/key.pem\"\ncertificate = \"a.test\"");
+    assert!(!case.all().contains("BEGIN"));
+}
+
+#[test]
+fn rewrites_redirect_change_the_path_or_lead_to_another_location() {
+    let case = Case::of(
+        "server {
+            rewrite ^/old/(.*)$ /new/$1 permanent;
+            location /cut { rewrite ^/cut/(.*) /$1 break; proxy_pass http://cut; }
+            location /jump { rewrite ^/jump/(.*) /secret/$1 last; return 402; }
+            location /secret/ { allow 10.0.0.0/8; deny all; proxy_pass http://secret; }
+            location /any { rewrite ^/any/(.*) /$1 last; }
+        }",
+    );
+    case.expect(
+        "/old/a?b => 301 http://any.test/new/a?b
+         /cut/a => cut /a
+         /cutter => cut
+         /jump/a from=10.0.0.1 => secret /secret/a
+         /jump/a => 403
+         /jumper => 402
+         /any/secret/a => 503",
+    );
+    assert_eq!(case.listed("Missing"), [6, 6]);
+}
+
+pub(super) const VARIABLES: &str = r#"map $http_x_beta $pool { default old; yes new; }
+    map $http_user_agent $bot { default 0; ~*goodbot 0; ~*bot 1; }
+    geo $inside { default 0; 10.0.0.0/8 1; 10.9.0.0/16 0; }
+    upstream old { server 10.0.0.1 weight=3; server 10.0.0.2:81 backup; least_conn; }
+    upstream new { server unix:/run/new.sock; }
+    server {
+        listen ${PORT};
+        if ($bot) { return 403; }
+        set $both "";
+        if ($inside) { set $both A; }
+        if ($request_method = POST) { set $both "${both}B"; }
+        if ($both = AB) { return 418; }
+        location / { proxy_pass http://$pool; }
+    }"#;
+
+#[test]
+fn maps_and_variables_become_conditions() {
+    let case = Case::of(VARIABLES);
+    case.expect(
+        "/ => old
+         / x-beta:yes => new
+         / user-agent:BadBot => 403
+         / user-agent:GoodBot => old
+         POST / from=10.0.0.1 => 418
+         POST / from=10.9.0.1 => old
+         / from=10.0.0.1 => old",
+    );
+    case.has("0.0.0.0:8080\n10.0.0.1:80\nweight = 3\nbackup = true\nleast_connections");
+}
+
+#[test]
+fn headers_of_an_outer_block_vanish_if_an_inner_one_sets_any() {
+    let case = Case::of(
+        "server { proxy_set_header Host $host; proxy_set_header X-Real-IP $remote_addr;
+            location / { proxy_set_header X-User $remote_user; proxy_pass http://app:81; } }",
+    );
+    case.has("request.host = \"app:81\"\nrequest.remove_header = [\"x-user\"]\n\"1MiB\"");
+    assert!(!case.imported.text().contains("client_address"));
+    assert_eq!((case.listed("Not needed"), case.listed("Missing")), (vec![1, 1], vec![2]));
+}
+
+#[test]
+fn access_rules_keep_their_order_and_their_scope() {
+    let hash = format!("a:$2y$05${}", "a".repeat(53));
+    let old = "server { allow 10.0.0.0/8; deny all;
+        location / { proxy_pass http://app; }
+        location /ping { return 204; }
+        location /mixed { allow 10.0.0.1; deny 10.0.0.0/8; proxy_pass http://app; }
+        location /read { allow all; limit_except GET { deny all; } proxy_pass http://app; }
+        location /any { satisfy any; auth_basic a; auth_basic_user_file users; proxy_pass http://app; }
+    }";
+    let case = Case::of_files(&[("old", old), ("users", &hash)]);
+    case.expect(
+        "/ => 403
+         / from=10.0.0.2 => app
+         /ping => 204
+         /mixed from=10.0.0.1 => app
+         /mixed from=10.0.0.2 => 403
+         /mixed => app
+         HEAD /read => app
+         PUT /read => 403
+         /any from=10.0.0.2 => app
+         /any => app basic_auth",
+    );
+    assert!(!case.all().contains("$2y$"));
+}
+
+#[test]
+fn restriction_that_cannot_be_translated_closes_its_location_and_is_reported() {
+    for (restriction, status) in [
+        ("access_by_lua_block { if x then ngx.exit(403) end -- }\r }", None),
+        ("access_by_lua_block { local t = { '}' } }", Some(403)),
+        ("auth_jwt closed;", Some(403)),
+        ("include absent.conf;", Some(403)),
+        ("allow ${UNSET}; deny all;", Some(403)),
+        ("if ($geoip_country_code != DE) { return 403; }", Some(403)),
+        ("if ($args ~ select) { return 403; }", Some(403)),
+        ("auth_request /nowhere;", Some(403)),
+        ("auth_basic a; auth_basic_user_file absent;", Some(503)),
+    ] {
+        let old = format!(
+            "server {{ location / {{ proxy_pass http://app; }} location /a {{ proxy_pass http://app;
+             {restriction}
+             }} }}"
+        );
+        let Some(status) = status else {
+            assert!(super::try_import(&[("old", &old)]).0.is_err());
+            continue;
+        };
+        let case = Case::of(&old);
+        case.expect(&format!("/a => {status}\n/b => app"));
+        assert!(case.listed("Missing").contains(&2), "{}", case.all());
+        case.has("# Incomplete: see the report");
+    }
+}
+
+#[test]
+fn files_and_fastcgi_are_missing_and_do_not_fall_to_another_location() {
+    let case = Case::of(
+        r"server { sendfile on;
+            location / { try_files $uri @app; }
+            location @app { proxy_pass http://app; }
+            location /static/ { root /srv; }
+            location ~ \.php$ { fastcgi_pass unix:/run/php.sock; }
+            brand_new on;
+        }",
+    );
+    case.expect("/a => app\n/static/a => 404\n/a.php => 503");
+    assert_eq!((case.listed("Not needed"), case.listed("Missing")), (vec![1], vec![2, 4, 5, 6]));
+}
+
+#[test]
+fn includes_are_followed_in_a_copy_of_the_directory_and_sites_get_their_own_files() {
+    let case = Case::of_files(&[
+        ("nginx.conf", "events {} http { include /etc/nginx/sites-enabled/*; }"),
+        ("sites-enabled/a", "server { server_name a.test; include pass; }"),
+        ("sites-enabled/b", "server { server_name b.test; return 204; }"),
+        ("pass", "location / { proxy_pass http://app; }"),
+    ]);
+    case.expect("http://a.test/ => app\nhttp://b.test/ => 204");
+    let (main, sites) = case.imported.split();
+    assert!(main.contains("include = [\"sites/*.toml\"]") && !main.contains("[[site]]"));
+    let names: Vec<_> = sites.iter().map(|(path, _)| path.to_str().unwrap()).collect();
+    assert_eq!(names, ["sites/b.test.toml", "sites/a.test.toml"]);
+}
+
+#[test]
+fn stream_becomes_a_tcp_listener_with_sites_by_name() {
+    let case = Case::of(
+        "stream { map $ssl_preread_server_name $to { a.test a:443; default b:443; }
+            server { listen 443; ssl_preread on; allow 10.0.0.0/8; deny all; proxy_pass $to; } }",
+    );
+    case.expect(
+        "http://a.test/ from=10.0.0.1 => a-443
+         http://c.test/ from=10.0.0.1 => b-443
+         http://a.test/ => 403",
+    );
+}
