@@ -180,7 +180,10 @@ impl PrintedSections {
         let mut printed = PrintedSections::default();
         for (at, section) in sections.iter().enumerate() {
             printed.line(at, None, "");
-            for comment in report.map(|it| section.all_comments(it)).unwrap_or_default() {
+            for comment in report
+                .map(|it| section.all_comments(it))
+                .unwrap_or_default()
+            {
                 printed.line(at, None, format_args!("# {comment}"));
             }
             printed.line(at, None, section.kind.header());
@@ -199,8 +202,8 @@ impl PrintedSections {
         let all = keys.0.iter().enumerate();
         let items: Vec<_> = all.filter(|(_, key)| key.name == name).collect();
         let (first, key) = items[0];
-let values: Vec<&str> = items.iter().map(|(_, it)| &*it.value).collect();
-let line = format!("{name} = [{}]", values.join(", "));
+        let values: Vec<&str> = items.iter().map(|(_, it)| &*it.value).collect();
+        let line = format!("{name} = [{}]", values.join(", "));
         if key.item.is_none() {
             self.line(section, Some(first), format_args!("{name} = {}", key.value));
         } else if items.len() == 1 || joins_items && line.len() <= 100 {

@@ -98,7 +98,9 @@ fn read_named(path: &Path) -> Result<String, String> {
 pub(crate) fn check_certificate(certificate: &Path, key: &Path) -> Result<Vec<Box<str>>, String> {
     let (chain, key) = (read_named(certificate)?, read_named(key)?);
     let parsed = Certificate::from_pem(chain.as_bytes(), key.as_bytes());
-    parsed.map(|it| it.names).map_err(|error| format!("{}: {error}", certificate.display()))
+    parsed
+        .map(|it| it.names)
+        .map_err(|error| format!("{}: {error}", certificate.display()))
 }
 
 /// Checks a file with certificate authorities as `weir check` does.

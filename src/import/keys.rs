@@ -297,7 +297,8 @@ pub(crate) fn backend_tls_files(
     }
     if let Some((chain, key)) = certificate {
         match files::check_certificate(chain, key) {
-            Ok(_) => { keys.set_text("tls.cert_file", &chain.to_string_lossy(), from);
+            Ok(_) => {
+                keys.set_text("tls.cert_file", &chain.to_string_lossy(), from);
                 keys.set_text("tls.key_file", &key.to_string_lossy(), from);
             }
             Err(error) => report.missing(from, format!("{error}; add tls.cert_file to the group")),

@@ -23,8 +23,8 @@ pub(crate) struct Translation {
     /// The names of the groups by their old name and content.
     known_groups: HashMap<String, String>,
     certificate_names: UniqueNames,
-known_certificates: HashMap<PathBuf, String>,
-certified_hosts: HashSet<Box<str>>,
+    known_certificates: HashMap<PathBuf, String>,
+    certified_hosts: HashSet<Box<str>>,
 }
 
 /// What the old configuration tells about its logs.
@@ -49,8 +49,8 @@ pub(crate) struct ImportedFrontend {
     /// The keys of the listener, without its name and protocol.
     pub(crate) keys: TomlKeys,
     /// The name of the certificate for hosts to which none is made out.
-pub(crate) default_certificate: Option<String>,
-/// The servers that are chosen by host. Of two with the same host the first gets it.
+    pub(crate) default_certificate: Option<String>,
+    /// The servers that are chosen by host. Of two with the same host the first gets it.
     pub(crate) servers: Vec<Rc<VirtualServer>>,
     /// The server for all other hosts.
     pub(crate) fallback: Rc<VirtualServer>,
@@ -63,6 +63,7 @@ impl ImportedFrontend {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct VirtualServer {
     pub(crate) name: String,
     pub(crate) hosts: Vec<Pattern>,
@@ -87,7 +88,13 @@ impl Translation {
 
     /// Adds a certificate by the paths of its files, and returns its name; `None` if weir cannot use
     /// the files.
-    pub(crate) fn certificate(&mut self, chain: &Path, key: &Path, from: DirectiveId, report: &ImportReport) -> Option<String> {
+    pub(crate) fn certificate(
+        &mut self,
+        chain: &Path,
+        key: &Path,
+        from: DirectiveId,
+        report: &ImportReport,
+    ) -> Option<String> {
         report.carried(from);
         if let Some(name) = self.known_certificates.get(chain) {
             return Some(name.clone());
@@ -97,23 +104,30 @@ impl Translation {
             report.missing(from, format!("{error}; {fix}"));
         });
         let hosts = hosts.ok()?;
-        let name = self.certificate_names.claim(hosts.first().map_or("", |it| it));
+        let name = self
+            .certificate_names
+            .claim(hosts.first().map_or("", |it| it));
         self.certified_hosts.extend(hosts);
-        self.known_certificates.insert(chain.to_owned(), name.clone());
+        self.known_certificates
+            .insert(chain.to_owned(), name.clone());
         let mut keys = TomlKeys::default();
         keys.set_text("name", &name, from);
         keys.set_text("cert_file", &chain.to_string_lossy(), from);
         if key != chain {
             keys.set_text("key_file", &key.to_string_lossy(), from);
         }
-        self.settings.push(TomlSection::new(SectionKind::Certificate, keys, from));
+        self.settings
+            .push(TomlSection::new(SectionKind::Certificate, keys, from));
         Some(name)
     }
 
     /// Reports whether one of the certificates is made out to a host.
     pub(crate) fn is_certified(&self, host: &str) -> bool {
-        let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        self.certified_hosts.contains(host) || wildcard.is_some_and(|it| self.certified_hosts.contains(&*it))
+        let wildcard = host
+            .split_once('.')
+            .map(|(_, parent)| format!("*.{parent}"));
+        self.certified_hosts.contains(host)
+            || wildcard.is_some_and(|it| self.certified_hosts.contains(&*it))
     }
 
     /// Adds a group unless it exists, and returns its name.

@@ -46,10 +46,13 @@ const METHODS: &str = "GET HEAD POST PUT DELETE OPTIONS PATCH TRACE TRACK CONNEC
 pub(crate) const LIST_MAX: usize = 4096;
 
 impl Attribute {
-/// Returns how many patterns fit into one test. Those of a header become one expression.
-fn patterns_max(&self) -> usize {
- match self { Attribute::Header(_) | Attribute::Query(_) => 100, _ => LIST_MAX }
-}
+    /// Returns how many patterns fit into one test. Those of a header become one expression.
+    fn patterns_max(&self) -> usize {
+        match self {
+            Attribute::Header(_) | Attribute::Query(_) => 100,
+            _ => LIST_MAX,
+        }
+    }
 
     /// Whether a request has one value at most. Headers and parameters can be repeated.
     pub(crate) fn is_single(&self) -> bool {
@@ -151,8 +154,11 @@ impl Predicate {
             _ => {}
         }
         Predicate::any(patterns.chunks(attribute.patterns_max()).map(|patterns| {
- Predicate::Test(Rc::new(Criterion { attribute: attribute.clone(), patterns: patterns.to_vec() }))
-}))
+            Predicate::Test(Rc::new(Criterion {
+                attribute: attribute.clone(),
+                patterns: patterns.to_vec(),
+            }))
+        }))
     }
 
     pub(crate) fn path(pattern: Pattern) -> Predicate {
@@ -216,7 +222,9 @@ impl Predicate {
                 (Some(true), ..) => return part,
                 (Some(false), ..) => {}
                 (_, Some(Predicate::Test(last)), Predicate::Test(next))
-                    if last.attribute == next.attribute && last.patterns.len() + next.patterns.len() <= next.attribute.patterns_max() =>
+                    if last.attribute == next.attribute
+                        && last.patterns.len() + next.patterns.len()
+                            <= next.attribute.patterns_max() =>
                 {
                     let patterns = &mut Rc::make_mut(last).patterns;
                     patterns.extend(next.patterns.iter().cloned());

@@ -109,7 +109,7 @@ fn mend(
                     || is_among(key.name, CONDITIONS) && key.name != refused && !refused.is_empty()
             });
             section.keys.extend(&answer(CLOSED, from));
-            
+
             remove_inner(sections, at);
         }
         Remedy::RemoveSection => {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use crate::directive::Directive;
 
 /// The position of a directive in the report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Hash)]
 pub(crate) struct DirectiveId(usize);
 
 /// What became of a directive. If its parts fare differently, the last of these counts.
@@ -114,10 +114,10 @@ impl ImportReport {
     }
 
     pub(crate) fn is_missing(&self, id: DirectiveId) -> bool {
- self.directives.borrow()[id.0].fidelity == Some(Fidelity::Missing)
-}
+        self.directives.borrow()[id.0].fidelity == Some(Fidelity::Missing)
+    }
 
-/// Returns the file and line of a directive.
+    /// Returns the file and line of a directive.
     pub(crate) fn place(&self, id: DirectiveId) -> String {
         let directive = &self.directives.borrow()[id.0];
         printable(&format!("{}:{}", directive.file, directive.line))

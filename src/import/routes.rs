@@ -338,10 +338,14 @@ impl<'a> RouteWalk<'a> {
                     passes: wanted,
                 };
                 // Each pattern is compared with each of those that the route has.
-let known = partial.route.tests.iter().map(|it| it.criterion.patterns.len());
-let work = criterion.patterns.len() * (1 + known.sum::<usize>()) / 8;
-*self.steps = self.steps.checked_sub(work)?;
-let decided = self.facts.decide(criterion);
+                let known = partial
+                    .route
+                    .tests
+                    .iter()
+                    .map(|it| it.criterion.patterns.len());
+                let work = criterion.patterns.len() * (1 + known.sum::<usize>()) / 8;
+                *self.steps = self.steps.checked_sub(work)?;
+                let decided = self.facts.decide(criterion);
                 return Some(match decided.or_else(|| partial.decide(criterion)) {
                     Some(value) => constant(value == wanted),
                     None => vec![vec![test()]],
@@ -515,7 +519,12 @@ impl FlatRoute {
             if test.passes {
                 for (name, value) in values {
                     let item = Some(value.clone());
-keys.0.push(TomlKey { name, value, item, from: self.from });
+                    keys.0.push(TomlKey {
+                        name,
+                        value,
+                        item,
+                        from: self.from,
+                    });
                 }
                 continue;
             }

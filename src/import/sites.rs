@@ -50,7 +50,7 @@ struct ImportedSite {
 }
 
 struct SiteAssembly<'a> {
-translation: &'a Translation,
+    translation: &'a Translation,
     report: &'a ImportReport,
     steps: usize,
     site_names: UniqueNames,
@@ -58,7 +58,8 @@ translation: &'a Translation,
 
 /// Returns all sections of the new configuration.
 pub(crate) fn sections(translation: &Translation, report: &ImportReport) -> Vec<TomlSection> {
-    let mut assembly = SiteAssembly { translation,
+    let mut assembly = SiteAssembly {
+        translation,
         report,
         steps: STEPS_MAX,
         site_names: UniqueNames::default(),
@@ -150,12 +151,15 @@ impl SiteAssembly<'_> {
             routes.remove(routes.len() - 2);
         }
         let mut keys = server.keys.clone();
-        keys.0.retain(|key| facts.is_tls || !frontend.is_tcp && !key.name.starts_with("tls."));
+        keys.0
+            .retain(|key| facts.is_tls || !frontend.is_tcp && !key.name.starts_with("tls."));
         // Otherwise weir would not serve the site over TLS.
-if let Some(name) = &frontend.default_certificate && host.is_some_and(|it| !self.translation.is_certified(&it.text())) {
- keys.set_text("certificate", name, frontend.from);
-}
-let mut fingerprint = format!("{:?}{}", server.from, keys.fingerprint());
+        if let Some(name) = &frontend.default_certificate
+            && host.is_some_and(|it| !self.translation.is_certified(&it.text()))
+        {
+            keys.set_text("certificate", name, frontend.from);
+        }
+        let mut fingerprint = format!("{:?}{}", server.from, keys.fingerprint());
         for route in &routes {
             fingerprint += &(route.conditions().fingerprint() + &route.keys.fingerprint() + "\n");
         }
@@ -271,7 +275,7 @@ let mut fingerprint = format!("{:?}{}", server.from, keys.fingerprint());
             if let Some(keys) = self.relay_keys(&site.routes).or(refusing) {
                 let mut head = self.head(site);
                 head.keys.extend(&site.keys);
-head.keys.extend(&keys);
+                head.keys.extend(&keys);
                 sections.push(head);
             }
         }
@@ -335,14 +339,14 @@ fn owners(frontend: &ImportedFrontend) -> Vec<(Pattern, &Rc<VirtualServer>)> {
         .filter(|(it, _)| matches!(it, Pattern::Suffix(_)))
         .cloned()
         .collect();
-    for server in frontend.servers.iter().chain([&frontend.fallback]) {
+    for server in [&frontend.fallback].into_iter().chain(&frontend.servers) {
         let mut tested = Vec::new();
         collect_hosts(&server.rules, &mut HashSet::new(), &mut tested);
         for host in tested {
             let covering = wildcards.iter().filter(|(it, _)| it.covers(&host));
             let longest = covering.max_by_key(|(it, _)| it.text().len());
             let owner = longest.map_or(&frontend.fallback, |(_, owner)| owner);
-            if Rc::ptr_eq(owner, server) && seen.insert(host.text()) {
+            if owner.from == server.from && seen.insert(host.text()) {
                 owners.push((host, server));
             }
         }

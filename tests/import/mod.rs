@@ -19,7 +19,9 @@ struct Running(Child);
 impl Running {
     fn start(command: &mut Command, port: &Port) -> Running {
         let running = Running(command.stdin(Stdio::null()).spawn().unwrap());
-        eventually("the proxy listens", || TcpStream::connect(port.address()).is_ok());
+        eventually("the proxy listens", || {
+            TcpStream::connect(port.address()).is_ok()
+        });
         running
     }
 }
@@ -41,7 +43,10 @@ fn backend(name: &'static str) -> Upstream {
 
 /// Returns the exit code and the output of `weir import`.
 fn import(old: &Path, arguments: &[&str]) -> (i32, String) {
-    let output = run_any(WEIR, &[&["import", old.to_str().unwrap()], arguments].concat());
+    let output = run_any(
+        WEIR,
+        &[&["import", old.to_str().unwrap()], arguments].concat(),
+    );
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)
 }
@@ -56,23 +61,41 @@ fn move_from(old: &Path, port: &Port, listener: &str, difference: &str) {
     run(WEIR, &["check", &new]);
 
     let beside = Port::fresh();
-    let listen = format!("listen = [{{ listener = {listener:?}, address = \"{}\" }}]", beside.address());
+    let listen = format!(
+        "listen = [{{ listener = {listener:?}, address = \"{}\" }}]",
+        beside.address()
+    );
     let text = fs::read_to_string(&new).unwrap();
     fs::write(&new, format!("workers = 1\n{listen}\n{text}")).unwrap();
     let _weir = Running::start(Command::new(WEIR).args(["run", "-c", &new]), &beside);
     fs::write(path("requests"), REQUESTS).unwrap();
     let (url, list) = (format!("http://{}", port.address()), path("requests"));
     let options = ["--config", &new, "--host", "a.test", "--rate", "1000"];
-    let (code, text) = import(old, &[&["--compare", &url, "--requests", &list], &options[..]].concat());
+    let (code, text) = import(
+        old,
+        &[&["--compare", &url, "--requests", &list], &options[..]].concat(),
+    );
     let (answers, _) = text.split_once("\n\n").unwrap();
     assert_eq!((code, answers.lines().count()), (1, 3), "{text}");
-    assert!(answers.contains(difference) && answers.contains("/files/a"), "{text}");
+    assert!(
+        answers.contains(difference) && answers.contains("/files/a"),
+        "{text}"
+    );
     assert!(!text.contains("x-backend"), "{text}");
 
     let log = path("access.log");
-    eventually("all requests are logged", || fs::read_to_string(&log).unwrap().matches("HTTP/1.1").count() == 7);
+    eventually("all requests are logged", || {
+        fs::read_to_string(&log)
+            .unwrap()
+            .matches("HTTP/1.1")
+            .count()
+            == 7
+    });
     let (code, text) = import(old, &["--log", &log, "--config", &new]);
-    assert!(code == 1 && text.contains("6 the same, 1 different"), "{text}");
+    assert!(
+        code == 1 && text.contains("6 the same, 1 different"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -101,9 +124,17 @@ fn imported_nginx_answers_like_the_real_one_except_for_what_is_reported() {
     let file = directory.path().join("nginx.conf");
     fs::write(&file, text).unwrap();
     let mut command = Command::new("/usr/sbin/nginx");
-    let _nginx = Running::start(command.arg("-c").arg(&file).arg("-p").arg(directory.path()), &port);
+    let _nginx = Running::start(
+        command.arg("-c").arg(&file).arg("-p").arg(directory.path()),
+        &port,
+    );
     let listener = format!("http-{}", address.port());
-    move_from(&file, &port, &listener, "status 200 at the old proxy, 404 at weir");
+    move_from(
+        &file,
+        &port,
+        &listener,
+        "status 200 at the old proxy, 404 at weir",
+    );
 }
 
 #[test]
@@ -143,5 +174,10 @@ fn imported_haproxy_answers_like_the_real_one_except_for_what_is_reported() {
     let log = fs::File::create(directory.path().join("access.log")).unwrap();
     let mut command = Command::new("/usr/sbin/haproxy");
     let _haproxy = Running::start(command.arg("-db").arg("-f").arg(&file).stdout(log), &port);
-    move_from(&file, &port, "web", "status 200 at the old proxy, 403 at weir");
+    move_from(
+        &file,
+        &port,
+        "web",
+        "status 200 at the old proxy, 403 at weir",
+    );
 }

@@ -470,7 +470,17 @@ impl<'a, 'f> AclReader<'a, 'f> {
         by_site.or_else(|| method.test(&Attribute::Header("host".to_owned()), values))
     }
 
-    /// Returns the test for the host followed by the path.
+    /// Returns the test for the name in a TLS handshake that is relayed.
+fn server_names(&self, method: MatchMethod<'_>, values: &[String], from: DirectiveId) -> Option<Predicate> {
+ names(Attribute::Host, method, values).or_else(|| {
+  let domains = values.iter().filter(|_| is_among(method.name, "end dom")).flat_map(|it| [Pattern::host(it), Pattern::host(&format!("*.{it}"))]);
+  let domains: Vec<Pattern> = domains.collect::<Option<_>>()?;
+  self.file.report.different(from, "weir matches this domain and the names below it");
+  (!domains.is_empty()).then(|| Predicate::test(Attribute::Host, domains))
+ })
+}
+
+/// Returns the test for the host followed by the path.
     fn base(
         &self,
         method: MatchMethod<'_>,

@@ -61,7 +61,11 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             "expect-proxy" | "set-src" => return self.trust(line, &when, arguments),
             _ => {}
         }
-        let when = without_state(&self.acls, when, line);
+        let mut when = without_state(&self.acls, when, line);
+if self.tests_proxy(line, &when) {
+ report.missing(from, "tests the address of the proxy in front, where weir knows only that of the client");
+ when = Predicate::Unknown;
+}
         let keys = match action {
             "allow" | "accept" if !self.acls.is_response => {
                 return Some(ProxyRule::new(
@@ -70,7 +74,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
                     from,
                 ));
             }
-            _ if is_among(action, "*-header replace-value reqadd rspadd *del rsp*") => {
+            _ if is_among(action, "*-header replace-value reqadd rspadd *del rsprep rspirep") => {
                 let keys = self.headers(line, action, arguments);
                 return Some(ProxyRule::new(
                     when,
@@ -103,7 +107,18 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         Some(ProxyRule::guard(when, RuleEffect::Finish(keys), from))
     }
 
-    /// Whether the last condition tests only counters of stick tables, beside the request.
+    /// Whether a rule tests the source before HAProxy has replaced it by the address of the client.
+fn tests_proxy(&self, line: &Directive, when: &Predicate) -> bool {
+ let mut tests_source = false;
+ when.each_test(&mut |test| tests_source |= test.attribute == Attribute::Client);
+ let is_first = line.word(1) == "connection";
+ tests_source && self.acls.proxy.all("bind tcp-request:* http-request:set-src").iter().any(|it| {
+   let is_later = it.id > line.id || it.name() == "http-request" && line.name() == "tcp-request";
+   is_first && it.has("accept-proxy") || is_later && it.has("set-src") || is_first && it.has("expect-proxy")
+ })
+}
+
+/// Whether the last condition tests only counters of stick tables, beside the request.
     fn counts(&self) -> bool {
         let mut tests = self.acls.stateful.iter();
         tests.len() > 0 && tests.all(|it| matches!(it, StatefulTest::Exceeds { .. }))

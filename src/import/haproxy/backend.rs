@@ -11,7 +11,6 @@ use crate::report::is_among;
 const TIMES: [(&str, &str); 4] = [
     ("inter", "check.interval"),
     ("fastinter", "check.interval_fast"),
-    
     ("slowstart", "check.slow_start"),
     ("agent-inter", "agent.interval"),
 ];

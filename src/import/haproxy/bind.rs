@@ -23,8 +23,9 @@ pub(super) struct BoundPort {
     pub(super) port: u16,
     addresses: TomlKeys,
     keys: TomlKeys,
- certificate: Option<String>,
- from: DirectiveId, }
+    certificate: Option<String>,
+    from: DirectiveId,
+}
 
 pub(super) fn read(
     file: &HaproxyFile<'_>,
@@ -39,12 +40,14 @@ pub(super) fn read(
         let at = if line.name() == "bind" { 1 } else { 2 };
         file.report.carried(line.id);
         let mut certificates = Vec::new();
-let Some(mut keys) = options(file, line, at + 1, &mut certificates) else {
+        let Some(mut keys) = options(file, line, at + 1, &mut certificates) else {
             continue;
         };
         connection_keys(proxy, is_tcp, &mut keys);
-let added = certificates.iter().map(|(chain, key)| translation.certificate(chain, key, line.id, file.report));
-let names: Vec<String> = added.flatten().collect();
+        let added = certificates
+            .iter()
+            .map(|(chain, key)| translation.certificate(chain, key, line.id, file.report));
+        let names: Vec<String> = added.flatten().collect();
         for text in line.word(at).split(',').filter(|it| !it.is_empty()) {
             if text.starts_with("quic") {
                 file.report
@@ -66,7 +69,8 @@ let names: Vec<String> = added.flatten().collect();
                     ports.push(BoundPort {
                         port,
                         addresses: TomlKeys::default(),
-                        keys: keys.clone(), certificate: names.first().cloned(),
+                        keys: keys.clone(),
+                        certificate: names.first().cloned(),
                         from: line.id,
                     });
                     ports.len() - 1
@@ -90,7 +94,10 @@ pub(super) fn add_frontends(
     let has_several = ports.len() > 1;
     for BoundPort {
         port,
-        mut addresses, keys, certificate, from,
+        mut addresses,
+        keys,
+        certificate,
+        from,
     } in ports
     {
         addresses.extend(&keys);
@@ -104,7 +111,8 @@ pub(super) fn add_frontends(
             port,
             is_tcp,
             keys: addresses,
-            default_certificate: certificate, servers: Vec::new(),
+            default_certificate: certificate,
+            servers: Vec::new(),
             fallback: Rc::clone(server),
             from,
         });
@@ -162,7 +170,8 @@ fn addresses(text: &str, is_v6_only: bool) -> Option<Vec<(String, u16)>> {
 fn options(
     file: &HaproxyFile<'_>,
     line: &Directive,
-    start: usize, found: &mut CertificateFiles,
+    start: usize,
+    found: &mut CertificateFiles,
 ) -> Option<TomlKeys> {
     let (from, report, mut keys) = (line.id, file.report, TomlKeys::default());
     let defaults = file
@@ -235,7 +244,9 @@ fn options(
 /// Adds the certificates that `crt` names: a file, a directory, or an entry of a `crt-store`.
 fn certificates(
     file: &HaproxyFile<'_>,
-    name: &str, from: DirectiveId, found: &mut CertificateFiles,
+    name: &str,
+    from: DirectiveId,
+    found: &mut CertificateFiles,
 ) {
     if let Some((store, entry)) = name.strip_prefix('@').and_then(|it| it.split_once('/'))
         && let Some(store) = file.section("crt-store", store)
@@ -281,7 +292,9 @@ fn certificates(
 /// Adds the certificates of a `crt-list`; `None` if it may demand certificates of clients.
 fn certificate_list(
     file: &HaproxyFile<'_>,
-    name: &str, from: DirectiveId, found: &mut CertificateFiles,
+    name: &str,
+    from: DirectiveId,
+    found: &mut CertificateFiles,
 ) -> Option<()> {
     let text = files::read(&file.directory.find(name))
         .ok()

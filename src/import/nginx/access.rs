@@ -80,7 +80,8 @@ pub(super) fn addresses(lists: &[&Directive], scope: &NginxScope<'_>) -> Option<
     let named = &lists[..end.unwrap_or(lists.len())];
     let is_closed = end.is_some_and(|at| lists[at].name() == "deny");
     // In weir, deny goes before allow.
-    let fits = named.len() <= LIST_MAX && named.is_sorted_by_key(|it| it.name() == "allow")
+    let fits = !sees_proxy(scope) && named.len() <= LIST_MAX
+        && named.is_sorted_by_key(|it| it.name() == "allow")
         && named
             .iter()
             .all(|it| Pattern::network(it.word(1)).is_some())
@@ -104,6 +105,36 @@ pub(super) fn addresses(lists: &[&Directive], scope: &NginxScope<'_>) -> Option<
     Some(ProxyRule::change(keys, from))
 }
 
+/// Whether nginx reads a PROXY header, but does not take the address of the client from it.
+fn sees_proxy(scope: &NginxScope<'_>) -> bool {
+ scope.all("listen").iter().any(|it| it.has("proxy_protocol")) && scope.all("set_real_ip_from").is_empty()
+}
+
+/// Returns the keys of a listener for the proxies that may name the client.
+pub(super) fn trusted_proxies(scope: &NginxScope<'_>, is_tcp: bool) -> TomlKeys {
+ let mut keys = TomlKeys::default();
+ let header = scope.setting("real_ip_header");
+ let name = header.map_or("x-real-ip".to_owned(), |it| it.word(1).to_ascii_lowercase());
+ for proxy in scope.all("set_real_ip_from") {
+   let Some(network) = scope.report.read(proxy.id, Pattern::network(proxy.word(1))) else { continue };
+   if is_tcp || name == "proxy_protocol" {
+     keys.push_text("proxy_protocol_from", &network.text(), proxy.id);
+   } else {
+     keys.push_text("trusted_proxies", &network.text(), proxy.id);
+     keys.set_text("client_address_header", &name, header.unwrap_or(proxy).id);
+   }
+ }
+ keys
+}
+
+/// Returns the first `allow` or `deny` with an address in a block, at any depth.
+pub(super) fn first_address_rule(block: &[Directive]) -> Option<&Directive> {
+ block.iter().find_map(|it| {
+   let is_rule = is_among(it.name(), "allow deny") && it.word(1) != "all";
+   is_rule.then_some(it).or_else(|| first_address_rule(&it.block))
+ })
+}
+
 /// Returns the condition under which the first matching directive has the name `verdict`.
 pub(super) fn has_verdict(
     lists: &[&Directive],
@@ -116,7 +147,12 @@ pub(super) fn has_verdict(
             scope.report.carried(directive.id);
             match (directive.word(1), Pattern::network(directive.word(1))) {
                 ("all", _) => Predicate::constant(true),
-                (_, Some(network)) => Predicate::test(Attribute::Client, vec![network]),
+                _ if sees_proxy(scope) => {
+ let text = "tests the address of the proxy in front, and weir that in its PROXY header; see proxy_protocol_from";
+ scope.report.missing(directive.id, text);
+ Predicate::Unknown
+}
+(_, Some(network)) => Predicate::test(Attribute::Client, vec![network]),
                 _ => {
                     scope
                         .report
@@ -166,10 +202,8 @@ fn forward_auth<'a>(
             "" => request.word(1).to_owned(),
             path => format!("{path}{}", &request.word(1)[pattern_of(location).1.len()..]),
         };
-        Some(format!(
-            "{scheme}://{}{path}",
-            proxy::first_address(import, host)
-        ))
+        let address = proxy::with_port(proxy::first_address(import, host), 80);
+Some(format!("{scheme}://{address}{path}"))
     });
     let Some(url) = url else {
         let text = format!(

@@ -496,7 +496,7 @@ impl<'a> ServerRules<'a, '_> {
             let root = scope.all("root alias");
             for directive in root.iter().chain(&scope.all("index")).chain(&files) {
                 scope.report.missing(directive.id, NO_FILES);
-cause = directive.id;
+                cause = directive.id;
             }
             if root.is_empty() && place.location().is_some() {
                 scope.report.missing(from, NO_FILES);

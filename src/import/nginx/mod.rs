@@ -50,6 +50,23 @@ struct NginxServer {
     server: Rc<VirtualServer>,
     /// The condition for its names that are regular expressions.
     other_names: Predicate,
+/// The keys for the proxies that it believes.
+trust: TomlKeys,
+/// A directive that depends on the address of the client.
+address_rule: Option<DirectiveId>,
+}
+
+impl NginxServer {
+/// Returns the server for a listener with these keys. It is closed if the listener would take the
+/// address for its access rules from others than it did.
+fn on(&self, listener: &TomlKeys, report: &ImportReport) -> Rc<VirtualServer> {
+ let names = ["trusted_proxies", "client_address_header"];
+ let differs = names.iter().any(|it| listener.named(it) != self.trust.named(it));
+ let Some(from) = self.address_rule.filter(|_| differs) else { return Rc::clone(&self.server) };
+ let text = format!("the servers of a listener must agree on set_real_ip_from, so this one answers {FORBIDDEN}");
+ report.missing(from, text);
+ Rc::new(VirtualServer { rules: [ProxyRule::refuse(Predicate::constant(true), FORBIDDEN, from)].into(), ..(*self.server).clone() })
+}
 }
 
 /// Translates a main file, or one that has only what belongs in `http`.
@@ -130,7 +147,7 @@ impl<'a> NginxImport<'a> {
             }
             self.access_log(&server.server, &scope);
         }
-        self.add_frontends(addresses, is_tcp);
+        self.add_frontends(addresses, is_tcp, report);
     }
 
     fn server(
@@ -172,7 +189,10 @@ impl<'a> NginxImport<'a> {
         let own_name = if hosts.is_empty() { "{host}" } else { &name };
         scope.set("server_name", &Predicate::constant(true), fixed(own_name));
         let mut keys = self.certificates(&scope);
-let rules = if !self.site_tls(&scope, &mut keys) {
+let trust = access::trusted_proxies(&scope, is_tcp);
+let inherited = scope.all("allow deny").into_iter().find(|it| it.word(1) != "all");
+let address_rule = inherited.or_else(|| access::first_address_rule(&block.block)).map(|it| it.id);
+        let rules = if !self.site_tls(&scope, &mut keys) {
             vec![ProxyRule::refuse(
                 Predicate::constant(true),
                 FORBIDDEN,
@@ -191,26 +211,28 @@ let rules = if !self.site_tls(&scope, &mut keys) {
                 rules: rules.into(),
                 from: block.id,
             }),
-            other_names: Predicate::any(other_names),
+            other_names: Predicate::any(other_names), trust, address_rule,
         }
     }
 
     /// Adds the certificates of a server, and returns the key that names its only one. Among several,
-/// weir chooses by itself.
-fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
- let (chains, mut keys) = (scope.all("ssl_certificate"), TomlKeys::default());
- for (chain, key) in chains.iter().zip(scope.all("ssl_certificate_key")) {
-   let paths = [chain, key].map(|it| self.directory.find(it.word(1)));
-   let name = self.translation.certificate(&paths[0], &paths[1], chain.id, scope.report);
-   scope.report.carried(key.id);
-   if let Some(name) = name.filter(|_| chains.len() == 1) {
-     keys.set_text("certificate", &name, chain.id);
-   }
- }
- keys
-}
+    /// weir chooses by itself.
+    fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
+        let (chains, mut keys) = (scope.all("ssl_certificate"), TomlKeys::default());
+        for (chain, key) in chains.iter().zip(scope.all("ssl_certificate_key")) {
+            let paths = [chain, key].map(|it| self.directory.find(it.word(1)));
+            let name = self
+                .translation
+                .certificate(&paths[0], &paths[1], chain.id, scope.report);
+            scope.report.carried(key.id);
+            if let Some(name) = name.filter(|_| chains.len() == 1) {
+                keys.set_text("certificate", &name, chain.id);
+            }
+        }
+        keys
+    }
 
-/// Adds the keys for certificates of clients. Returns false if they cannot be verified.
+    /// Adds the keys for certificates of clients. Returns false if they cannot be verified.
     fn site_tls(&self, scope: &NginxScope<'a>, keys: &mut TomlKeys) -> bool {
         let Some(verify) = scope.enabled("ssl_verify_client") else {
             return true;
@@ -259,7 +281,8 @@ fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
     }
 
     /// Adds a server to the address of a `listen` directive, or of the server itself if it has none.
-    fn listen( &self,
+    fn listen(
+        &self,
         listen: &Directive,
         server: &Rc<NginxServer>,
         scope: &NginxScope<'a>,
@@ -318,7 +341,7 @@ fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
     }
 
     /// Adds a frontend for each address; those that differ in nothing else share one.
-    fn add_frontends(&mut self, addresses: Vec<ListenAddress>, is_tcp: bool) {
+    fn add_frontends(&mut self, addresses: Vec<ListenAddress>, is_tcp: bool, report: &ImportReport) {
         let mut positions = HashMap::new();
         for ListenAddress {
             port,
@@ -329,7 +352,7 @@ fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
             ..
         } in addresses
         {
-            let default = &default.unwrap_or_else(|| Rc::clone(&servers[0])).server;
+            let default = &default.as_ref().unwrap_or(&servers[0]).on(&keys, report);
             let (own, others): (Vec<_>, Vec<_>) =
                 keys.0.drain(..).partition(|it| it.name == "address");
             let ids: Vec<_> = servers.iter().map(|it| it.server.from).collect();
@@ -347,14 +370,22 @@ fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
             }
             keys.0 = [own, others].concat();
             if is_tcp {
-                keys.0.extend(default.keys.0.iter().filter(|it| it.name != "certificate").cloned());
+                keys.0.extend(
+                    default
+                        .keys
+                        .0
+                        .iter()
+                        .filter(|it| it.name != "certificate")
+                        .cloned(),
+                );
             }
             let kind = match (is_tcp, keys.has("tls.min_version")) {
                 (true, _) => "tcp",
                 (_, true) => "https",
                 _ => "http",
             };
-            frontends.push(ImportedFrontend {
+            let served: Vec<_> = servers.iter().map(|it| (&it.other_names, it.on(&keys, report))).collect();
+frontends.push(ImportedFrontend {
                 name: match port {
                     80 | 443 => kind.to_owned(),
                     port => format!("{kind}-{port}"),
@@ -362,8 +393,8 @@ fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
                 port,
                 is_tcp,
                 keys,
-                default_certificate: None, fallback: fallback(&servers, default),
-                servers: servers.iter().map(|it| Rc::clone(&it.server)).collect(),
+                default_certificate: None,
+                fallback: fallback(&served, default), servers: served.into_iter().map(|(_, it)| it).collect(),
                 from,
             });
         }
@@ -372,17 +403,17 @@ fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
 
 /// Returns the server for the hosts that none has by name: it tries the regular expressions, and
 /// then is the default server.
-fn fallback(servers: &[Rc<NginxServer>], default: &Rc<VirtualServer>) -> Rc<VirtualServer> {
+fn fallback(servers: &[(&Predicate, Rc<VirtualServer>)], default: &Rc<VirtualServer>) -> Rc<VirtualServer> {
     let by_expression = servers
         .iter()
-        .filter(|it| it.other_names.value() != Some(false));
+        .filter(|(names, _)| names.value() != Some(false));
     let mut rules: Vec<ProxyRule> = by_expression
-        .map(|it| {
-            let (when, from) = (it.other_names.clone(), it.server.from);
+        .map(|(names, server)| { let (when, from) = ((*names).clone(), server.from);
             // Only a site with names can demand certificates of its own.
-            let authorities = |server: &VirtualServer| server.keys.find("tls.client_auth.ca_file").cloned();
-if authorities(&it.server).is_none_or(|own| Some(own) == authorities(default)) {
-                ProxyRule::guard(when, RuleEffect::Enter(Rc::clone(&it.server.rules)), from)
+            let authorities =
+                |server: &VirtualServer| server.keys.find("tls.client_auth.ca_file").cloned();
+            if authorities(server).is_none_or(|own| Some(own) == authorities(default)) {
+                ProxyRule::guard(when, RuleEffect::Enter(Rc::clone(&server.rules)), from)
             } else {
                 ProxyRule::guard(
                     Predicate::all([when, Predicate::Unknown]),
@@ -397,11 +428,7 @@ if authorities(&it.server).is_none_or(|own| Some(own) == authorities(default)) {
     }
     rules.extend(default.rules.iter().cloned());
     Rc::new(VirtualServer {
-        name: default.name.clone(),
-        hosts: Vec::new(),
-        keys: default.keys.clone(),
-        rules: rules.into(),
-        from: default.from,
+        rules: rules.into(), ..(**default).clone()
     })
 }
 
@@ -462,9 +489,12 @@ fn listener_keys(listen: &Directive, scope: &NginxScope<'_>, is_tcp: bool) -> To
     } else if !is_tcp && (listen.has("http2") || scope.enabled("http2").is_some()) {
         keys.set("http2", "{}", listen.id);
     }
-    if listen.has("proxy_protocol") {
-        keys::expect_proxy_protocol(&mut keys, listen.id);
-    }
+    keys.extend(&access::trusted_proxies(scope, is_tcp));
+if !listen.has("proxy_protocol") {
+ keys.0.retain(|key| key.name != "proxy_protocol_from");
+} else if !keys.has("proxy_protocol_from") {
+ keys::expect_proxy_protocol(&mut keys, listen.id);
+}
     if let Some(number) = scope.setting("keepalive_requests") {
         keys.set(
             "limits.requests_per_connection",
@@ -480,15 +510,6 @@ fn listener_keys(listen: &Directive, scope: &NginxScope<'_>, is_tcp: bool) -> To
             buffers.id,
         );
         keys.set("limits.target_bytes", size(each), buffers.id);
-    }
-    let header = scope.setting("real_ip_header");
-    let name = header.map_or("x-real-ip".to_owned(), |it| it.word(1).to_ascii_lowercase());
-    for proxy in scope.all("set_real_ip_from") {
-        let network = report.read(proxy.id, Pattern::network(proxy.word(1)));
-        if let Some(network) = network.filter(|_| name != "proxy_protocol" && !is_tcp) {
-            keys.push_text("trusted_proxies", &network.text(), proxy.id);
-            keys.set_text("client_address_header", &name, header.unwrap_or(proxy).id);
-        }
     }
     keys
 }

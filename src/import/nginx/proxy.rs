@@ -325,7 +325,7 @@ pub(super) fn first_address<'t>(import: &NginxImport<'t>, host: &'t str) -> &'t 
     server.map_or(host, |it| it.word(1))
 }
 
-fn with_port(address: &str, port: u16) -> String {
+pub(super) fn with_port(address: &str, port: u16) -> String {
     if address.contains(':') && !address.ends_with(']') {
         address.to_owned()
     } else {

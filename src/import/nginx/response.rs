@@ -178,11 +178,16 @@ fn error_pages<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> TomlKe
         let root = location.and_then(|it| it.children("root").next());
         let root = root.or_else(|| place.server().children("root").next());
         let path = root.map(|it| import.directory.find(&format!("{}{target}", it.word(1))));
-        if path.as_ref().is_some_and(|it| it.ends_with("html/50x.html") && !it.starts_with("/var") && !it.exists()) {
- scope.report.not_needed(directive.id, "weir has short pages of its own, as the package of nginx has");
- continue;
-}
-let is_usable = |path: &_| files::read(path).is_ok_and(|it| it.len() <= PAGE_BYTES_MAX);
+        if path.as_ref().is_some_and(|it| {
+            it.ends_with("html/50x.html") && !it.starts_with("/var") && !it.exists()
+        }) {
+            scope.report.not_needed(
+                directive.id,
+                "weir has short pages of its own, as the package of nginx has",
+            );
+            continue;
+        }
+        let is_usable = |path: &_| files::read(path).is_ok_and(|it| it.len() <= PAGE_BYTES_MAX);
         let statuses: Option<Vec<u16>> = statuses.iter().map(|it| it.parse().ok()).collect();
         let (Some(path), Some(statuses)) = (path.filter(|it| is_usable(it.as_path())), statuses)
         else {

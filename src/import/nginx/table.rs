@@ -6,7 +6,8 @@ use crate::report::FixedEntry;
 /// Directives that may keep requests out, and have no counterpart. Their locations are closed.
 pub(super) const GUARDS: &str = "(unread) auth_* *_auth *_auth_* access_by_* rewrite_by_* \
     server_rewrite_by_* js_access secure_link* modsecurity* SecRules* *_waf* app_protect_enable \
-    shib_request testcookie oidc_* perl ssl_client_hello_by_* ssl_certificate_by_*";
+    shib_request ssl_reject_handshake \
+    testcookie oidc_* perl ssl_client_hello_by_* ssl_certificate_by_*";
 
 /// Those that match [`GUARDS`], but are translated or keep nothing out.
 pub(super) const NO_GUARDS: &str = "auth_basic auth_basic_user_file auth_request auth_request_set \
@@ -94,8 +95,13 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
         Different,
         "weir does not staple OCSP responses; clients that want one ask the authority",
     ),
-    ("vhost_traffic_status* status_zone", Different, "weir has /metrics and a dashboard in [admin]"),
-("http3* quic_*",
+    (
+        "vhost_traffic_status* status_zone",
+        Different,
+        "weir has /metrics and a dashboard in [admin]",
+    ),
+    (
+        "http3* quic_*",
         Different,
         "weir has no HTTP/3; clients use HTTP/2",
     ),

@@ -66,7 +66,9 @@ fn maps_and_files_of_patterns_are_followed() {
         "http-request deny if { src -f /etc/haproxy/blocked }
          use_backend %[req.hdr(host),lower,map(hosts.map,c)]",
     );
-    let blocked: String = (0..5000).map(|it| format!("10.1.{}.{}\n", it / 256, it % 256)).collect();
+    let blocked: String = (0..5000)
+        .map(|it| format!("10.1.{}.{}\n", it / 256, it % 256))
+        .collect();
     let hosts = "# host backend\nb.test b\nodd.test nothing\n";
     Case::of_files(&[("old", &old), ("blocked", &blocked), ("hosts.map", hosts)]).expect(
         "http://b.test/ => b
@@ -79,16 +81,36 @@ fn maps_and_files_of_patterns_are_followed() {
 #[test]
 fn restriction_that_cannot_be_translated_closes_what_it_may_concern_and_is_reported() {
     for (rule, status) in [
-        ("http-request deny if { path_beg /a } { lua.is_bad -m bool }", 403),
-        ("http-request deny if { path_beg /a } !{ src -f /absent }", 403),
-        ("http-request redirect location /login if { path_beg /a } !{ var(txn.user) -m found }", 403),
-        ("http-request auth if { path_beg /a } !{ http_auth(absent) }", 403),
+        (
+            "http-request deny if { path_beg /a } { lua.is_bad -m bool }",
+            403,
+        ),
+        (
+            "http-request deny if { path_beg /a } !{ src -f /absent }",
+            403,
+        ),
+        (
+            "http-request redirect location /login if { path_beg /a } !{ var(txn.user) -m found }",
+            403,
+        ),
+        (
+            "http-request auth if { path_beg /a } !{ http_auth(absent) }",
+            403,
+        ),
         ("http-request lua.authorize if { path_beg /a }", 503),
-        ("http-request deny if { path /secret }\nhttp-request set-uri %[lua.uri] if { path /a }", 503),
+        (
+            "http-request deny if { path /secret }\nhttp-request set-uri %[lua.uri] if { path /a }",
+            503,
+        ),
     ] {
         let case = Case::of(&with_rules(rule));
         case.expect(&format!("/a => {status}\n/b => a"));
-        assert_eq!(case.listed("Missing"), [4 + rule.lines().count()], "{}", case.all());
+        assert_eq!(
+            case.listed("Missing"),
+            [4 + rule.lines().count()],
+            "{}",
+            case.all()
+        );
     }
 }
 
@@ -97,6 +119,12 @@ fn refusal_by_a_path_that_an_earlier_rule_has_changed_is_not_evaded() {
     let rules = r"http-request replace-path ^/a(.*) \1 if { path_beg /a/ }
         http-request deny if { path /secret }";
     Case::of(&with_rules(rules)).expect("/a/secret => 403\n/secret => 403\n/b => a");
+}
+
+#[test]
+fn rule_for_the_address_of_a_proxy_in_front_is_not_applied_to_the_client() {
+ let rules = "http-request deny unless { src 10.0.0.0/8 }\nhttp-request set-src hdr(x-real-ip)";
+ Case::of(&with_rules(rules)).expect("/ from=10.0.0.1 => 403");
 }
 
 #[test]
@@ -116,14 +144,19 @@ fn secrets_appear_neither_in_the_configuration_nor_in_the_report() {
     let old = with_rules(
         "stats auth admin:hush
          http-request auth realm Inside if { path_beg /a } !{ http_auth(people) }
-         http-request set-header Authorization \"Bearer ${TOKEN}\" if { path /token }
+         http-request set-header Authorization \"Bearer ${PATH}\" if { path /token }
          http-request set-header X-Api-Key hush",
     );
-    let case = Case::of(&format!("{old}userlist people\n user ann insecure-password hush\n"));
+    let case = Case::of(&format!(
+        "{old}userlist people\n user ann insecure-password hush\n"
+    ));
     case.expect("/a => a basic_auth\n/b => a");
-    case.has("users = \"ann:$2y$");
+    case.has("users = \"ann:$2y$\nAuthorization: Bearer ${PATH}");
     let all = case.all();
-    assert!(!all.contains("hush") && !all.contains("from-the-environment"), "{all}");
+    assert!(
+        !all.contains("hush") && !all.contains("/bin"),
+        "{all}"
+    );
 }
 
 pub(super) const BACKEND: &str = r#"global
@@ -135,7 +168,7 @@ listen db
     bind ":${PORT}" accept-proxy
     balance leastconn
     timeout client 30m
-    tcp-request connection reject unless { src 10.0.0.0/8 }
+    tcp-request content reject unless { src 10.0.0.0/8 }
     option httpchk GET "$CHECKED"
     http-check expect rstatus ^2
 .if defined(UNSET)
@@ -180,7 +213,9 @@ fn value_that_weir_refuses_is_reported_at_its_line_and_the_rest_is_kept() {
 
 #[test]
 fn address_is_left_out_if_its_clients_cannot_be_verified() {
-    let case = Case::of(&with_rules("bind :443 ssl crt a.pem ca-file absent.pem verify required"));
+    let case = Case::of(&with_rules(
+        "bind :443 ssl crt a.pem ca-file absent.pem verify required",
+    ));
     assert!(!case.imported.text().contains("0.0.0.0:443"));
     assert_eq!(case.listed("Missing"), [5]);
 }

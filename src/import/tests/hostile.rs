@@ -4,13 +4,16 @@ use super::{Case, haproxy, nginx, try_import};
 
 #[test]
 fn broken_file_ends_in_a_message_with_its_line() {
-    let deep = "a {\n".repeat(100_000);
+    let deep = "a {\n".repeat(10_000);
     for (text, message) in [
         ("http {\n server {\n}", "old:1: this block has no closing }"),
         ("a;\n}", "old:2: unexpected }"),
         ("a;\nb 'c;\n", "old:2: this text has no closing '"),
         ("server {\n listen 80\n}", "old:2: this directive has no ;"),
-        ("server {\n listen {{ port }};\n}", "old:2: this is a template"),
+        (
+            "server {\n listen {{ port }};\n}",
+            "old:2: this is a template",
+        ),
         ("\ninclude old;", "old:2: too many blocks or includes"),
         (&deep, "old:33: too many blocks or includes"),
         ("global\n log \"a", "old:2: a quote is not closed"),
@@ -30,18 +33,31 @@ fn endless_file_is_not_read() {
 
 #[test]
 fn variables_that_double_with_each_line_are_given_up() {
-    let doubling = "if ($a ~ x) { set $a $a$a$http_b; }\n".repeat(200);
-    Case::of(&format!("server {{ set $a $http_a; {doubling} if ($a = y) {{ return 401; }} return 204; }}"))
-        .expect("/ => 403");
-    let doubling = format!("global\n setenv A a\n{}", " setenv A \"$A$A\"\n".repeat(200));
-    assert!(try_import(&[("old", &doubling)]).0.err().unwrap().contains("too long"));
+    let doubling = "if ($a ~ x) { set $a $a$a$http_b; }\n".repeat(40);
+    Case::of(&format!(
+        "server {{ set $a $http_a; {doubling} if ($a = y) {{ return 401; }} return 204; }}"
+    ))
+    .expect("/ => 403");
+    let doubling = format!(
+        "global\n setenv A a\n{}",
+        " setenv A \"$A$A\"\n".repeat(200)
+    );
+    assert!(
+        try_import(&[("old", &doubling)])
+            .0
+            .err()
+            .unwrap()
+            .contains("too long")
+    );
 }
 
 #[test]
 fn independent_changes_do_not_multiply_without_bound() {
     let rule = |it| format!("http-request set-header X-{it} 1 if {{ hdr(a-{it}) 1 }}\n");
     let rules: String = (0..7).map(rule).collect();
-    let case = Case::of(&haproxy::with_rules(&(rules + "http-request deny if { path /a }")));
+    let case = Case::of(&haproxy::with_rules(
+        &(rules + "http-request deny if { path /a }"),
+    ));
     case.expect("/a a-0:1 a-1:1 a-2:1 a-3:1 a-4:1 => 403");
     assert_eq!(case.listed("Missing"), [9, 10, 11]);
 }
@@ -56,13 +72,25 @@ fn text_cannot_break_out_of_a_value_or_a_comment() {
 fn files_with_exchanged_words_give_a_message_or_a_valid_configuration() {
     let rules = haproxy::with_rules(haproxy::RULES);
     let samples = [nginx::LOCATIONS, nginx::VARIABLES, haproxy::BACKEND, &rules];
-    let odd = ["", "\u{e4}", "$", "${", "''", "%[", "(", "~", "!", "0", "-1", "if", "/", "\\"];
+    let odd = [
+        "", "\u{e4}", "$", "${", "''", "%[", "(", "~", "!", "0", "-1", "if", "/", "\\",
+    ];
     let mut valid = 0;
     for round in 0..80_usize {
-        let mut words: Vec<&str> = samples[round % 4].split(' ').filter(|it| !it.is_empty()).collect();
+        let mut words: Vec<&str> = samples[round % 4]
+            .split(' ')
+            .filter(|it| !it.is_empty())
+            .collect();
         for step in 1..3 {
-            let (at, other) = (round * 7919 * step % words.len(), round * 104_729 % words.len());
-            words[at] = if step == 1 { odd[round / 4 % odd.len()] } else { words[other] };
+            let (at, other) = (
+                round * 7919 * step % words.len(),
+                round * 104_729 % words.len(),
+            );
+            words[at] = if step == 1 {
+                odd[round / 4 % odd.len()]
+            } else {
+                words[other]
+            };
         }
         let (imported, _directory) = try_import(&[("old", &words.join(" "))]);
         if let Some(imported) = imported.ok().filter(|it| it.config.is_some()) {

@@ -15,12 +15,17 @@ const SERVERS: &str = "server { server_name a.test; access_log /var/log/a.log;
 fn replayed(case: &Case, name: &str, lines: &[String]) -> Result<(String, bool), String> {
     let path = case.directory.path().join(name);
     fs::write(&path, lines.join("\n")).unwrap();
-    let (config, hints) = (case.imported.config.as_ref().unwrap(), &case.imported.log_hints);
+    let (config, hints) = (
+        case.imported.config.as_ref().unwrap(),
+        &case.imported.log_hints,
+    );
     replay(config, hints, &LogReader::new(&path, None, hints, config))
 }
 
 fn combined(request: &str, status: u16) -> String {
-    format!(r#"10.0.0.7 - - [01/Jan/2026:00:00:00 +0000] "{request} HTTP/1.1" {status} 1 "-" "a b""#)
+    format!(
+        r#"10.0.0.7 - - [01/Jan/2026:00:00:00 +0000] "{request} HTTP/1.1" {status} 1 "-" "a b""#
+    )
 }
 
 #[test]
@@ -49,7 +54,10 @@ fn combined_log_has_the_host_of_its_server_and_differences_are_counted() {
 fn log_without_a_known_host_is_refused_unless_its_lines_have_one() {
     let case = Case::of(SERVERS);
     let refusal = replayed(&case, "other.log", &[combined("GET /", 200)]).unwrap_err();
-    assert!(refusal.contains("other.log:1: the line has no host"), "{refusal}");
+    assert!(
+        refusal.contains("other.log:1: the line has no host"),
+        "{refusal}"
+    );
     let lines = [format!("b.test:80 {}", combined("GET /", 301))];
     assert!(replayed(&case, "other.log", &lines).unwrap().1);
     assert!(replayed(&case, "a.log", &["\u{1f}\u{8b}".to_owned()]).is_err());
@@ -88,7 +96,11 @@ fn httplog_compares_backends_and_uses_captured_headers() {
         line("web/<NOSRV>", 302, "LR--", "b.test", "/moved"),
     ];
     let (text, _) = replayed(&case, "haproxy.log", &lines).unwrap();
-    for part in ["went to c; weir sends it to group a", "got 302; weir sends it to group b", "3 the same, 2 different"] {
+    for part in [
+        "went to c; weir sends it to group a",
+        "got 302; weir sends it to group b",
+        "3 the same, 2 different",
+    ] {
         assert!(text.contains(part), "{part}\n{text}");
     }
 }

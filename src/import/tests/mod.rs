@@ -25,7 +25,7 @@ struct Case {
     directory: TempDir,
 }
 
-/// Writes files to a new directory and imports the first. The environment has PORT and TOKEN.
+/// Writes files to a new directory and imports the first. The environment has PORT and PATH.
 fn try_import(files: &[(&str, &str)]) -> (Result<Imported, String>, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     for (name, text) in files {
@@ -35,7 +35,7 @@ fn try_import(files: &[(&str, &str)]) -> (Result<Imported, String>, TempDir) {
     }
     let environment = |name: &str| match name {
         "PORT" => Some("8080".to_owned()),
-        "TOKEN" => Some("from-the-environment".to_owned()),
+        "PATH" => std::env::var(name).ok(),
         _ => None,
     };
     let imported = Imported::new(&[directory.path().join(files[0].0)], &environment);
@@ -54,8 +54,18 @@ impl Case {
         let imported = imported.unwrap();
         let config = imported.config.as_ref();
         let config = config.unwrap_or_else(|| panic!("{}", imported.report));
-        let table = plan(config, &Resolved::default(), Epoch(1), &mut Registry::new(1)).table;
-        Case { imported, table, directory }
+        let table = plan(
+            config,
+            &Resolved::default(),
+            Epoch(1),
+            &mut Registry::new(1),
+        )
+        .table;
+        Case {
+            imported,
+            table,
+            directory,
+        }
     }
 
     /// Returns what becomes of a request: a status with its address, or a group with the target if
@@ -78,7 +88,9 @@ impl Case {
         for word in words {
             match (word.strip_prefix("from="), word.split_once(':')) {
                 (Some(address), _) => sketch.client = address.parse().ok(),
-                (_, field) => sketch.fields.extend(field.map(|(name, it)| (name.into(), it.into()))),
+                (_, field) => sketch
+                    .fields
+                    .extend(field.map(|(name, it)| (name.into(), it.into()))),
             }
         }
         let mut listeners = self.table.listeners.iter().flatten();
@@ -86,12 +98,24 @@ impl Case {
         let explanation = explain(&self.table, listener.unwrap(), &sketch, 0);
         let RouteOutcome::Group(group) = explanation.outcome else {
             let status = crate::replay::status_of(&explanation);
-            let location = explanation.answer.and_then(|(_, it)| it).unwrap_or_default();
+            let location = explanation
+                .answer
+                .and_then(|(_, it)| it)
+                .unwrap_or_default();
             return format!("{status} {location}").trim_end().to_owned();
         };
         let mut lines = explanation.changes.iter().flat_map(|it| &it.request);
-        let target = lines.find_map(|it| it.strip_prefix("+ ")?.strip_suffix(" HTTP/1.1")?.split(' ').nth(1));
-        let words = [Some(&*self.table.group(group).name), target, explanation.access.authentication];
+        let target = lines.find_map(|it| {
+            it.strip_prefix("+ ")?
+                .strip_suffix(" HTTP/1.1")?
+                .split(' ')
+                .nth(1)
+        });
+        let words = [
+            Some(&*self.table.group(group).name),
+            target,
+            explanation.access.authentication,
+        ];
         words.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
@@ -120,9 +144,14 @@ impl Case {
     /// Returns the numbers of the lines in a list of the report.
     fn listed(&self, title: &str) -> Vec<usize> {
         let report = self.imported.report.to_string();
-        let list = report.split("\n\n").find(|it| it.starts_with(title)).unwrap();
+        let list = report
+            .split("\n\n")
+            .find(|it| it.starts_with(title))
+            .unwrap();
         let prefix = format!("  {}/", self.directory.path().display());
-        let places = list.lines().filter_map(|it| it.strip_prefix(&prefix)?.split(':').nth(1));
+        let places = list
+            .lines()
+            .filter_map(|it| it.strip_prefix(&prefix)?.split(':').nth(1));
         let mut lines: Vec<usize> = places.map(|it| it.parse().unwrap()).collect();
         lines.sort_unstable();
         lines

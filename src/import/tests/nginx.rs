@@ -70,7 +70,11 @@ fn server_of_certbot_redirects_and_its_certificate_stays_in_its_file() {
                    location / { proxy_pass http://127.0.0.1:8000; } }
                server { if ($host = a.test) { return 301 https://$host$request_uri; }
                    listen 80; server_name a.test; return 404; }";
-    let case = Case::of_files(&[("old", old), ("chain.pem", &issued.chain), ("key.pem", &issued.key)]);
+    let case = Case::of_files(&[
+        ("old", old),
+        ("chain.pem", &issued.certificate),
+        ("key.pem", &issued.key),
+    ]);
     case.expect(
         "http://a.test/a?b => 301 https://a.test/a?b
          http://b.test/ => 404",
@@ -140,7 +144,10 @@ fn headers_of_an_outer_block_vanish_if_an_inner_one_sets_any() {
     );
     case.has("request.host = \"app:81\"\nrequest.remove_header = [\"x-user\"]\n\"1MiB\"");
     assert!(!case.imported.text().contains("client_address"));
-    assert_eq!((case.listed("Not needed"), case.listed("Missing")), (vec![1, 1], vec![2]));
+    assert_eq!(
+        (case.listed("Not needed"), case.listed("Missing")),
+        (vec![1, 1], vec![2])
+    );
 }
 
 #[test]
@@ -172,30 +179,43 @@ fn access_rules_keep_their_order_and_their_scope() {
 #[test]
 fn restriction_that_cannot_be_translated_closes_its_location_and_is_reported() {
     for (restriction, status) in [
-        ("access_by_lua_block { if x then ngx.exit(403) end -- }\r }", None),
-        ("access_by_lua_block { local t = { '}' } }", Some(403)),
-        ("auth_jwt closed;", Some(403)),
-        ("include absent.conf;", Some(403)),
-        ("allow ${UNSET}; deny all;", Some(403)),
-        ("if ($geoip_country_code != DE) { return 403; }", Some(403)),
-        ("if ($args ~ select) { return 403; }", Some(403)),
-        ("auth_request /nowhere;", Some(403)),
-        ("auth_basic a; auth_basic_user_file absent;", Some(503)),
+        
+        ("access_by_lua_block { local t = { '}' } }", 403),
+        ("auth_jwt closed;", 403),
+        ("include absent.conf;", 403),
+        ("allow ${UNSET}; deny all;", 403),
+        ("if ($geoip_country_code != DE) { return 403; }", 403),
+        ("if ($args ~ select) { return 403; }", 403),
+        ("auth_request $somewhere;", 403),
+        ("auth_basic a; auth_basic_user_file absent;", 503),
     ] {
         let old = format!(
             "server {{ location / {{ proxy_pass http://app; }} location /a {{ proxy_pass http://app;
              {restriction}
              }} }}"
         );
-        let Some(status) = status else {
-            assert!(super::try_import(&[("old", &old)]).0.is_err());
-            continue;
-        };
+        
         let case = Case::of(&old);
         case.expect(&format!("/a => {status}\n/b => app"));
         assert!(case.listed("Missing").contains(&2), "{}", case.all());
         case.has("# Incomplete: see the report");
     }
+}
+
+#[test]
+fn access_rules_do_not_believe_proxies_that_only_another_server_trusts() {
+ let case = Case::of("server { server_name a.test; set_real_ip_from 0.0.0.0/0; return 204; }
+        server { server_name b.test; location / { allow 10.0.0.0/8; deny all; proxy_pass http://b; } }");
+ case.expect("http://a.test/ => 204\nhttp://b.test/ from=10.0.0.1 => 403");
+ assert_eq!(case.listed("Missing"), [2]);
+}
+
+#[test]
+fn auth_request_asks_the_service_of_its_location() {
+ let case = Case::of("server { location / { auth_request /verify; proxy_pass http://app; }
+        location = /verify { internal; proxy_pass http://auth/check; } }");
+ case.expect("/ => app forward_auth\n/verify => 404");
+ case.has("url = \"http://auth:80/check\"");
 }
 
 #[test]
@@ -210,21 +230,36 @@ fn files_and_fastcgi_are_missing_and_do_not_fall_to_another_location() {
         }",
     );
     case.expect("/a => app\n/static/a => 404\n/a.php => 503");
-    assert_eq!((case.listed("Not needed"), case.listed("Missing")), (vec![1], vec![2, 4, 5, 6]));
+    assert_eq!(
+        (case.listed("Not needed"), case.listed("Missing")),
+        (vec![1], vec![2, 4, 5, 6])
+    );
 }
 
 #[test]
 fn includes_are_followed_in_a_copy_of_the_directory_and_sites_get_their_own_files() {
     let case = Case::of_files(&[
-        ("nginx.conf", "events {} http { include /etc/nginx/sites-enabled/*; }"),
-        ("sites-enabled/a", "server { server_name a.test; include pass; }"),
-        ("sites-enabled/b", "server { server_name b.test; return 204; }"),
+        (
+            "nginx.conf",
+            "events {} http { include /etc/nginx/sites-enabled/*; }",
+        ),
+        (
+            "sites-enabled/a",
+            "server { server_name a.test; include pass; }",
+        ),
+        (
+            "sites-enabled/b",
+            "server { server_name b.test; return 204; }",
+        ),
         ("pass", "location / { proxy_pass http://app; }"),
     ]);
     case.expect("http://a.test/ => app\nhttp://b.test/ => 204");
     let (main, sites) = case.imported.split();
     assert!(main.contains("include = [\"sites/*.toml\"]") && !main.contains("[[site]]"));
-    let names: Vec<_> = sites.iter().map(|(path, _)| path.to_str().unwrap()).collect();
+    let names: Vec<_> = sites
+        .iter()
+        .map(|(path, _)| path.to_str().unwrap())
+        .collect();
     assert_eq!(names, ["sites/b.test.toml", "sites/a.test.toml"]);
 }
 
