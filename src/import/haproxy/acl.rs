@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::matching::{MatchMethod, cookie, names};
 use super::{HaproxyFile, ProxySection};
 use crate::directive::Directive;
 use crate::files;
@@ -29,12 +30,12 @@ pub(super) struct SampleFetch {
     pub(super) converters: Vec<(String, String)>,
 }
 
-/// How values are compared.
-#[derive(Clone, Copy)]
-struct MatchMethod<'m> {
-    /// "str", "beg", "end", "sub", "dir", "dom", "reg", "found" and so on.
-    name: &'m str,
-    ignores_case: bool,
+struct MapFile {
+    /// The name of its match method.
+    kind: String,
+    /// Keys and values, in the order in which they are tried.
+    entries: Vec<(String, String)>,
+    default: String,
 }
 
 const BUILT_IN: [(&str, &str); 18] = [
@@ -195,7 +196,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         }
         fetch.name = name;
         let result = match self.map_of(&mut fetch, from) {
-            Some((kind, entries, _)) => {
+            Some(MapFile { kind, entries, .. }) => {
                 let is_wanted = |value: &String| method.name == "found" || values.contains(value);
                 let keys = entries
                     .into_iter()
@@ -302,12 +303,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
         Some(lines.map(str::to_owned).collect())
     }
 
-    /// Takes a map from the end of the converters: its match method, entries and default.
-    fn map_of(
-        &self,
-        fetch: &mut SampleFetch,
-        from: DirectiveId,
-    ) -> Option<(String, Vec<(String, String)>, String)> {
+    /// Takes a map from the end of the converters.
+    fn map_of(&self, fetch: &mut SampleFetch, from: DirectiveId) -> Option<MapFile> {
         let (name, argument) = fetch
             .converters
             .last()
@@ -329,7 +326,11 @@ impl<'a, 'f> AclReader<'a, 'f> {
         });
         let default = default.to_owned();
         fetch.converters.pop();
-        Some((kind, entries, default))
+        Some(MapFile {
+            kind,
+            entries,
+            default,
+        })
     }
 
     /// Returns the names that a format with one fetch can give, each with its condition.
@@ -341,18 +342,22 @@ impl<'a, 'f> AclReader<'a, 'f> {
         let (before, rest) = format.split_once("%[")?;
         let (fetch, after) = rest.rsplit_once(']')?;
         let mut fetch = self.fetch(fetch);
-        let (kind, entries, default) = self.map_of(&mut fetch, from).unwrap_or_else(|| {
+        let MapFile {
+            kind,
+            entries,
+            default,
+        } = self.map_of(&mut fetch, from).unwrap_or_else(|| {
             let names = self
                 .file
                 .proxies
                 .iter()
                 .filter(|it| it.section.name() != "frontend");
             let keys = names.filter_map(|it| it.name().strip_prefix(before)?.strip_suffix(after));
-            (
-                "str".to_owned(),
-                keys.map(|it| (it.to_owned(), it.to_owned())).collect(),
-                String::new(),
-            )
+            MapFile {
+                kind: "str".to_owned(),
+                entries: keys.map(|it| (it.to_owned(), it.to_owned())).collect(),
+                default: String::new(),
+            }
         });
         let method = MatchMethod {
             name: &kind,
@@ -416,7 +421,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
                 return Some(Predicate::test(Attribute::Port, ports?));
             }
             "ssl_sni" | "ssl_fc_sni" if self.is_tcp => {
-                return names(Attribute::Host, method, values);
+                return self.server_names(method, values, from);
             }
             "ssl_fc_sni" => return names(Attribute::Sni, method, values),
             _ if self.is_tcp => return None,
@@ -471,16 +476,26 @@ impl<'a, 'f> AclReader<'a, 'f> {
     }
 
     /// Returns the test for the name in a TLS handshake that is relayed.
-fn server_names(&self, method: MatchMethod<'_>, values: &[String], from: DirectiveId) -> Option<Predicate> {
- names(Attribute::Host, method, values).or_else(|| {
-  let domains = values.iter().filter(|_| is_among(method.name, "end dom")).flat_map(|it| [Pattern::host(it), Pattern::host(&format!("*.{it}"))]);
-  let domains: Vec<Pattern> = domains.collect::<Option<_>>()?;
-  self.file.report.different(from, "weir matches this domain and the names below it");
-  (!domains.is_empty()).then(|| Predicate::test(Attribute::Host, domains))
- })
-}
+    fn server_names(
+        &self,
+        method: MatchMethod<'_>,
+        values: &[String],
+        from: DirectiveId,
+    ) -> Option<Predicate> {
+        names(Attribute::Host, method, values).or_else(|| {
+            let domains = values
+                .iter()
+                .filter(|_| is_among(method.name, "end dom"))
+                .flat_map(|it| [Pattern::host(it), Pattern::host(&format!("*.{it}"))]);
+            let domains: Vec<Pattern> = domains.collect::<Option<_>>()?;
+            self.file
+                .report
+                .different(from, "weir matches this domain and the names below it");
+            (!domains.is_empty()).then(|| Predicate::test(Attribute::Host, domains))
+        })
+    }
 
-/// Returns the test for the host followed by the path.
+    /// Returns the test for the host followed by the path.
     fn base(
         &self,
         method: MatchMethod<'_>,
@@ -535,74 +550,4 @@ pub(super) fn calls(text: &str) -> Vec<(String, String)> {
         depth = (depth + usize::from(letter == '(')).saturating_sub(usize::from(letter == ')'));
     }
     calls
-}
-
-/// Returns the test for host names, if they are exact names or the ends of names after a dot.
-fn names(attribute: Attribute, method: MatchMethod<'_>, values: &[String]) -> Option<Predicate> {
-    let patterns = values.iter().map(|value| match method.name {
-        "str" if !value.contains('*') => Pattern::host(value),
-        "end" if value.starts_with('.') => Pattern::host(&format!("*{value}")),
-        _ => None,
-    });
-    let patterns: Vec<Pattern> = patterns.collect::<Option<_>>()?;
-    (!patterns.is_empty()).then(|| Predicate::test(attribute, patterns))
-}
-
-fn cookie(name: &str, method: MatchMethod<'_>, values: &[String]) -> Option<Predicate> {
-    let flag = if method.ignores_case { "i" } else { "" };
-    let escaped: Vec<String> = values.iter().map(|it| regex::escape(it)).collect();
-    let any = format!("(?{flag}:{})", escaped.join("|"));
-    let value = match method.name {
-        "found" => String::new(),
-        _ if values.is_empty() => return None,
-        "str" => format!("{any}(?:;|$)"),
-        "beg" => any,
-        "sub" => format!("[^;]*{any}"),
-        _ => return None,
-    };
-    Some(Predicate::cookie(name, &value))
-}
-
-impl MatchMethod<'_> {
-    fn test(self, attribute: &Attribute, values: &[String]) -> Option<Predicate> {
-        let is_present =
-            || Predicate::test(attribute.clone(), vec![Pattern::Prefix(String::new())]);
-        let words: Vec<&str> = values.iter().map(String::as_str).collect();
-        match (self.name, &words[..]) {
-            ("found", _) | ("cnt", ["gt", "0"] | ["ge", "1"]) => return Some(is_present()),
-            ("cnt", ["eq", "0"] | ["0"]) => return Some(is_present().not()),
-            _ => {}
-        }
-        let tests = values.iter().map(|value| {
-            let ignores_case = self.ignores_case && value.contains(char::is_alphabetic);
-            // weir compares decoded paths.
-            if *attribute == Attribute::Path && (value.contains('%') || value.contains("//"))
-                || value.contains("${")
-            {
-                return None;
-            }
-            let text = regex::escape(value).replace(r"\-", "-");
-            let expression = match self.name {
-                "str" => format!("^{text}$"),
-                "beg" => format!("^{text}"),
-                "end" if !ignores_case => {
-                    return Some(Predicate::test(
-                        attribute.clone(),
-                        vec![Pattern::Suffix(value.clone())],
-                    ));
-                }
-                "end" => format!("{text}$"),
-                "sub" => text,
-                "dir" => format!("(?:^|/){}(?:/|$)", text.trim_matches('/')),
-                "dom" => format!(
-                    "(?:^|[./:]){}(?:[./:]|$)",
-                    regex::escape(value.trim_matches('.'))
-                ),
-                "reg" => value.clone(),
-                _ => return None,
-            };
-            Some(Predicate::regex(attribute, &expression, ignores_case))
-        });
-        tests.collect::<Option<Vec<_>>>().map(Predicate::any)
-    }
 }

@@ -1,29 +1,21 @@
 //! The actions of `http-request`, `http-response`, `tcp-request` and their older relatives.
 
-use std::fmt::Write as _;
 use std::rc::Rc;
 
 use super::acl::{AclReader, StatefulTest, arguments, calls};
-use super::{HaproxyFile, ProxySection, keyword, table};
+use super::table;
+use super::userlist::users;
 use crate::directive::{Directive, milliseconds};
 use crate::document::{TomlKeys, duration, file_content, quoted};
-use crate::files;
 use crate::keys::{self, CLOSED, FORBIDDEN, HEADER_VARIABLES, HeaderChange, answer, has_only};
 use crate::predicate::{Attribute, Predicate};
-use crate::report::{DirectiveId, is_among};
+use crate::report::is_among;
 use crate::routes::{ProxyRule, RuleEffect};
 
 pub(super) struct ActionReader<'a, 'f> {
     pub(super) acls: AclReader<'a, 'f>,
     /// The keys that rules give to the listeners.
     pub(super) listener: TomlKeys,
-}
-
-/// The content of an `errorfile`.
-pub(super) struct ErrorFile {
-    pub(super) status: u16,
-    pub(super) kind: Option<String>,
-    pub(super) body: String,
 }
 
 impl<'a, 'f> ActionReader<'a, 'f> {
@@ -62,10 +54,13 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             _ => {}
         }
         let mut when = without_state(&self.acls, when, line);
-if self.tests_proxy(line, &when) {
- report.missing(from, "tests the address of the proxy in front, where weir knows only that of the client");
- when = Predicate::Unknown;
-}
+        if self.tests_proxy(line, &when) {
+            report.missing(
+                from,
+                "tests the address of the proxy in front, where weir knows only that of the client",
+            );
+            when = Predicate::Unknown;
+        }
         let keys = match action {
             "allow" | "accept" if !self.acls.is_response => {
                 return Some(ProxyRule::new(
@@ -74,7 +69,11 @@ if self.tests_proxy(line, &when) {
                     from,
                 ));
             }
-            _ if is_among(action, "*-header replace-value reqadd rspadd *del rsprep rspirep") => {
+            _ if is_among(
+                action,
+                "*-header replace-value reqadd rspadd *del rsprep rspirep",
+            ) =>
+            {
                 let keys = self.headers(line, action, arguments);
                 return Some(ProxyRule::new(
                     when,
@@ -108,17 +107,26 @@ if self.tests_proxy(line, &when) {
     }
 
     /// Whether a rule tests the source before HAProxy has replaced it by the address of the client.
-fn tests_proxy(&self, line: &Directive, when: &Predicate) -> bool {
- let mut tests_source = false;
- when.each_test(&mut |test| tests_source |= test.attribute == Attribute::Client);
- let is_first = line.word(1) == "connection";
- tests_source && self.acls.proxy.all("bind tcp-request:* http-request:set-src").iter().any(|it| {
-   let is_later = it.id > line.id || it.name() == "http-request" && line.name() == "tcp-request";
-   is_first && it.has("accept-proxy") || is_later && it.has("set-src") || is_first && it.has("expect-proxy")
- })
-}
+    fn tests_proxy(&self, line: &Directive, when: &Predicate) -> bool {
+        let mut tests_source = false;
+        when.each_test(&mut |test| tests_source |= test.attribute == Attribute::Client);
+        let is_first = line.word(1) == "connection";
+        tests_source
+            && self
+                .acls
+                .proxy
+                .all("bind tcp-request:* http-request:set-src")
+                .iter()
+                .any(|it| {
+                    let is_later = it.id > line.id
+                        || it.name() == "http-request" && line.name() == "tcp-request";
+                    is_first && it.has("accept-proxy")
+                        || is_later && it.has("set-src")
+                        || is_first && it.has("expect-proxy")
+                })
+    }
 
-/// Whether the last condition tests only counters of stick tables, beside the request.
+    /// Whether the last condition tests only counters of stick tables, beside the request.
     fn counts(&self) -> bool {
         let mut tests = self.acls.stateful.iter();
         tests.len() > 0 && tests.all(|it| matches!(it, StatefulTest::Exceeds { .. }))
@@ -547,120 +555,4 @@ fn groups(text: &str, shift: u32) -> String {
             &format!("${}", number - shift.min(number)),
         )
     })
-}
-
-/// Returns the users of a list, or those in some of its groups, as `basic_auth` takes them.
-fn users(file: &HaproxyFile<'_>, list: &Directive, groups: &[String]) -> Option<String> {
-    /// Each hash takes some milliseconds.
-    const USERS_MAX: usize = 1000;
-    const COST: u32 = 8;
-    let mut text = String::new();
-    let has = |names: Option<&str>, name: &str| {
-        names.is_some_and(|it| it.split(',').any(|it| it == name))
-    };
-    list.children("group")
-        .for_each(|it| file.report.carried(it.id));
-    for user in list.children("user").take(USERS_MAX) {
-        let is_member = |name: &String| {
-            let mut lines = list.children("group").filter(|it| it.word(1) == name);
-            has(user.after("groups"), name) || lines.any(|it| has(it.after("users"), user.word(1)))
-        };
-        if !groups.is_empty() && !groups.iter().any(is_member) {
-            continue;
-        }
-        let hash = match (user.after("password"), user.after("insecure-password")) {
-            (Some(hash), _) if is_among(hash, "$2* $5$* $6$*") => Some(hash.to_owned()),
-            // Otherwise the name of the variable would be the password.
-            (_, Some(plain)) if !plain.contains("${") && !plain.is_empty() => {
-                file.report
-                    .different(user.id, "the new file has a hash of this password");
-                let hash = bcrypt::hash_with_salt(plain, COST, files::random()?).ok();
-                hash.map(|it| it.format_for_version(bcrypt::Version::TwoY))
-            }
-            _ => None,
-        };
-        match hash {
-            Some(hash) => {
-                file.report.carried(user.id);
-                let _ = writeln!(text, "{}:{hash}", user.word(1));
-            }
-            None => file.report.missing(
-                user.id,
-                "this user cannot log in; make a hash with htpasswd -B",
-            ),
-        }
-    }
-    (!text.is_empty()).then_some(text)
-}
-
-/// Returns the pages of a proxy that can be read, each with the status that it is for and its line.
-pub(super) fn error_pages(
-    file: &HaproxyFile<'_>,
-    proxy: &ProxySection<'_>,
-) -> Vec<(u16, DirectiveId, ErrorFile)> {
-    let mut pages = Vec::new();
-    for line in proxy.all("errorfile errorfiles") {
-        let is_wanted = |it: &&Directive| line.words.len() == 2 || line.has(it.word(1));
-        let lines = match &*keyword(line) {
-            "errorfile" => vec![line],
-            _ => {
-                let section = file
-                    .report
-                    .read(line.id, file.section("http-errors", line.word(1)));
-                section
-                    .iter()
-                    .flat_map(|it| &it.block)
-                    .filter(is_wanted)
-                    .collect()
-            }
-        };
-        for line in lines {
-            let path = file.directory.find(line.word(2));
-            let page = files::read(&path).map(|text| ErrorFile::parse(&text));
-            match (line.word(1).parse(), page) {
-                _ if line.word(2) == format!("/etc/haproxy/errors/{}.http", line.word(1))
-                    && files::read(&path).ok().is_none_or(|it| it.len() < 256) =>
-                {
-                    file.report.not_needed(
-                        line.id,
-                        "weir has short pages of its own, as HAProxy's package has",
-                    );
-                }
-                (Ok(status), Ok(Some(page))) => {
-                    file.report.carried(line.id);
-                    pages.push((status, line.id, page));
-                }
-                (_, Err(error)) => file.report.missing(
-                    line.id,
-                    format!("{}: {error}; see error_page", path.display()),
-                ),
-                _ => file
-                    .report
-                    .missing(line.id, "the file is no HTTP response; see error_page"),
-            }
-        }
-    }
-    pages
-}
-
-impl ErrorFile {
-    fn parse(text: &str) -> Option<ErrorFile> {
-        let text = text.replace("\r\n", "\n");
-        let (head, body) = text.split_once("\n\n")?;
-        let fields = head.lines().filter_map(|it| it.split_once(':'));
-        let mut kinds = fields.filter(|(name, _)| name.eq_ignore_ascii_case("content-type"));
-        Some(ErrorFile {
-            status: head.split_whitespace().nth(1)?.parse().ok()?,
-            kind: kinds.next().map(|(_, value)| value.trim().to_owned()),
-            body: keys::without_variables(body),
-        })
-    }
-
-    /// Returns the key for its media type after a comma, if it has one.
-    pub(super) fn content_type(&self) -> String {
-        let kind = self.kind.as_deref();
-        kind.map_or(String::new(), |it| {
-            format!(", content_type = {}", quoted(it))
-        })
-    }
 }

@@ -5,10 +5,13 @@ mod acl;
 mod actions;
 mod backend;
 mod bind;
+mod errorfile;
 mod format;
+mod matching;
 mod parse;
 mod rules;
 mod table;
+mod userlist;
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use super::acl::AclReader;
 use super::actions::{self, ActionReader};
+use super::errorfile::error_pages;
 use super::{HaproxyFile, ProxySection, backend, bind};
 use crate::directive::Directive;
 use crate::document::{TomlKeys, quoted};
@@ -194,7 +195,7 @@ fn settings(file: &HaproxyFile<'_>, proxy: &ProxySection<'_>, is_tcp: bool) -> T
     if is_tcp {
         return keys;
     }
-    for (status, line, page) in actions::error_pages(file, proxy) {
+    for (status, line, page) in error_pages(file, proxy) {
         if page.status != status {
             report.different(line, "weir keeps the status of the error");
         }
@@ -343,7 +344,7 @@ impl<'a> FrontendRules<'a, '_> {
         }
         let keys = self.group(proxy, None).unwrap_or_else(|| {
             // The page of a backend without servers is a way to send a fixed response.
-            let pages = actions::error_pages(file, proxy);
+            let pages = error_pages(file, proxy);
             match pages
                 .into_iter()
                 .rfind(|(status, _, page)| *status == 503 && page.status != 503)

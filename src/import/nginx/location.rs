@@ -208,10 +208,10 @@ impl<'a> RequestPlace<'a> {
     /// Returns a directive that inner locations do not inherit.
     fn own(&self, names: &str) -> Option<&'a Directive> {
         let start = self.blocks.iter().rposition(|it| it.name() == "location");
-        let all = self.blocks[start.unwrap_or(0)..]
+        let mut all = self.blocks[start.unwrap_or(0)..]
             .iter()
             .flat_map(|it| &it.block);
-        all.filter(|it| is_among(it.name(), names)).next_back()
+        all.rfind(|it| is_among(it.name(), names))
     }
 }
 

@@ -50,23 +50,37 @@ struct NginxServer {
     server: Rc<VirtualServer>,
     /// The condition for its names that are regular expressions.
     other_names: Predicate,
-/// The keys for the proxies that it believes.
-trust: TomlKeys,
-/// A directive that depends on the address of the client.
-address_rule: Option<DirectiveId>,
+    /// The keys for the proxies that it believes.
+    trust: TomlKeys,
+    /// A directive that depends on the address of the client.
+    address_rule: Option<DirectiveId>,
 }
 
 impl NginxServer {
-/// Returns the server for a listener with these keys. It is closed if the listener would take the
-/// address for its access rules from others than it did.
-fn on(&self, listener: &TomlKeys, report: &ImportReport) -> Rc<VirtualServer> {
- let names = ["trusted_proxies", "client_address_header"];
- let differs = names.iter().any(|it| listener.named(it) != self.trust.named(it));
- let Some(from) = self.address_rule.filter(|_| differs) else { return Rc::clone(&self.server) };
- let text = format!("the servers of a listener must agree on set_real_ip_from, so this one answers {FORBIDDEN}");
- report.missing(from, text);
- Rc::new(VirtualServer { rules: [ProxyRule::refuse(Predicate::constant(true), FORBIDDEN, from)].into(), ..(*self.server).clone() })
-}
+    /// Returns the server for a listener with these keys. It is closed if the listener would take the
+    /// address for its access rules from others than it did.
+    fn on(&self, listener: &TomlKeys, report: &ImportReport) -> Rc<VirtualServer> {
+        let names = ["trusted_proxies", "client_address_header"];
+        let differs = names
+            .iter()
+            .any(|it| listener.named(it) != self.trust.named(it));
+        let Some(from) = self.address_rule.filter(|_| differs) else {
+            return Rc::clone(&self.server);
+        };
+        let text = format!(
+            "the servers of a listener must agree on set_real_ip_from, so this one answers {FORBIDDEN}"
+        );
+        report.missing(from, text);
+        Rc::new(VirtualServer {
+            rules: [ProxyRule::refuse(
+                Predicate::constant(true),
+                FORBIDDEN,
+                from,
+            )]
+            .into(),
+            ..(*self.server).clone()
+        })
+    }
 }
 
 /// Translates a main file, or one that has only what belongs in `http`.
@@ -189,9 +203,14 @@ impl<'a> NginxImport<'a> {
         let own_name = if hosts.is_empty() { "{host}" } else { &name };
         scope.set("server_name", &Predicate::constant(true), fixed(own_name));
         let mut keys = self.certificates(&scope);
-let trust = access::trusted_proxies(&scope, is_tcp);
-let inherited = scope.all("allow deny").into_iter().find(|it| it.word(1) != "all");
-let address_rule = inherited.or_else(|| access::first_address_rule(&block.block)).map(|it| it.id);
+        let trust = access::trusted_proxies(&scope, is_tcp);
+        let inherited = scope
+            .all("allow deny")
+            .into_iter()
+            .find(|it| it.word(1) != "all");
+        let address_rule = inherited
+            .or_else(|| access::first_address_rule(&block.block))
+            .map(|it| it.id);
         let rules = if !self.site_tls(&scope, &mut keys) {
             vec![ProxyRule::refuse(
                 Predicate::constant(true),
@@ -211,7 +230,9 @@ let address_rule = inherited.or_else(|| access::first_address_rule(&block.block)
                 rules: rules.into(),
                 from: block.id,
             }),
-            other_names: Predicate::any(other_names), trust, address_rule,
+            other_names: Predicate::any(other_names),
+            trust,
+            address_rule,
         }
     }
 
@@ -341,7 +362,12 @@ let address_rule = inherited.or_else(|| access::first_address_rule(&block.block)
     }
 
     /// Adds a frontend for each address; those that differ in nothing else share one.
-    fn add_frontends(&mut self, addresses: Vec<ListenAddress>, is_tcp: bool, report: &ImportReport) {
+    fn add_frontends(
+        &mut self,
+        addresses: Vec<ListenAddress>,
+        is_tcp: bool,
+        report: &ImportReport,
+    ) {
         let mut positions = HashMap::new();
         for ListenAddress {
             port,
@@ -384,8 +410,11 @@ let address_rule = inherited.or_else(|| access::first_address_rule(&block.block)
                 (_, true) => "https",
                 _ => "http",
             };
-            let served: Vec<_> = servers.iter().map(|it| (&it.other_names, it.on(&keys, report))).collect();
-frontends.push(ImportedFrontend {
+            let served: Vec<_> = servers
+                .iter()
+                .map(|it| (&it.other_names, it.on(&keys, report)))
+                .collect();
+            frontends.push(ImportedFrontend {
                 name: match port {
                     80 | 443 => kind.to_owned(),
                     port => format!("{kind}-{port}"),
@@ -394,7 +423,8 @@ frontends.push(ImportedFrontend {
                 is_tcp,
                 keys,
                 default_certificate: None,
-                fallback: fallback(&served, default), servers: served.into_iter().map(|(_, it)| it).collect(),
+                fallback: fallback(&served, default),
+                servers: served.into_iter().map(|(_, it)| it).collect(),
                 from,
             });
         }
@@ -403,12 +433,16 @@ frontends.push(ImportedFrontend {
 
 /// Returns the server for the hosts that none has by name: it tries the regular expressions, and
 /// then is the default server.
-fn fallback(servers: &[(&Predicate, Rc<VirtualServer>)], default: &Rc<VirtualServer>) -> Rc<VirtualServer> {
+fn fallback(
+    servers: &[(&Predicate, Rc<VirtualServer>)],
+    default: &Rc<VirtualServer>,
+) -> Rc<VirtualServer> {
     let by_expression = servers
         .iter()
         .filter(|(names, _)| names.value() != Some(false));
     let mut rules: Vec<ProxyRule> = by_expression
-        .map(|(names, server)| { let (when, from) = ((*names).clone(), server.from);
+        .map(|(names, server)| {
+            let (when, from) = ((*names).clone(), server.from);
             // Only a site with names can demand certificates of its own.
             let authorities =
                 |server: &VirtualServer| server.keys.find("tls.client_auth.ca_file").cloned();
@@ -428,7 +462,8 @@ fn fallback(servers: &[(&Predicate, Rc<VirtualServer>)], default: &Rc<VirtualSer
     }
     rules.extend(default.rules.iter().cloned());
     Rc::new(VirtualServer {
-        rules: rules.into(), ..(**default).clone()
+        rules: rules.into(),
+        ..(**default).clone()
     })
 }
 
@@ -490,11 +525,11 @@ fn listener_keys(listen: &Directive, scope: &NginxScope<'_>, is_tcp: bool) -> To
         keys.set("http2", "{}", listen.id);
     }
     keys.extend(&access::trusted_proxies(scope, is_tcp));
-if !listen.has("proxy_protocol") {
- keys.0.retain(|key| key.name != "proxy_protocol_from");
-} else if !keys.has("proxy_protocol_from") {
- keys::expect_proxy_protocol(&mut keys, listen.id);
-}
+    if !listen.has("proxy_protocol") {
+        keys.0.retain(|key| key.name != "proxy_protocol_from");
+    } else if !keys.has("proxy_protocol_from") {
+        keys::expect_proxy_protocol(&mut keys, listen.id);
+    }
     if let Some(number) = scope.setting("keepalive_requests") {
         keys.set(
             "limits.requests_per_connection",

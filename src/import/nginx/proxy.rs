@@ -29,9 +29,10 @@ pub(super) fn rules<'a>(
     report.carried(from);
     let mut rules = response::changes(import, place);
     for case in place.scope.cases(pass.word(1)) {
-        let url = match case.text.contains("://") {
-            false if pass.name() == "grpc_pass" => format!("grpc://{}", case.text),
-            _ => case.text,
+        let url = if pass.name() == "grpc_pass" && !case.text.contains("://") {
+            format!("grpc://{}", case.text)
+        } else {
+            case.text
         };
         let inner = PassTarget::parse(&url).and_then(|target| passed(import, place, pass, &target));
         let inner = inner.unwrap_or_else(|| {

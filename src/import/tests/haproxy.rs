@@ -123,8 +123,8 @@ fn refusal_by_a_path_that_an_earlier_rule_has_changed_is_not_evaded() {
 
 #[test]
 fn rule_for_the_address_of_a_proxy_in_front_is_not_applied_to_the_client() {
- let rules = "http-request deny unless { src 10.0.0.0/8 }\nhttp-request set-src hdr(x-real-ip)";
- Case::of(&with_rules(rules)).expect("/ from=10.0.0.1 => 403");
+    let rules = "http-request deny unless { src 10.0.0.0/8 }\nhttp-request set-src hdr(x-real-ip)";
+    Case::of(&with_rules(rules)).expect("/ from=10.0.0.1 => 403");
 }
 
 #[test]
@@ -153,10 +153,7 @@ fn secrets_appear_neither_in_the_configuration_nor_in_the_report() {
     case.expect("/a => a basic_auth\n/b => a");
     case.has("users = \"ann:$2y$\nAuthorization: Bearer ${PATH}");
     let all = case.all();
-    assert!(
-        !all.contains("hush") && !all.contains("/bin"),
-        "{all}"
-    );
+    assert!(!all.contains("hush") && !all.contains("/bin"), "{all}");
 }
 
 pub(super) const BACKEND: &str = r#"global

@@ -179,7 +179,6 @@ fn access_rules_keep_their_order_and_their_scope() {
 #[test]
 fn restriction_that_cannot_be_translated_closes_its_location_and_is_reported() {
     for (restriction, status) in [
-        
         ("access_by_lua_block { local t = { '}' } }", 403),
         ("auth_jwt closed;", 403),
         ("include absent.conf;", 403),
@@ -194,7 +193,7 @@ fn restriction_that_cannot_be_translated_closes_its_location_and_is_reported() {
              {restriction}
              }} }}"
         );
-        
+
         let case = Case::of(&old);
         case.expect(&format!("/a => {status}\n/b => app"));
         assert!(case.listed("Missing").contains(&2), "{}", case.all());
@@ -204,18 +203,20 @@ fn restriction_that_cannot_be_translated_closes_its_location_and_is_reported() {
 
 #[test]
 fn access_rules_do_not_believe_proxies_that_only_another_server_trusts() {
- let case = Case::of("server { server_name a.test; set_real_ip_from 0.0.0.0/0; return 204; }
+    let case = Case::of("server { server_name a.test; set_real_ip_from 0.0.0.0/0; return 204; }
         server { server_name b.test; location / { allow 10.0.0.0/8; deny all; proxy_pass http://b; } }");
- case.expect("http://a.test/ => 204\nhttp://b.test/ from=10.0.0.1 => 403");
- assert_eq!(case.listed("Missing"), [2]);
+    case.expect("http://a.test/ => 204\nhttp://b.test/ from=10.0.0.1 => 403");
+    assert_eq!(case.listed("Missing"), [2]);
 }
 
 #[test]
 fn auth_request_asks_the_service_of_its_location() {
- let case = Case::of("server { location / { auth_request /verify; proxy_pass http://app; }
-        location = /verify { internal; proxy_pass http://auth/check; } }");
- case.expect("/ => app forward_auth\n/verify => 404");
- case.has("url = \"http://auth:80/check\"");
+    let case = Case::of(
+        "server { location / { auth_request /verify; proxy_pass http://app; }
+        location = /verify { internal; proxy_pass http://auth/check; } }",
+    );
+    case.expect("/ => app forward_auth\n/verify => 404");
+    case.has("url = \"http://auth:80/check\"");
 }
 
 #[test]
