@@ -149,7 +149,8 @@ impl TomlSection {
         }
     }
 
-    /// Returns the directive of the section, what is missing of those in its keys, and its comments.
+    /// Returns the directive of the section, what is missing of those in its keys, and its
+    /// comments.
     fn all_comments(&self, report: &ImportReport) -> Vec<String> {
         let mut comments = vec![report.quote(self.from)];
         let mut ids: Vec<_> = self.keys.0.iter().map(|key| key.from).collect();

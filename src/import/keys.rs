@@ -19,7 +19,8 @@ pub(crate) const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// The variables that headers and pages may have.
 pub(crate) const HEADER_VARIABLES: &str = "scheme host http_* server_port client_address \
-                                           client_port client_subject request_id backend group status";
+                                           client_port client_subject request_id backend group \
+                                           status";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderChange {

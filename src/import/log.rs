@@ -128,7 +128,8 @@ impl<'a> LogReader<'a> {
             if request.host.is_none() {
                 return Err(format!(
                     "{name}:{number}: the line has no host, and the sites differ by host; fix: add \
-                     --host NAME, or log the host (vhost_combined, JSON, capture request header Host)"
+                     --host NAME, or log the host (vhost_combined, JSON, capture request header \
+                     Host)"
                 ));
             }
             if !visit(number, &request) {

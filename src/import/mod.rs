@@ -99,7 +99,8 @@ impl Imported {
 
     fn main_file(&self, keys: &str, sections: &[TomlSection]) -> String {
         format!(
-            "# Written by weir import. Each section has the line that it comes from.\n# {}.\n{keys}{}",
+            "# Written by weir import. Each section has the line that it comes from.\n\
+             # {}.\n{keys}{}",
             self.report.summary(),
             self.print(sections)
         )

@@ -86,8 +86,8 @@ impl Translation {
         &mut self.settings[position].keys
     }
 
-    /// Adds a certificate by the paths of its files, and returns its name; `None` if weir cannot use
-    /// the files.
+    /// Adds a certificate by the paths of its files, and returns its name; `None` if weir cannot
+    /// use the files.
     pub(crate) fn certificate(
         &mut self,
         chain: &Path,

@@ -30,8 +30,8 @@ enum Remedy {
     RemoveSection,
 }
 
-/// Changes the sections until they are valid, and returns their configuration; `None` if no listener
-/// is left.
+/// Changes the sections until they are valid, and returns their configuration; `None` if no
+/// listener is left.
 pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> Option<Config> {
     for _ in 0..ROUNDS_MAX {
         if !sections.iter().any(|it| it.kind == SectionKind::Listener) {

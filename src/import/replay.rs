@@ -302,7 +302,8 @@ impl LogReplay<'_> {
         let (different, uncertain) = (self.differences.total, self.uncertain.total);
         let _ = writeln!(
             out,
-            "\n{} requests: {} the same, {different} different, {uncertain} uncertain; {skipped} lines without a request",
+            "\n{} requests: {} the same, {different} different, {uncertain} uncertain; {skipped} \
+             lines without a request",
             self.requests,
             self.requests - different - uncertain,
         );

@@ -319,8 +319,8 @@ impl SiteAssembly<'_> {
     }
 
     fn refuse_relay(&self, from: DirectiveId) -> Option<TomlKeys> {
-        let text = "a tcp listener routes by server name, and has one list each for allow and deny; \
-                    these connections are refused; see [[shard]] for routing by address";
+        let text = "a tcp listener routes by server name, and has one list each for allow and \
+            deny; these connections are refused; see [[shard]] for routing by address";
         self.report.missing(from, text);
         None
     }

@@ -386,17 +386,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         from: DirectiveId,
     ) -> Option<Predicate> {
         let header = fetch.argument.to_ascii_lowercase();
-        for (name, argument) in &fetch.converters {
-            let drops_port = name == "host_only"
-                || is_among(name, "field word") && argument == "1,:"
-                || name == "regsub" && argument.starts_with(':');
-            match &**name {
-                "lower" | "upper" => method.ignores_case = true,
-                _ if drops_port && header == "host"
-                    || name == "url_dec" && fetch.name == "path" => {}
-                _ => return None,
-            }
-        }
+        method.ignores_case |= fetch.changes_case()?;
         let https = || Predicate::test(Attribute::Scheme, vec![Pattern::Exact("https".to_owned())]);
         let attribute = match &*fetch.name {
             "always_true" | "wait_end" | "proto_http" => return Some(Predicate::constant(true)),
@@ -522,6 +512,26 @@ impl<'a, 'f> AclReader<'a, 'f> {
             });
         let tests: Vec<Predicate> = tests.collect::<Option<_>>()?;
         (!tests.is_empty()).then(|| Predicate::any(tests))
+    }
+}
+
+impl SampleFetch {
+    /// Reports whether the converters change the letter case; `None` if one has another effect that
+    /// matters to weir.
+    fn changes_case(&self) -> Option<bool> {
+        let mut changes_case = false;
+        for (name, argument) in &self.converters {
+            let drops_port = name == "host_only"
+                || is_among(name, "field word") && argument == "1,:"
+                || name == "regsub" && argument.starts_with(':');
+            match &**name {
+                "lower" | "upper" => changes_case = true,
+                _ if drops_port && self.argument.eq_ignore_ascii_case("host") => {}
+                "url_dec" if self.name == "path" => {}
+                _ => return None,
+            }
+        }
+        Some(changes_case)
     }
 }
 

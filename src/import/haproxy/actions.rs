@@ -61,6 +61,19 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             );
             when = Predicate::Unknown;
         }
+        self.action(line, when, action, arguments, rest)
+    }
+
+    /// Returns the rule for an action whose condition depends on the request alone.
+    fn action(
+        &self,
+        line: &Directive,
+        when: Predicate,
+        action: &str,
+        arguments: &[&str],
+        rest: &Rc<[ProxyRule]>,
+    ) -> Option<ProxyRule> {
+        let (from, report) = (line.id, self.acls.file.report);
         let keys = match action {
             "allow" | "accept" if !self.acls.is_response => {
                 return Some(ProxyRule::new(
@@ -148,7 +161,8 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         };
         let Some(users) = users else {
             let text = format!(
-                "weir cannot ask for these passwords, so the requests get {FORBIDDEN}; see basic_auth"
+                "weir cannot ask for these passwords, so the requests get {FORBIDDEN}; see \
+                 basic_auth"
             );
             file.report.missing(from, text);
             return ProxyRule::refuse(Predicate::any([when, with_password]), FORBIDDEN, from);
@@ -281,7 +295,8 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         };
         let Some((key, networks)) = key.zip(networks) else {
             let text = format!(
-                "weir cannot find the client in this way, so these requests get {CLOSED}; see trusted_proxies"
+                "weir cannot find the client in this way, so these requests get {CLOSED}; see \
+                 trusted_proxies"
             );
             self.acls.file.report.missing(from, text);
             return Some(ProxyRule::refuse(when.clone(), CLOSED, from));
@@ -394,14 +409,21 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             _ => None,
         };
         let Some((expression, with)) = replacement.filter(|(_, with)| has_only(with, "")) else {
-            report.missing(from, format!("weir cannot make this change, so these requests get {CLOSED}; see request.replace_path"));
+            report.missing(
+                from,
+                format!(
+                    "weir cannot make this change, so these requests get \
+                {CLOSED}; see request.replace_path"
+                ),
+            );
             return ProxyRule::refuse(when, CLOSED, from);
         };
         if !action.ends_with("-path") {
             report.different(from, "weir changes the path only, and keeps the query");
         }
         // A route has one replacement, so with several it must be known which one applies.
-        let rewrites = "http-request:replace-path* http-request:replace-uri http-request:set-path* reqrep reqirep";
+        let rewrites = "http-request:replace-path* http-request:replace-uri http-request:set-path* \
+            reqrep reqirep";
         if self.acls.proxy.all(rewrites).len() > 1 {
             when = Predicate::all([when, Predicate::regex(&Attribute::Path, &expression, false)]);
         }
@@ -526,8 +548,8 @@ impl<'a, 'f> ActionReader<'a, 'f> {
     }
 }
 
-/// Returns the condition of a rule that has no key for stateful tests. Counters count as below their
-/// limits; passwords cannot be tested.
+/// Returns the condition of a rule that has no key for stateful tests. Counters count as below
+/// their limits; passwords cannot be tested.
 pub(super) fn without_state(
     acls: &AclReader<'_, '_>,
     when: Predicate,

@@ -7,6 +7,9 @@ use crate::files;
 use crate::keys;
 use crate::report::is_among;
 
+const DOWN_INTERVAL: &str = "a backend that is down is checked less and less often; see \
+    check.interval_down_max";
+
 /// Options of a server that are times or numbers of its group.
 const TIMES: [(&str, &str); 4] = [
     ("inter", "check.interval"),
@@ -84,17 +87,25 @@ pub(super) fn group(
         }
         backends.push(TomlSection::new(SectionKind::Backend, own, line.id));
     }
+    (
+        of_first
+            .map(|it| group_keys(proxy, &it, is_tcp))
+            .unwrap_or_default(),
+        backends,
+    )
+}
+
+fn group_keys(proxy: &ProxySection<'_>, of_servers: &TomlKeys, is_tcp: bool) -> TomlKeys {
     let mut keys = TomlKeys::default();
-    if let Some(of_first) = of_first {
-        policy(proxy, &mut keys);
-        traffic(proxy, is_tcp, &mut keys);
-        stickiness(proxy, is_tcp, &mut keys);
-        keys.extend(&of_first);
-        if !keys.has("check") {
-            check(proxy, &mut keys);
-        }
+    keys.set_text("policy", "round_robin", proxy.section.id);
+    policy(proxy, &mut keys);
+    traffic(proxy, is_tcp, &mut keys);
+    stickiness(proxy, is_tcp, &mut keys);
+    keys.extend(of_servers);
+    if !keys.has("check") {
+        check(proxy, &mut keys);
     }
-    (keys, backends)
+    keys
 }
 
 fn address(line: &Directive, text: &str, port: Option<u16>) -> Option<TomlKeys> {
@@ -146,15 +157,10 @@ fn server_options(
             }
             (_, _, Some(key)) => keys.set(key, value().parse().unwrap_or(0), from),
             ("weight", ..) => own.set("weight", value().parse().unwrap_or(-1), from),
-            ("maxconn", ..) => own.set(
-                "requests_max",
-                value()
-                    .parse()
-                    .ok()
-                    .filter(|it| *it > 0)
-                    .map_or(quoted("none"), |it: u32| it.to_string()),
-                from,
-            ),
+            ("maxconn", ..) => match value().parse::<u32>() {
+                Ok(0) => own.0.retain(|key| key.name != "requests_max"),
+                limit => own.set("requests_max", limit.unwrap_or(0), from),
+            },
             ("backup", ..) => own.set("backup", true, from),
             ("disabled", ..) => own.set_text("state", "maint", from),
             ("send-proxy", ..) => keys.set_text("proxy_protocol", "v1", from),
@@ -171,15 +177,14 @@ fn server_options(
             }
             ("source", ..) => keys.push_text("source", value(), from),
             ("agent-send", ..) => keys.set_text("agent.send", value(), from),
-            ("downinter", ..) if !value().is_empty() => report.different(from, "a backend that is down is checked less and less often; see check.interval_down_max"),
-("check-ssl", ..) => keys.set("check.tls", true, from),
-            _ if is_among(word, "check no-check ssl no-ssl agent-check")
-                || is_among(word, table::TUNING_FLAGS) => {}
-            _ if is_among(word, "verify ca-file crt sni verifyhost ssl-min-ver")
-                || is_among(word, table::TUNING_OPTIONS) =>
-            {
-                value();
+            ("downinter", ..) if !value().is_empty() => report.different(from, DOWN_INTERVAL),
+            ("check-ssl", ..) => keys.set("check.tls", true, from),
+            ("check" | "no-check" | "ssl" | "no-ssl" | "agent-check", ..) => {}
+            _ if is_among(word, table::TUNING_FLAGS) => {}
+            ("verify" | "ca-file" | "crt" | "sni" | "verifyhost" | "ssl-min-ver", ..) => {
+                _ = value()
             }
+            _ if is_among(word, table::TUNING_OPTIONS) => _ = value(),
             _ => {
                 let skipped = if is_among(word, "track addr redir on-marked-up usesrc agent-addr") {
                     value()
@@ -196,6 +201,16 @@ fn server_options(
             }
         }
     }
+    switched_on(file, words, server, keys)
+}
+
+/// Returns the keys of a group for what a server turns on: its check, its agent and TLS.
+fn switched_on(
+    file: &HaproxyFile<'_>,
+    words: &[(&str, &Directive)],
+    server: &Directive,
+    mut keys: TomlKeys,
+) -> TomlKeys {
     let is_on = |name: &str| {
         let last = words
             .iter()
@@ -445,7 +460,11 @@ fn check(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
                 ("expect", "string") => format!("expect = {}", quoted(&regex::escape(text))),
                 ("expect", "rstring") => format!("expect = {}", quoted(text)),
                 _ => {
-                    report.missing(line.id, "this step is left out; see dialogue in [group.check], which takes passwords as secret");
+                    report.missing(
+                        line.id,
+                        "this step is left out; see dialogue in [group.check], \
+                        which takes passwords as secret",
+                    );
                     continue;
                 }
             };

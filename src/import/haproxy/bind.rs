@@ -210,7 +210,13 @@ fn options(
             "user" | "uid" => keys.set_text("unix_socket.user", value(), from),
             "group" | "gid" => keys.set_text("unix_socket.group", value(), from),
             "interface" | "namespace" => {
-                report.missing(from, format!("weir cannot listen by {word}, so the address is left out; write its IP address"));
+                report.missing(
+                    from,
+                    format!(
+                        "weir cannot listen by {word}, so the address is left \
+                    out; write its IP address"
+                    ),
+                );
                 return None;
             }
             _ if is_among(word, "ssl v4v6 v6only proto") || is_among(word, table::TUNING_FLAGS) => {
@@ -223,6 +229,16 @@ fn options(
             _ => report.missing(from, format!("{word} is not carried over")),
         }
     }
+    with_client_auth(file, line, keys)
+}
+
+/// Completes the keys for TLS; `None` if clients must be verified and cannot be.
+fn with_client_auth(
+    file: &HaproxyFile<'_>,
+    line: &Directive,
+    mut keys: TomlKeys,
+) -> Option<TomlKeys> {
+    let (from, report) = (line.id, file.report);
     if !line.has("ssl") {
         keys.0.retain(|key| !key.name.starts_with("tls."));
     } else if let Some(mode @ ("required" | "optional")) = line.after("verify") {

@@ -187,7 +187,8 @@ impl<'a> HaproxyFile<'a> {
         self.backends.get(name).map(|at| &self.proxies[*at])
     }
 
-    /// Returns the path of a file, which may start at the directory of a keyword such as `crt-base`.
+    /// Returns the path of a file, which may start at the directory of a keyword such as
+    /// `crt-base`.
     fn path(&self, base: &str, path: &str) -> PathBuf {
         match self.global.setting(base).filter(|_| !path.starts_with('/')) {
             Some(base) => self.directory.find(&format!("{}/{path}", base.word(1))),

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use crate::directive::{Directive, EnvironmentLookup, is_upper_case, refuse_template};
 use crate::report::{ImportReport, is_among};
 
-pub(crate) const SECTIONS: &str = "global defaults frontend backend listen userlist resolvers peers mailers \
-                        cache program ring http-errors crt-store log-forward fcgi-app acme traces \
+pub(crate) const SECTIONS: &str = "global defaults frontend backend listen userlist resolvers \
+    peers mailers cache program ring http-errors crt-store log-forward fcgi-app acme traces \
                         log-profile";
 
 /// Limits what `setenv` can make of variables that contain each other.

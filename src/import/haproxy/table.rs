@@ -9,10 +9,10 @@ pub(super) const TWO_WORDS: &str = "option timeout stats compression tcp-request
                                     http-request http-response http-after-response filter";
 
 /// Actions that neither keep requests out nor decide where they go.
-pub(super) const HARMLESS_ACTIONS: &str = "track-sc* sc-* set-var* unset-var* capture set-log-level \
-    set-nice set-tos set-mark set-fc-* set-bc-* set-priority-* set-timeout wait-for-* cache-* \
-    early-hint strict-mode inspect-delay disable-l7-retry set-bandwidth-limit do-log add-acl \
-    del-acl set-map del-map set-status set-retries";
+pub(super) const HARMLESS_ACTIONS: &str = "track-sc* sc-* set-var* unset-var* capture \
+    set-log-level set-nice set-tos set-mark set-fc-* set-bc-* set-priority-* set-timeout \
+    wait-for-* cache-* early-hint strict-mode inspect-delay disable-l7-retry set-bandwidth-limit \
+    do-log add-acl del-acl set-map del-map set-status set-retries";
 
 /// Options of `bind` and `server` that only tune, without and with a value.
 pub(super) const TUNING_FLAGS: &str = "tfo defer-accept no-sslv* no-tlsv* no-ssl-reuse ssl-reuse \
@@ -33,19 +33,21 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
     ),
     (
         "tune.* nbproc nbthread cpu-* thread-group* bind-process maxpipes maxzlibmem maxcomp* \
-         nosplice noepoll nokqueue nopoll noreuseport fd-hard-limit spread-checks max-spread-checks \
-         fullconn option:splice-* option:tcp-smart-* option:http-no-delay option:http-use-htx \
-         option:nolinger option:independent-streams option:prefer-last-server filter:compression \
-         compression:offload compression:direction hash-type numa-* busy-polling",
+         nosplice noepoll nokqueue nopoll noreuseport fd-hard-limit spread-checks \
+         max-spread-checks fullconn option:splice-* option:tcp-smart-* option:http-no-delay \
+         option:http-use-htx option:nolinger option:independent-streams option:prefer-last-server \
+         filter:compression compression:offload compression:direction hash-type numa-* \
+         busy-polling",
         NotNeeded,
         "weir sizes and tunes its workers, buffers and tables by itself",
     ),
     (
         "option:http-keep-alive option:http-server-close option:httpclose option:forceclose \
          option:http-pretend-keepalive option:tcpka option:clitcpka option:srvtcpka *tcpka-* \
-         option:abortonclose option:redispatch redispatch option:allbackups option:http-ignore-probes \
-         option:idle-close-on-response timeout:client-fin timeout:server-fin timeout:tarpit \
-         option:contstats option:socket-stats tcp-request:inspect-delay timeout:client-hs",
+         option:abortonclose option:redispatch redispatch option:allbackups \
+         option:http-ignore-probes option:idle-close-on-response timeout:client-fin \
+         timeout:server-fin timeout:tarpit option:contstats option:socket-stats \
+         tcp-request:inspect-delay timeout:client-hs",
         NotNeeded,
         "weir keeps connections alive, probes them, and retries at another backend by default",
     ),
@@ -98,7 +100,8 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
         "monitor_path fails only while the node drains or is cut off from its backends",
     ),
     (
-        "option:mysql-check option:pgsql-check option:smtpchk option:ldap-check option:ssl-hello-chk",
+        "option:mysql-check option:pgsql-check option:smtpchk option:ldap-check \
+         option:ssl-hello-chk",
         Different,
         "the health check only connects; see dialogue and tls in [group.check]",
     ),
@@ -115,7 +118,8 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
     (
         "lua-* filter:* *:lua.* program fcgi-app use-fcgi-app option:external-check external-check",
         Missing,
-        "weir runs no scripts or filters; see forward_auth for access, and [group.agent] for health",
+        "weir runs no scripts or filters; see forward_auth for access, and [group.agent] for \
+         health",
     ),
     (
         "mailers email-alert",

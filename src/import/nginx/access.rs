@@ -157,7 +157,8 @@ pub(super) fn has_verdict(
             match (directive.word(1), Pattern::network(directive.word(1))) {
                 ("all", _) => Predicate::constant(true),
                 _ if sees_proxy(scope) => {
- let text = "tests the address of the proxy in front, and weir that in its PROXY header; see proxy_protocol_from";
+ let text = "tests the address of the proxy in front, and weir that in its PROXY header; see \
+     proxy_protocol_from";
  scope.report.missing(directive.id, text);
  Predicate::Unknown
 }
@@ -186,8 +187,8 @@ fn forward_auth<'a>(
     request: &Directive,
 ) -> RuleEffect {
     const KNOWN_HEADERS: &str = "host connection content-length cookie authorization x-real-ip \
-                                 x-forwarded-for x-forwarded-proto x-forwarded-host x-forwarded-uri \
-                                 x-forwarded-method";
+                                 x-forwarded-for x-forwarded-proto x-forwarded-host \
+                                 x-forwarded-uri x-forwarded-method";
     let (from, report) = (request.id, place.scope.report);
     let locations = place.server().children("location");
     let matching = locations.filter(|it| match pattern_of(it) {
@@ -216,8 +217,8 @@ fn forward_auth<'a>(
     });
     let Some(url) = url else {
         let text = format!(
-            "the service expects headers that weir does not send, or has no fixed address, so these \
-             requests get {FORBIDDEN}; write forward_auth, and let it read X-Forwarded-Uri"
+            "the service expects headers that weir does not send, or has no fixed address, so \
+             these requests get {FORBIDDEN}; write forward_auth, and let it read X-Forwarded-Uri"
         );
         report.missing(from, text);
         return RuleEffect::Finish(crate::keys::answer(FORBIDDEN, from));

@@ -2,11 +2,13 @@
 //! location, the same directives there, and then its access rules and its content.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::rc::Rc;
 
 use super::scope::{NginxScope, ValueTest};
 use super::{NginxImport, access, proxy, response, table};
 use crate::directive::Directive;
+use crate::document::TomlKeys;
 use crate::keys::{self, CLOSED, answer, has_group, has_only};
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
@@ -122,28 +124,8 @@ fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationCh
         });
         wrapped.collect::<Vec<_>>()
     };
-    let exact = |path: &str| Predicate::path(Pattern::Exact(path.to_owned()));
     let prefix = |it: &Directive| Predicate::path(Pattern::Prefix(pattern_of(it).1.to_owned()));
-    let (mut early, mut late) = (Vec::new(), Vec::new());
-    early.extend(
-        of_kind(&["="])
-            .into_iter()
-            .map(|it| choice(exact(pattern_of(it).1), it)),
-    );
-    let plain = of_kind(&["=", "", "^~"]);
-    let paths: std::collections::HashSet<&str> = plain.iter().map(|it| pattern_of(it).1).collect();
-    for location in plain
-        .iter()
-        .filter(|it| it.block.iter().any(|it| is_among(it.name(), "*_pass")))
-    {
-        let bare = pattern_of(location).1.strip_suffix('/');
-        if let Some(bare) = bare.filter(|it| !it.is_empty() && !paths.contains(it)) {
-            early.push(LocationChoice {
-                adds_slash: true,
-                ..choice(exact(bare), location)
-            });
-        }
-    }
+    let (mut early, mut late) = (exact_choices(&of_kind(&["=", "", "^~"])), Vec::new());
     let (mut prefixes, expressions) = (of_kind(&["", "^~"]), of_kind(&["~", "~*"]));
     prefixes.sort_by_key(|it| Reverse(pattern_of(it).1.len()));
     for (at, location) in prefixes.iter().enumerate() {
@@ -176,6 +158,36 @@ fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationCh
         early.push(choice(when, location));
     }
     (early, late)
+}
+
+/// Returns the choices for whole paths among locations without expressions.
+fn exact_choices<'a>(locations: &[&'a Directive]) -> Vec<LocationChoice<'a>> {
+    let paths: HashSet<&str> = locations.iter().map(|it| pattern_of(it).1).collect();
+    let mut choices = Vec::new();
+    for location in locations {
+        let mut add = |path: &str, adds_slash| {
+            choices.push(LocationChoice {
+                when: Predicate::path(Pattern::Exact(path.to_owned())),
+                path: vec![location],
+                adds_slash,
+            })
+        };
+        let (modifier, path) = pattern_of(location);
+        if modifier == "=" {
+            add(path, false);
+        }
+        if let Some(bare) = path.strip_suffix('/')
+            && !bare.is_empty()
+            && !paths.contains(bare)
+            && location
+                .block
+                .iter()
+                .any(|it| is_among(it.name(), "*_pass"))
+        {
+            add(bare, true);
+        }
+    }
+    choices
 }
 
 impl<'a> RequestPlace<'a> {
@@ -478,33 +490,40 @@ impl<'a> ServerRules<'a, '_> {
             rules.extend(proxy::rules(self.import, place, pass));
             return rules;
         }
-        let (mut status, mut cause) = (404, from);
-        if let Some(handler) = place.own(table::HANDLERS) {
-            scope
-                .report
-                .look_up(handler, handler.name(), table::ENTRIES);
-            scope
-                .report
-                .missing(handler.id, format!("these requests get {CLOSED}"));
-            (status, cause) = (CLOSED, handler.id);
-        } else if let Some(page) = place.own("stub_status") {
-            scope.report.different(
-                page.id,
-                "weir has /metrics and a dashboard in [admin]; this path gets 404",
-            );
-        } else {
-            let root = scope.all("root alias");
-            for directive in root.iter().chain(&scope.all("index")).chain(&files) {
-                scope.report.missing(directive.id, NO_FILES);
-                cause = directive.id;
-            }
-            if root.is_empty() && place.location().is_some() {
-                scope.report.missing(from, NO_FILES);
-            }
-        }
-        rules.extend(response::finish(self.import, place, answer(status, cause)));
+        let keys = without_backend(place);
+        rules.extend(response::finish(self.import, place, keys));
         rules
     }
+}
+
+/// Returns the answer for a place whose content weir cannot make.
+fn without_backend(place: &RequestPlace<'_>) -> TomlKeys {
+    let (scope, from, files) = (&place.scope, place.id(), place.own("try_files"));
+    let (mut status, mut cause) = (404, from);
+    if let Some(handler) = place.own(table::HANDLERS) {
+        scope
+            .report
+            .look_up(handler, handler.name(), table::ENTRIES);
+        scope
+            .report
+            .missing(handler.id, format!("these requests get {CLOSED}"));
+        (status, cause) = (CLOSED, handler.id);
+    } else if let Some(page) = place.own("stub_status") {
+        scope.report.different(
+            page.id,
+            "weir has /metrics and a dashboard in [admin]; this path gets 404",
+        );
+    } else {
+        let root = scope.all("root alias");
+        for directive in root.iter().chain(&scope.all("index")).chain(&files) {
+            scope.report.missing(directive.id, NO_FILES);
+            cause = directive.id;
+        }
+        if root.is_empty() && place.location().is_some() {
+            scope.report.missing(from, NO_FILES);
+        }
+    }
+    answer(status, cause)
 }
 
 /// Reports whether a `rewrite` with `break` is all that decides about the path in its location.

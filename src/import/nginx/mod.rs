@@ -57,8 +57,8 @@ struct NginxServer {
 }
 
 impl NginxServer {
-    /// Returns the server for a listener with these keys. It is closed if the listener would take the
-    /// address for its access rules from others than it did.
+    /// Returns the server for a listener with these keys. It is closed if the listener would take
+    /// the address for its access rules from others than it did.
     fn on(&self, listener: &TomlKeys, report: &ImportReport) -> Rc<VirtualServer> {
         let names = ["trusted_proxies", "client_address_header"];
         let differs = names
@@ -68,7 +68,8 @@ impl NginxServer {
             return Rc::clone(&self.server);
         };
         let text = format!(
-            "the servers of a listener must agree on set_real_ip_from, so this one answers {FORBIDDEN}"
+            "the servers of a listener must agree on set_real_ip_from, so this one answers \
+             {FORBIDDEN}"
         );
         report.missing(from, text);
         Rc::new(VirtualServer {
@@ -171,33 +172,7 @@ impl<'a> NginxImport<'a> {
         is_tcp: bool,
     ) -> NginxServer {
         let report = scope.report;
-        let (mut hosts, mut other_names) = (Vec::new(), Vec::new());
-        for directive in block.children("server_name") {
-            report.carried(directive.id);
-            for name in directive
-                .rest(1)
-                .iter()
-                .filter(|it| !["_", "", "*"].contains(&&***it))
-            {
-                let ending = name
-                    .strip_suffix(".*")
-                    .map(|it| format!(r"^{}\.", regex::escape(it)));
-                if let Some(expression) = name.strip_prefix('~').or(ending.as_deref()) {
-                    let ignores_case = true;
-                    other_names.push(
-                        ValueTest::Matches {
-                            expression,
-                            ignores_case,
-                        }
-                        .of_host(),
-                    );
-                } else if let Some(patterns) = host_patterns(name) {
-                    hosts.extend(patterns);
-                } else {
-                    report.missing(directive.id, format!("{name} is not a host name"));
-                }
-            }
-        }
+        let (hosts, other_names) = server_names(block, report);
         let name = hosts.first().map_or("default".to_owned(), Pattern::text);
         let mut scope = scope.clone();
         let own_name = if hosts.is_empty() { "{host}" } else { &name };
@@ -230,14 +205,14 @@ impl<'a> NginxImport<'a> {
                 rules: rules.into(),
                 from: block.id,
             }),
-            other_names: Predicate::any(other_names),
+            other_names,
             trust,
             address_rule,
         }
     }
 
-    /// Adds the certificates of a server, and returns the key that names its only one. Among several,
-    /// weir chooses by itself.
+    /// Adds the certificates of a server, and returns the key that names its only one. Among
+    /// several, weir chooses by itself.
     fn certificates(&mut self, scope: &NginxScope<'a>) -> TomlKeys {
         let (chains, mut keys) = (scope.all("ssl_certificate"), TomlKeys::default());
         for (chain, key) in chains.iter().zip(scope.all("ssl_certificate_key")) {
@@ -301,7 +276,8 @@ impl<'a> NginxImport<'a> {
         }
     }
 
-    /// Adds a server to the address of a `listen` directive, or of the server itself if it has none.
+    /// Adds a server to the address of a `listen` directive, or of the server itself if it has
+    /// none.
     fn listen(
         &self,
         listen: &Directive,
@@ -429,6 +405,38 @@ impl<'a> NginxImport<'a> {
             });
         }
     }
+}
+
+/// Returns the names of a server: those that a site can have, and the condition for the others.
+fn server_names(block: &Directive, report: &ImportReport) -> (Vec<Pattern>, Predicate) {
+    let (mut hosts, mut other_names) = (Vec::new(), Vec::new());
+    for directive in block.children("server_name") {
+        report.carried(directive.id);
+        for name in directive
+            .rest(1)
+            .iter()
+            .filter(|it| !["_", "", "*"].contains(&&***it))
+        {
+            let ending = name
+                .strip_suffix(".*")
+                .map(|it| format!(r"^{}\.", regex::escape(it)));
+            if let Some(expression) = name.strip_prefix('~').or(ending.as_deref()) {
+                let ignores_case = true;
+                other_names.push(
+                    ValueTest::Matches {
+                        expression,
+                        ignores_case,
+                    }
+                    .of_host(),
+                );
+            } else if let Some(patterns) = host_patterns(name) {
+                hosts.extend(patterns);
+            } else {
+                report.missing(directive.id, format!("{name} is not a host name"));
+            }
+        }
+    }
+    (hosts, Predicate::any(other_names))
 }
 
 /// Returns the server for the hosts that none has by name: it tries the regular expressions, and

@@ -37,8 +37,8 @@ pub(super) fn rules<'a>(
         let inner = PassTarget::parse(&url).and_then(|target| passed(import, place, pass, &target));
         let inner = inner.unwrap_or_else(|| {
             let text = format!(
-                "weir needs a fixed backend and path, so some or all of these requests get {CLOSED}; \
-                 write a route for each backend, or a [[shard]] rule"
+                "weir needs a fixed backend and path, so some or all of these requests get \
+                 {CLOSED}; write a route for each backend, or a [[shard]] rule"
             );
             report.missing(from, text);
             vec![ProxyRule::finish(answer(CLOSED, from), from)]
@@ -391,28 +391,39 @@ fn group<'a>(
         );
     }
     if is_tls {
-        let path = |name| Some(import.directory.find(setting(name)?.word(1)));
-        let is_verified = setting("ssl_verify").is_some_and(|it| it.has("on"));
-        keys.set("tls.insecure_skip_verify", !is_verified, pass.id);
-        if let Some(name) = setting("ssl_name") {
-            match scope.text(name.word(1)).filter(|it| has_only(it, "")) {
-                Some(text) => keys.set_text(
-                    "tls.server_name",
-                    text.split(':').next().unwrap_or(&text),
-                    name.id,
-                ),
-                None => report.different(
-                    name.id,
-                    "weir asks for the name of the backend; see tls.server_name",
-                ),
-            }
-        }
-        let own = path("ssl_certificate").zip(path("ssl_certificate_key"));
-        let own = own.as_ref().map(|(chain, key)| (&**chain, &**key));
-        let authorities = path("ssl_trusted_certificate").filter(|_| is_verified);
-        keys::backend_tls_files(&mut keys, authorities.as_deref(), own, pass.id, report);
+        backend_tls(import, scope, pass, &mut keys);
     }
     import.translation.group(target.host, &keys, backends, from)
+}
+
+fn backend_tls(
+    import: &NginxImport<'_>,
+    scope: &NginxScope<'_>,
+    pass: &Directive,
+    keys: &mut TomlKeys,
+) {
+    let (report, prefix) = (scope.report, pass.name().trim_end_matches("_pass"));
+    let setting = |name: &str| scope.setting(&format!("{prefix}_{name}"));
+    let path = |name| Some(import.directory.find(setting(name)?.word(1)));
+    let is_verified = setting("ssl_verify").is_some_and(|it| it.has("on"));
+    keys.set("tls.insecure_skip_verify", !is_verified, pass.id);
+    if let Some(name) = setting("ssl_name") {
+        match scope.text(name.word(1)).filter(|it| has_only(it, "")) {
+            Some(text) => keys.set_text(
+                "tls.server_name",
+                text.split(':').next().unwrap_or(&text),
+                name.id,
+            ),
+            None => report.different(
+                name.id,
+                "weir asks for the name of the backend; see tls.server_name",
+            ),
+        }
+    }
+    let own = path("ssl_certificate").zip(path("ssl_certificate_key"));
+    let own = own.as_ref().map(|(chain, key)| (&**chain, &**key));
+    let authorities = path("ssl_trusted_certificate").filter(|_| is_verified);
+    keys::backend_tls_files(keys, authorities.as_deref(), own, pass.id, report);
 }
 
 fn retries(
@@ -452,6 +463,7 @@ fn upstream_keys(
 ) -> Vec<TomlSection> {
     let report = scope.report;
     report.carried(upstream.id);
+    keys.set_text("policy", "round_robin", upstream.id);
     let mut backends = Vec::new();
     for directive in &upstream.block {
         let from = directive.id;

@@ -41,7 +41,8 @@ fn combined_log_has_the_host_of_its_server_and_differences_are_counted() {
     let (text, is_same) = replayed(&Case::of(SERVERS), "a.log.1", &lines).unwrap();
     assert!(!is_same);
     for part in [
-        "2  got 200; weir answers 404 (site a.test, route 1)\n           line 2: GET a.test/files/a\n",
+        "2  got 200; weir answers 404 (site a.test, route 1)",
+        "line 2: GET a.test/files/a\n",
         "1  got 302; weir sends it to group 10.0.0.1-80",
         "Not in the log",
         "5 requests: 2 the same, 2 different, 1 uncertain; 1 lines without a request",

@@ -69,8 +69,8 @@ impl Case {
     }
 
     /// Returns what becomes of a request: a status with its address, or a group with the target if
-    /// that changes. A request is a URL, with a method before it, and `from=ADDRESS` or `NAME:VALUE`
-    /// after it.
+    /// that changes. A request is a URL, with a method before it, and `from=ADDRESS` or
+    /// `NAME:VALUE` after it.
     fn ask(&self, request: &str) -> String {
         let mut words = request.split(' ').peekable();
         let method = words.next_if(|it| !it.contains('/')).unwrap_or("GET");

@@ -158,7 +158,8 @@ fn access_rules_keep_their_order_and_their_scope() {
         location /ping { return 204; }
         location /mixed { allow 10.0.0.1; deny 10.0.0.0/8; proxy_pass http://app; }
         location /read { allow all; limit_except GET { deny all; } proxy_pass http://app; }
-        location /any { satisfy any; auth_basic a; auth_basic_user_file users; proxy_pass http://app; }
+        location /any { satisfy any; auth_basic a; auth_basic_user_file users;
+            proxy_pass http://app; }
     }";
     let case = Case::of_files(&[("old", old), ("users", &hash)]);
     case.expect(
@@ -203,8 +204,11 @@ fn restriction_that_cannot_be_translated_closes_its_location_and_is_reported() {
 
 #[test]
 fn access_rules_do_not_believe_proxies_that_only_another_server_trusts() {
-    let case = Case::of("server { server_name a.test; set_real_ip_from 0.0.0.0/0; return 204; }
-        server { server_name b.test; location / { allow 10.0.0.0/8; deny all; proxy_pass http://b; } }");
+    let case = Case::of(
+        "server { server_name a.test; set_real_ip_from 0.0.0.0/0; return 204; }
+        server { server_name b.test;
+            location / { allow 10.0.0.0/8; deny all; proxy_pass http://b; } }",
+    );
     case.expect("http://a.test/ => 204\nhttp://b.test/ from=10.0.0.1 => 403");
     assert_eq!(case.listed("Missing"), [2]);
 }
