@@ -47,7 +47,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 7] = [
+const LEFT_OUT: [(&str, &[&str]); 8] = [
     (
         "one line for each backend: the node's own dashboard has them",
         &[
@@ -100,6 +100,13 @@ const LEFT_OUT: [(&str, &[&str]); 7] = [
     (
         "constant while the process runs, and in its log",
         &["weir_worker_io_uring"],
+    ),
+    (
+        "what compression saves; a busy worker shows in its CPU time",
+        &[
+            "weir_compression_bytes_total",
+            "weir_compression_responses_total",
+        ],
     ),
     (
         "details of HTTP/2, for troubleshooting",
