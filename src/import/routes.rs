@@ -96,6 +96,10 @@ pub(crate) struct SiteFacts<'a> {
     pub(crate) port: u16,
 }
 
+/// The keys that a route with a redirect or a fixed response has no use for.
+pub(crate) const FOR_BACKENDS: &str =
+    "request.* timeouts.* *_buffering response.replace_* mirror ignore_client_abort";
+
 const CHANGES_MAX: usize = 4;
 const DEPTH_MAX: usize = 48;
 const ALTERNATIVES_MAX: usize = 256;
@@ -268,13 +272,19 @@ impl<'a> RouteWalk<'a> {
     }
 
     fn finish(&mut self, keys: &TomlKeys, mut route: FlatRoute) {
-        const FOR_BACKENDS: &str = "request.* timeouts.* *_buffering response.replace_* retries";
         if self.is_over {
             return;
         }
         route.keys.extend(keys);
         if !route.keys.has("group") {
             route.keys.0.retain(|key| !is_among(key.name, FOR_BACKENDS));
+        }
+        // A list of replacements takes the place of `false`.
+        if route.keys.named("response.replace_location").len() > 1 {
+            route
+                .keys
+                .0
+                .retain(|key| key.name != "response.replace_location" || key.item.is_some());
         }
         for key in &mut route.keys.0 {
             if key.value.contains("{server_port}") {

@@ -7,18 +7,18 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use crate::document::{SectionKind, TomlKeys, TomlSection};
+use crate::document::{SectionKind, TomlKey, TomlKeys, TomlSection};
 use crate::model::{ImportedFrontend, Translation, UniqueNames, VirtualServer};
 use crate::pattern::Pattern;
 use crate::predicate::Attribute;
 use crate::report::{DirectiveId, ImportReport, is_among};
-use crate::routes::{FlatRoute, ProxyRule, RouteWalk, RuleEffect, SiteFacts};
+use crate::routes::{FOR_BACKENDS, FlatRoute, ProxyRule, RouteWalk, RuleEffect, SiteFacts};
 
 /// Limits the work for hostile files. 5,000 hosts in one frontend of HAProxy take half of it.
 const STEPS_MAX: usize = 100_000_000;
 
 /// The keys of routes that a site can have as well.
-const SITE_KEYS: [&str; 17] = [
+const SITE_KEYS: [&str; 23] = [
     "allow",
     "deny",
     "rate_limit",
@@ -36,6 +36,12 @@ const SITE_KEYS: [&str; 17] = [
     "response.set_header",
     "response.add_header",
     "response.rule",
+    "response.replace_location",
+    "response.replace_cookie_path",
+    "response.replace_cookie_domain",
+    "request_buffering",
+    "response_buffering",
+    "ignore_client_abort",
 ];
 
 struct ImportedSite {
@@ -205,27 +211,9 @@ impl SiteAssembly<'_> {
     fn site(&mut self, mut site: ImportedSite) -> Vec<TomlSection> {
         let mut head = self.head(&site);
         head.keys.extend(&site.keys);
-        let mut is_ordered = true;
         for name in SITE_KEYS {
-            // The headers of the site change first, so one kind moves only with those before it.
-            is_ordered |= name.ends_with(".remove_header");
-            let is_concerned =
-                |it: &&FlatRoute| it.keys.has("group") || !is_among(name, "request.* timeouts.*");
-            let mut lists = site
-                .routes
-                .iter()
-                .filter(is_concerned)
-                .map(|it| it.keys.named(name));
-            let first = lists.next().unwrap_or_default();
-            let is_common = lists.all(|list| list == first);
-            if name.ends_with("_header") || name.ends_with(".rule") {
-                is_ordered &= is_common;
-                if !is_ordered {
-                    continue;
-                }
-            }
-            if is_common {
-                head.keys.0.extend(first.into_iter().cloned());
+            if let Some(shared) = shared_keys(&site.routes, name) {
+                head.keys.0.extend(shared);
                 for route in &mut site.routes {
                     route.keys.0.retain(|key| key.name != name);
                 }
@@ -326,6 +314,34 @@ impl SiteAssembly<'_> {
     }
 }
 
+/// Returns the value of a key if the site can have it in place of all routes that it concerns.
+fn shared_keys(routes: &[FlatRoute], name: &str) -> Option<Vec<TomlKey>> {
+    let is_for_all = !is_among(name, FOR_BACKENDS);
+    let concerned = routes
+        .iter()
+        .filter(|it| is_for_all || it.keys.has("group"));
+    let mut lists = concerned.map(|it| it.keys.named(name));
+    let first = lists.next()?;
+    // Two changes of one header must stay together, or their order would change.
+    let header = |key: &TomlKey| {
+        let item = key
+            .item
+            .as_ref()
+            .filter(|_| is_among(key.name, "*_header *.rule"))?;
+        Some((
+            key.name.split('.').next()?,
+            item.split(':').next()?.to_owned(),
+        ))
+    };
+    let headers: Vec<_> = first.iter().filter_map(|key| header(key)).collect();
+    let mut others = routes
+        .iter()
+        .flat_map(|it| &it.keys.0)
+        .filter(|key| key.name != name);
+    let is_entangled = others.any(|key| header(key).is_some_and(|it| headers.contains(&it)));
+    (!is_entangled && lists.all(|list| list == first)).then(|| first.into_iter().cloned().collect())
+}
+
 /// Returns each host that needs a walk of its own, with its server.
 fn owners(frontend: &ImportedFrontend) -> Vec<(Pattern, &Rc<VirtualServer>)> {
     let mut owners = Vec::new();
@@ -385,6 +401,8 @@ fn defaults(sections: &mut [TomlSection]) -> Option<TomlSection> {
         "compression",
         "limits.body_bytes",
         "timeouts.body",
+        "request_buffering",
+        "response_buffering",
     ] {
         let first = sites[0].keys.named(name);
         if sites.iter().all(|site| site.keys.named(name) == first) {

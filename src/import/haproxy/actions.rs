@@ -8,6 +8,7 @@ use super::userlist::users;
 use crate::directive::{Directive, milliseconds};
 use crate::document::{TomlKeys, duration, file_content, quoted};
 use crate::keys::{self, CLOSED, FORBIDDEN, HEADER_VARIABLES, HeaderChange, answer, has_only};
+use crate::model::UniqueNames;
 use crate::predicate::{Attribute, Predicate};
 use crate::report::is_among;
 use crate::routes::{ProxyRule, RuleEffect};
@@ -201,10 +202,8 @@ impl<'a, 'f> ActionReader<'a, 'f> {
                 "http_req_rate"
             };
             if let Some((tracked, table)) = self.rate(fetch, argument, *limit, counter) {
-                file.report.different(
-                    from,
-                    "each route counts for itself, refused requests do not count, and get 429",
-                );
+                file.report
+                    .different(from, "requests beyond the limit get 429, and do not count");
                 let mut keys = TomlKeys::default();
                 keys.put("rate_limit", &table.clone(), table, from);
                 return Some(ProxyRule::new(
@@ -259,11 +258,12 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             }
             _ => return None,
         };
+        let zone = quoted(&UniqueNames::default().claim(&format!("{}-{limit}", owner.name())));
         let per = duration(milliseconds(&period, 1)?);
         file.report.carried(track.id);
         Some((
             self.acls.condition(track, false),
-            format!("{{ requests = {limit}, per = {per}{key} }}"),
+            format!("{{ zone = {zone}, requests = {limit}, per = {per}{key} }}"),
         ))
     }
 
@@ -333,13 +333,13 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             } else {
                 change
             };
-            Some(keys::header(
-                change,
-                name,
-                Some(&self.acls.text(value)),
-                line,
-                report,
-            ))
+            let mut keys = keys::header(change, name, Some(&self.acls.text(value)), line, report);
+            // Unlike HAProxy, weir would change the host back in the response.
+            if keys.has("request.host") {
+                keys.set("response.replace_location", false, from);
+                keys.set("response.replace_cookie_domain", false, from);
+            }
+            Some(keys)
         };
         let mut keys = TomlKeys::default();
         match (action, arguments) {

@@ -359,6 +359,10 @@ fn traffic(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
         }
         return;
     }
+    http_traffic(proxy, keys);
+}
+
+fn http_traffic(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
     if let Some(line) = proxy.setting("retry-on") {
         for case in line.rest(1) {
             let cases = match &**case {
@@ -373,10 +377,13 @@ fn traffic(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
                 .split(' ')
                 .for_each(|it| keys.push_text("retry.on", it, line.id));
         }
-        report.different(
-            line.id,
-            "once it has sent a request, weir repeats it only if it is idempotent",
-        );
+        if line
+            .rest(1)
+            .iter()
+            .any(|it| !is_among(it, "none conn-failure"))
+        {
+            keys.push_text("retry.on", "non-idempotent", line.id);
+        }
     }
     match proxy.setting("http-reuse") {
         Some(line) if line.has("safe") => keys.set_text("reuse", "safe", line.id),

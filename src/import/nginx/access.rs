@@ -1,11 +1,12 @@
 //! Who may use a location of nginx: addresses, passwords, other services and rates.
 
 use super::location::{RequestPlace, pattern_of};
-use super::scope::NginxScope;
+use super::scope::{NginxScope, exclusive};
 use super::{NginxImport, proxy, table};
 use crate::directive::Directive;
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::keys::FORBIDDEN;
+use crate::model::UniqueNames;
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, LIST_MAX, Predicate};
 use crate::report::is_among;
@@ -14,7 +15,7 @@ use crate::routes::{ProxyRule, RuleEffect};
 pub(super) fn rules<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> Vec<ProxyRule> {
     let scope = &place.scope;
     let mut rules = unknown_guards(scope);
-    rules.push(ProxyRule::change(rate_limits(import, scope), place.id()));
+    rules.extend(rate_limits(import, scope));
     let mut methods = Vec::new();
     if let Some(realm) = scope.enabled("auth_basic")
         && let Some(users) = scope.setting("auth_basic_user_file")
@@ -231,33 +232,46 @@ fn forward_auth<'a>(
     ))
 }
 
-fn rate_limits<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> TomlKeys {
-    let mut keys = TomlKeys::default();
+fn rate_limits<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> Vec<ProxyRule> {
+    let mut rules = Vec::new();
     for limit in scope.all("limit_req") {
         let name = limit.parameter("zone").unwrap_or_default();
         let zone = import.definitions.get(&("limit_req_zone", name));
-        let table = zone.and_then(|zone| {
+        let own = zone.and_then(|zone| {
             let (requests, unit) = zone.parameter("rate")?.split_once("r/")?;
-            let requests: u32 = requests.parse().ok()?;
+            let (requests, per): (u32, _) = (requests.parse().ok()?, quoted(&format!("1{unit}")));
             let burst = limit
                 .parameter("burst")
-                .map_or(Some(0), |it| it.parse::<u32>().ok())?;
-            let key = match &*scope.text(zone.word(1))? {
+                .map_or(Some(0), |it| it.parse::<u32>().ok())?
+                .saturating_add(1);
+            // Requests with an empty key do not count.
+            let cases = Some(scope.cases(zone.word(1))).filter(|it| it.len() <= 8)?;
+            let [case] = &exclusive(&cases)[..] else {
+                return None;
+            };
+            let key = match &*case.text {
                 "{client_address}" => String::new(),
                 text => format!(", key = {}", proxy::request_key(text)?),
             };
             scope.report.carried(zone.id);
-            let (per, burst) = (quoted(&format!("1{unit}")), burst.saturating_add(1));
-            Some(format!(
-                "{{ requests = {requests}, per = {per}, burst = {burst}{key} }}"
+            let shared = quoted(&UniqueNames::default().claim(&format!("{name}-{burst}")));
+            let table = format!(
+                "{{ zone = {shared}, requests = {requests}, per = {per}, burst = {burst}{key} }}"
+            );
+            let mut keys = TomlKeys::default();
+            keys.put("rate_limit", name, table, limit.id);
+            Some(ProxyRule::new(
+                case.when.clone(),
+                RuleEffect::Change(keys),
+                limit.id,
             ))
         });
-        match table {
-            Some(table) => {
-                let text =
-                    "each route counts for itself; requests beyond the limit get 429 at once";
+        match own {
+            Some(rule) => {
+                let text = "requests beyond the limit get 429 at once; limits with another burst \
+                    count apart";
                 scope.report.different(limit.id, text);
-                keys.put("rate_limit", name, table, limit.id);
+                rules.push(rule);
             }
             None => scope.report.missing(
                 limit.id,
@@ -269,7 +283,7 @@ fn rate_limits<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> TomlKeys
         let text = "weir limits connections for a whole listener: connections_max_per_client";
         scope.report.missing(limit.id, text);
     }
-    keys
+    rules
 }
 
 /// Returns the condition for `$invalid_referer`.

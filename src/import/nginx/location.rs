@@ -128,32 +128,44 @@ fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationCh
     let (mut early, mut late) = (exact_choices(&of_kind(&["=", "", "^~"])), Vec::new());
     let (mut prefixes, expressions) = (of_kind(&["", "^~"]), of_kind(&["~", "~*"]));
     prefixes.sort_by_key(|it| Reverse(pattern_of(it).1.len()));
+    // Inside a location, `^~` stops only the expressions beside it.
+    let mut stoppers = Vec::new();
     for (at, location) in prefixes.iter().enumerate() {
         let (modifier, text) = pattern_of(location);
+        let is_chosen = || {
+            let longer = prefixes[..at]
+                .iter()
+                .filter(|it| pattern_of(it).1.starts_with(text));
+            Predicate::all([
+                prefix(location),
+                Predicate::any(longer.map(|it| prefix(it))).not(),
+            ])
+        };
         let (mut first, mut rest) = choices(location);
         rest = inside(location, &Predicate::constant(true), rest);
         rest.push(choice(Predicate::constant(true), location));
         first = inside(location, &Predicate::constant(true), first);
         if modifier == "^~" && !expressions.is_empty() {
-            first.append(&mut rest);
+            if block.name() == "server" {
+                first.append(&mut rest);
+            } else {
+                stoppers.push(is_chosen());
+            }
         }
         let within = |when: &Predicate, it: LocationChoice<'a>| LocationChoice {
             when: Predicate::all([when.clone(), it.when]),
             ..it
         };
         if !first.is_empty() {
-            let longer = prefixes[..at]
-                .iter()
-                .filter(|it| pattern_of(it).1.starts_with(text));
-            let is_longest = Predicate::any(longer.map(|it| prefix(it))).not();
-            let when = Predicate::all([prefix(location), is_longest]);
+            let when = is_chosen();
             early.extend(first.into_iter().map(|it| within(&when, it)));
         }
         late.extend(rest.into_iter().map(|it| within(&prefix(location), it)));
     }
     for location in expressions {
         let (modifier, text) = pattern_of(location);
-        let when = Predicate::regex(&Attribute::Path, text, modifier == "~*");
+        let matches = Predicate::regex(&Attribute::Path, text, modifier == "~*");
+        let when = Predicate::all([matches, Predicate::any(stoppers.clone()).not()]);
         early.extend(inside(location, &when, choices(location).0));
         early.push(choice(when, location));
     }
@@ -258,6 +270,19 @@ impl<'a> ServerRules<'a, '_> {
             return response::finish(self.import, &place, answer(404, internal.id));
         }
         let mut rules = Vec::new();
+        // Requests with other methods pass no `rewrite`, `if` or `return` of the location.
+        for block in location.children("limit_except") {
+            let head = block.has("GET").then_some("HEAD".to_owned());
+            let methods = block
+                .rest(1)
+                .iter()
+                .map(|it| it.to_ascii_uppercase())
+                .chain(head);
+            let when =
+                Predicate::test(Attribute::Method, methods.map(Pattern::Exact).collect()).not();
+            let inner = RuleEffect::Enter(self.content(&place.enter(block)).into());
+            rules.push(ProxyRule::guard(when, inner, block.id));
+        }
         self.steps(
             &location.block,
             &Predicate::constant(true),
@@ -274,31 +299,16 @@ impl<'a> ServerRules<'a, '_> {
     /// the last whose condition holds applies.
     fn after_steps(&mut self, place: &RequestPlace<'a>) -> Vec<ProxyRule> {
         let mut rules = Vec::new();
-        let own = place.location().map_or(&[][..], |it| &it.block);
-        let mut blocks: Vec<&Directive> = own.iter().rev().collect();
-        blocks.sort_by_key(|it| it.name() != "limit_except");
-        let is_in_if = place.blocks.last().is_some_and(|it| it.name() == "if");
-        blocks.retain(|it| !is_in_if || it.name() != "if");
-        for block in blocks {
+        let innermost = place.blocks.last().filter(|it| it.name() == "location");
+        for block in innermost.iter().flat_map(|it| it.block.iter().rev()) {
             let has_settings = block
                 .block
                 .iter()
                 .any(|it| !is_among(it.name(), "set rewrite break"));
-            let when = match block.name() {
-                "limit_except" => {
-                    let head = block.has("GET").then_some("HEAD".to_owned());
-                    let methods = block
-                        .rest(1)
-                        .iter()
-                        .map(|it| it.to_ascii_uppercase())
-                        .chain(head);
-                    Predicate::test(Attribute::Method, methods.map(Pattern::Exact).collect()).not()
-                }
-                "if" if has_settings && block.children("return").next().is_none() => {
-                    condition(block, &place.scope)
-                }
-                _ => continue,
-            };
+            if block.name() != "if" || !has_settings || block.children("return").next().is_some() {
+                continue;
+            }
+            let when = condition(block, &place.scope);
             let inner = RuleEffect::Enter(self.content(&place.enter(block)).into());
             rules.push(ProxyRule {
                 is_guard: block

@@ -165,6 +165,18 @@ fn passed<'a>(
         response_timeouts(read, &mut keys, report);
     }
     replacements(&scope, &mut keys);
+    // Unlike nginx, weir would follow a new host or path in cookies.
+    let has_new_path = matches!(&rules[0].effect, RuleEffect::Change(it) if !it.0.is_empty());
+    for (name, is_changed) in [
+        ("response.replace_cookie_domain", keys.has("request.host")),
+        ("response.replace_cookie_path", has_new_path),
+    ] {
+        if is_changed && !keys.has(name) {
+            keys.set(name, false, from);
+        }
+    }
+    buffering(&scope, &mut keys, from);
+    mirror(import, place, &mut keys);
     keys.set_text("group", &group(import, &scope, pass, target), from);
     rules.push(ProxyRule::finish(keys, from));
     Some(rules)
@@ -225,6 +237,54 @@ fn new_path(place: &RequestPlace<'_>, pass: &Directive, path: &str) -> Option<To
             TomlKeys::one("request.replace_path", table, from)
         }
     })
+}
+
+/// Adds the keys for buffers, which nginx has by default, and for clients that leave.
+fn buffering(scope: &NginxScope<'_>, keys: &mut TomlKeys, pass: DirectiveId) {
+    for (name, key) in [
+        ("proxy_request_buffering", "request_buffering"),
+        ("proxy_buffering", "response_buffering"),
+    ] {
+        let setting = scope.setting(name);
+        let size = if setting.is_some_and(|it| it.has("off")) {
+            "none"
+        } else {
+            "1GiB"
+        };
+        keys.set_text(key, size, setting.map_or(pass, |it| it.id));
+    }
+    if let Some(setting) = scope.enabled("proxy_ignore_client_abort") {
+        keys.set("ignore_client_abort", true, setting.id);
+    }
+}
+
+fn mirror<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>, keys: &mut TomlKeys) {
+    let scope = &place.scope;
+    let Some(mirror) = scope.enabled("mirror") else {
+        return;
+    };
+    let mut locations = place.server().children("location");
+    let location = locations.find(|it| pattern_of(it).1 == mirror.word(1));
+    let name = location
+        .and_then(|it| it.children("proxy_pass").next())
+        .and_then(|pass| {
+            let url = scope.text(pass.word(1))?;
+            Some(group(import, scope, pass, &PassTarget::parse(&url)?))
+        });
+    if let Some(name) = scope
+        .report
+        .read(mirror.id, name.filter(|_| scope.all("mirror").len() == 1))
+    {
+        scope.report.different(
+            mirror.id,
+            "the copy has the path and headers of the original",
+        );
+        keys.set(
+            "mirror",
+            format_args!("{{ group = {} }}", quoted(&name)),
+            mirror.id,
+        );
+    }
 }
 
 fn response_timeouts(read: &Directive, keys: &mut TomlKeys, report: &ImportReport) {
@@ -449,6 +509,7 @@ fn retries(
                 keys.push_text("retry.on", "connect-failure", cases.id);
                 keys.push_text("retry.on", "reset", cases.id);
             }
+            ("non_idempotent", _) => keys.push_text("retry.on", "non-idempotent", cases.id),
             (_, Some(status)) => keys.push_text("retry.on", status, cases.id),
             _ => report.different(cases.id, format!("weir does not retry for {case}")),
         }

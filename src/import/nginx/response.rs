@@ -2,12 +2,12 @@
 
 use super::NginxImport;
 use super::location::{RequestPlace, pattern_of};
-use super::scope::NginxScope;
+use super::scope::{NginxScope, exclusive};
 use crate::directive::{Directive, milliseconds};
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::files;
 use crate::keys::{self, CLOSED, HEADER_VARIABLES, HeaderChange, PAGE_BYTES_MAX, answer, has_only};
-use crate::predicate::Predicate;
+
 use crate::report::is_among;
 use crate::routes::{ProxyRule, RuleEffect};
 
@@ -98,19 +98,17 @@ pub(super) fn changes<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) ->
                 .different(directive.id, "applies only to the answers of return");
             continue;
         }
-        rules.extend(header(
+        let mut added = header(
             scope,
             HeaderChange::AddToResponse,
             name,
             directive.word(2),
             directive,
-        ));
+        );
         if !directive.has("always") {
-            scope.report.different(
-                directive.id,
-                "weir adds the header to errors as well, as with always",
-            );
+            added.iter_mut().for_each(leave_errors_alone);
         }
+        rules.extend(added);
     }
     for directive in scope.at_all_levels("more_set_headers") {
         let lines = directive.rest(1).iter().map(|it| it.split_once(':'));
@@ -129,6 +127,19 @@ pub(super) fn changes<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) ->
         }
     }
     rules
+}
+
+/// Limits a rule that adds headers to the responses that get them without `always`.
+fn leave_errors_alone(rule: &mut ProxyRule) {
+    if let RuleEffect::Change(keys) = &mut rule.effect {
+        for key in &mut keys.0 {
+            key.name = "response.rule";
+            key.value = format!(
+                "{{ when = {{ status = \"200-399\" }}, add_header = {} }}",
+                key.value
+            );
+        }
+    }
 }
 
 /// Returns the rules for a header, one for each value that it can have.
@@ -152,17 +163,12 @@ pub(super) fn header(
     }
     // Where no case can be told, the header of the client must not pass.
     let mut rules = vec![ProxyRule::change(keys(Some("")), from)];
-    let mut earlier = Vec::new();
-    for case in &cases {
-        let when = Predicate::all([case.when.clone(), Predicate::any(earlier.clone()).not()]);
-        earlier.push(case.when.clone());
-        if !case.text.is_empty() {
-            rules.push(ProxyRule::new(
-                when,
-                RuleEffect::Change(keys(Some(&case.text))),
-                from,
-            ));
-        }
+    for case in exclusive(&cases) {
+        rules.push(ProxyRule::new(
+            case.when,
+            RuleEffect::Change(keys(Some(&case.text))),
+            from,
+        ));
     }
     rules
 }

@@ -451,3 +451,20 @@ pub(super) fn fixed(text: &str) -> Vec<ValueCase> {
         text: text.to_owned(),
     }]
 }
+
+/// Returns the cases whose value is not empty, with conditions that exclude each other.
+pub(super) fn exclusive(cases: &[ValueCase]) -> Vec<ValueCase> {
+    let filled = cases
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| !it.text.is_empty());
+    filled
+        .map(|(at, case)| {
+            let earlier = Predicate::any(cases[..at].iter().map(|it| it.when.clone()));
+            ValueCase {
+                when: Predicate::all([case.when.clone(), earlier.not()]),
+                text: case.text.clone(),
+            }
+        })
+        .collect()
+}

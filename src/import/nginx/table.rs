@@ -27,7 +27,7 @@ const INHERITED: &str = "proxy_set_header proxy_hide_header proxy_*_timeout prox
     ssl_certificate ssl_certificate_key ssl_protocols ssl_client_certificate ssl_verify_client \
     ssl_crl ssl_session_tickets http2 set_real_ip_from real_ip_header access_log root alias index \
     try_files valid_referers large_client_header_buffers keepalive_requests ssl \
-    proxy_ignore_client_abort";
+    proxy_ignore_client_abort mirror mirror_request_body";
 
 pub(super) const ENTRIES: &[FixedEntry] = &[
     (

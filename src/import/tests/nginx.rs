@@ -10,6 +10,7 @@ pub(super) const LOCATIONS: &str = r"server {
     location /api/ {
         proxy_pass http://api/v2/;
         location ~ \.php$ { return 410; }
+        location ^~ /api/raw/ { return 411; }
     }
     location /api/longer/ { proxy_pass http://longer; }
     location ^~ /static/ { proxy_pass http://static; }
@@ -29,6 +30,8 @@ fn locations_are_chosen_in_the_order_of_nginx() {
          /api?b => 301 http://any.test/api/?b
          /api/a.php => 410
          /api/a.JS => first
+         /api/raw/a => 411
+         /api/raw/a.php => first
          /api/longer/a => longer
          /api/longer/a.php => first
          /static/a.js => static
@@ -158,6 +161,7 @@ fn access_rules_keep_their_order_and_their_scope() {
         location /ping { return 204; }
         location /mixed { allow 10.0.0.1; deny 10.0.0.0/8; proxy_pass http://app; }
         location /read { allow all; limit_except GET { deny all; } proxy_pass http://app; }
+        location /fixed { limit_except GET { deny all; } return 204; }
         location /any { satisfy any; auth_basic a; auth_basic_user_file users;
             proxy_pass http://app; }
     }";
@@ -171,6 +175,7 @@ fn access_rules_keep_their_order_and_their_scope() {
          /mixed => app
          HEAD /read => app
          PUT /read => 403
+         PUT /fixed => 403
          /any from=10.0.0.2 => app
          /any => app basic_auth",
     );
@@ -221,6 +226,33 @@ fn auth_request_asks_the_service_of_its_location() {
     );
     case.expect("/ => app forward_auth\n/verify => 404");
     case.has("url = \"http://auth:80/check\"");
+}
+
+#[test]
+fn settings_for_traffic_and_responses_have_keys() {
+    let case = Case::of(
+        r"geo $limited { default 1; 10.0.0.0/8 0; }
+        map $limited $key { 0 ''; 1 $binary_remote_addr; }
+        limit_req_zone $key zone=one:1m rate=5r/m;
+        server { gzip on; gzip_types text/css; add_header X-Agent $http_user_agent;
+            location / { limit_req zone=one burst=2; mirror /copy; proxy_buffering off;
+                proxy_next_upstream error non_idempotent; proxy_ignore_client_abort on;
+                proxy_redirect http://app/ /; proxy_pass http://app; }
+            location = /copy { internal; proxy_pass http://staging$request_uri; } }",
+    );
+    case.has(
+        r#"compression = { types = ["text/html", "text/css"] }
+           { when = { status = "200-399" }, add_header = "X-Agent: {http_user_agent}" }
+           not = [{ client_address = ["10.0.0.0/8"] }]
+           { zone = "one-3", requests = 5, per = "1m", burst = 3 }
+           mirror = { group = "staging" }
+           request_buffering = "1GiB"
+           response_buffering = "none"
+           ignore_client_abort = true
+           "non-idempotent"
+           response.replace_location = [{ prefix = "http://app/", with = "/" }]"#,
+    );
+    assert_eq!(case.listed("Missing"), [0; 0]);
 }
 
 #[test]
