@@ -54,11 +54,11 @@ pub(crate) fn apply(route: &mut TomlKeys, later: &TomlKeys) -> Result<(), &'stat
             "request.replace_path" => key.name,
             _ => "",
         };
-        let is_repeated = |it| it == key && key.name != "request.replace_path";
+        let is_repeatable = key.name != "request.replace_path";
         if route
             .0
             .iter()
-            .any(|it| is_among(it.name, rivals) && !is_repeated(it))
+            .any(|it| is_among(it.name, rivals) && !(is_repeatable && it == key))
         {
             return Err(key.name);
         }
@@ -211,8 +211,7 @@ pub(crate) fn redirect(
         (None, _) => Some(("regex", "^", format!("/{path}"))),
     };
     if let Some((kind, pattern, with)) = replacement {
-        let is_left = |it: &&str| with.contains(*it);
-        if ["{path}", "{query}"].iter().any(is_left) || kind == "prefix" && with.contains('?') {
+        if !has_only(&with, "host http_* server_port") || kind == "prefix" && with.contains('?') {
             return None;
         }
         let (pattern, with) = (quoted(pattern), quoted(&with));

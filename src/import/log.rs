@@ -24,7 +24,7 @@ pub(crate) struct LoggedRequest<'l> {
     pub(crate) responder: LoggedResponder<'l>,
 }
 
-/// Where the response came from.
+/// The sender of a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum LoggedResponder<'l> {
     #[default]

@@ -1,4 +1,4 @@
-//! What both translators make of a configuration: frontends with servers and their rules, and the
+//! The result of both translators: frontends with servers and their rules, and the
 //! sections that need no further work.
 
 use std::collections::{HashMap, HashSet};
@@ -27,7 +27,7 @@ pub(crate) struct Translation {
     certified_hosts: HashSet<Box<str>>,
 }
 
-/// What the old configuration tells about its logs.
+/// The parts of the old configuration that are needed to read its logs.
 #[derive(Default)]
 pub(crate) struct LogHints {
     /// For the name of a log file, a host of each server that writes to it; "" for one without.

@@ -115,7 +115,7 @@ impl Predicate {
 
     /// Returns the test for patterns, in a form that routes can have.
     pub(crate) fn test(attribute: Attribute, mut patterns: Vec<Pattern>) -> Predicate {
-        let is_exact = |it: &Pattern| matches!(it, Pattern::Exact(_));
+        let are_exact = patterns.iter().all(|it| matches!(it, Pattern::Exact(_)));
         if patterns.contains(&Pattern::Prefix(String::new()))
             && attribute.is_single()
             && attribute != Attribute::Sni
@@ -123,7 +123,7 @@ impl Predicate {
             return Predicate::constant(true);
         }
         match attribute {
-            Attribute::Method if !patterns.iter().all(is_exact) => {
+            Attribute::Method if !are_exact => {
                 let known = METHODS.split_ascii_whitespace();
                 let matching = known.filter(|name| patterns.iter().any(|it| it.matches(name)));
                 patterns = matching.map(|it| Pattern::Exact(it.to_owned())).collect();
@@ -172,7 +172,7 @@ impl Predicate {
     }
 
     /// Returns the test for a regular expression. If weir cannot compile it because it looks
-    /// around, the requests that do not match without those parts are still told apart.
+    /// around, it excludes at least the requests that do not match without those parts.
     pub(crate) fn regex(attribute: &Attribute, text: &str, ignores_case: bool) -> Predicate {
         let test = |text: &str| match Pattern::regex(text, ignores_case) {
             Some(pattern) => Predicate::test(attribute.clone(), vec![pattern]),

@@ -22,7 +22,7 @@ const CONDITIONS: &str = "path path_prefix path_regex method header query client
 const GUARDS: &str = "allow deny basic_auth forward_auth group redirect return protocol \
                       request.replace_path tls.* proxy_protocol*";
 
-/// What happens to a section after a mistake.
+/// The change of a section after a mistake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Remedy {
     RemoveKey,

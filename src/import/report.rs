@@ -1,4 +1,4 @@
-//! The report of an import: what became of each directive.
+//! The report of an import: the outcome for each directive.
 //!
 //! The parsers register every directive here, and one that no translator has marked counts as
 //! missing. So nothing can be dropped silently.
@@ -14,7 +14,7 @@ use crate::directive::Directive;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Hash)]
 pub(crate) struct DirectiveId(usize);
 
-/// What became of a directive. If its parts fare differently, the last of these counts.
+/// The outcome for a directive. If its parts fare differently, the last of these counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fidelity {
     NotNeeded,

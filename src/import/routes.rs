@@ -88,7 +88,7 @@ struct PartialRoute {
     depth: usize,
 }
 
-/// What is the same for all requests to a site on a listener.
+/// The values that all requests to a site on a listener share.
 pub(crate) struct SiteFacts<'a> {
     /// `None` for the hosts that no site has.
     pub(crate) host: Option<&'a Pattern>,
@@ -343,10 +343,6 @@ impl<'a> RouteWalk<'a> {
             Predicate::All(parts) => (parts, wanted),
             Predicate::Any(parts) => (parts, !wanted),
             Predicate::Test(criterion) if !self.is_obscured(criterion, rule, partial) => {
-                let test = || RouteTest {
-                    criterion: Rc::clone(criterion),
-                    passes: wanted,
-                };
                 // Each pattern is compared with each of those that the route has.
                 let known = partial
                     .route
@@ -358,7 +354,10 @@ impl<'a> RouteWalk<'a> {
                 let decided = self.facts.decide(criterion);
                 return Some(match decided.or_else(|| partial.decide(criterion)) {
                     Some(value) => constant(value == wanted),
-                    None => vec![vec![test()]],
+                    None => vec![vec![RouteTest {
+                        criterion: Rc::clone(criterion),
+                        passes: wanted,
+                    }]],
                 });
             }
             Predicate::Test(_) | Predicate::Unknown => {

@@ -224,13 +224,13 @@ impl SiteAssembly<'_> {
         }
         let routes = site.routes.iter().map(|route| {
             let mut keys = route.conditions();
-            let is_action = |name| is_among(name, "group redirect return");
+
             let (action, others) = route
                 .keys
                 .0
                 .iter()
                 .cloned()
-                .partition(|it| is_action(it.name));
+                .partition(|it| is_among(it.name, "group redirect return"));
             keys.0.extend::<Vec<_>>(action);
             keys.0.extend::<Vec<_>>(others);
             TomlSection::new(SectionKind::Route, keys, route.from)
@@ -392,8 +392,10 @@ fn collect_hosts(
 
 /// Returns `[site_defaults]`, and moves there what is long and the same in all sites.
 fn defaults(sections: &mut [TomlSection]) -> Option<TomlSection> {
-    let is_site = |it: &&mut TomlSection| it.kind == SectionKind::Site;
-    let mut sites: Vec<&mut TomlSection> = sections.iter_mut().filter(is_site).collect();
+    let mut sites: Vec<&mut TomlSection> = sections
+        .iter_mut()
+        .filter(|it| it.kind == SectionKind::Site)
+        .collect();
     let from = sites.first()?.from;
     let mut keys = TomlKeys::one("certificate", false, from);
     for name in [

@@ -59,12 +59,12 @@ pub(super) fn group(
         file.report.carried(line.id);
         let shared = server_options(file, &words, line, &mut own);
         let first: &TomlKeys = of_first.get_or_insert_with(|| shared.clone());
-        let is_vital = |name: &str| is_among(name, "tls.* protocol proxy_protocol");
+
         let vital = |keys: &TomlKeys| {
             TomlKeys(
                 keys.0
                     .iter()
-                    .filter(|it| is_vital(it.name))
+                    .filter(|it| is_among(it.name, "tls.* protocol proxy_protocol"))
                     .cloned()
                     .collect(),
             )

@@ -20,7 +20,6 @@ pub(super) fn error_pages(
 ) -> Vec<(u16, DirectiveId, ErrorFile)> {
     let mut pages = Vec::new();
     for line in proxy.all("errorfile errorfiles") {
-        let is_wanted = |it: &&Directive| line.words.len() == 2 || line.has(it.word(1));
         let lines = match &*keyword(line) {
             "errorfile" => vec![line],
             _ => {
@@ -30,7 +29,7 @@ pub(super) fn error_pages(
                 section
                     .iter()
                     .flat_map(|it| &it.block)
-                    .filter(is_wanted)
+                    .filter(|it| line.words.len() == 2 || line.has(it.word(1)))
                     .collect()
             }
         };

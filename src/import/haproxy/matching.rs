@@ -3,7 +3,7 @@
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
 
-/// How values are compared.
+/// A comparison of values.
 #[derive(Clone, Copy)]
 pub(super) struct MatchMethod<'m> {
     /// "str", "beg", "end", "sub", "dir", "dom", "reg", "found" and so on.

@@ -13,7 +13,7 @@ pub(crate) const SECTIONS: &str = "global defaults frontend backend listen userl
 /// Limits what `setenv` can make of variables that contain each other.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Where the parser is in a block between `.if` and `.endif`.
+/// The state of a block between `.if` and `.endif`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConditionalBlock {
     Active,

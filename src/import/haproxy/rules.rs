@@ -7,7 +7,7 @@ use super::acl::AclReader;
 use super::actions::{self, ActionReader};
 use super::errorfile::error_pages;
 use super::{HaproxyFile, ProxySection, backend, bind};
-use crate::directive::Directive;
+
 use crate::document::{TomlKeys, quoted};
 use crate::keys::{self, CLOSED, HeaderChange, answer};
 use crate::model::{Translation, VirtualServer};
@@ -75,10 +75,14 @@ fn add_frontend<'a>(
 ) {
     let (from, report) = (proxy.section.id, file.report);
     let targets = proxy.all("use_backend default_backend");
-    let is_own_page = |it: &&Directive| it.name() == "stats" || it.has("prometheus-exporter");
+
     if targets.is_empty()
         && proxy.all("server*").is_empty()
-        && proxy.section.block.iter().any(|it| is_own_page(&it))
+        && proxy
+            .section
+            .block
+            .iter()
+            .any(|it| it.name() == "stats" || it.has("prometheus-exporter"))
     {
         return bind::add_admin(proxy, translation);
     }

@@ -18,7 +18,7 @@ use crate::routes::{ProxyRule, RuleEffect};
 pub(super) const NO_FILES: &str = "weir serves no files, so these requests get 404; keep a web \
                                    server for them on another port, and give the route its group";
 
-/// How often a request may go from one location to another.
+/// Maximum number of internal redirects of a request.
 const JUMPS_MAX: usize = 3;
 
 /// A location with the condition under which it is chosen, if no earlier one is.
@@ -31,7 +31,7 @@ struct LocationChoice<'a> {
     adds_slash: bool,
 }
 
-/// Where a request is.
+/// The blocks that a request has entered.
 #[derive(Clone)]
 pub(super) struct RequestPlace<'a> {
     pub(super) scope: NginxScope<'a>,
@@ -542,12 +542,14 @@ fn is_only_rewrite(rewrite: &Directive, place: &RequestPlace<'_>) -> bool {
     let mut steps = own
         .iter()
         .filter(|it| is_among(it.name(), "rewrite return if"));
-    let has_path = |it: &Directive| it.word(1).matches('/').count() != 2;
+
     steps.all(|it| it.id == rewrite.id)
         && rewrite.word(3) == "break"
         && rewrite.word(2).starts_with(['/', '$'])
         && !rewrite.word(2).starts_with("$scheme")
-        && place.own("proxy_pass").is_some_and(|it| !has_path(it))
+        && place
+            .own("proxy_pass")
+            .is_some_and(|it| it.word(1).matches('/').count() == 2)
 }
 
 /// Returns the condition of an `if`.

@@ -25,7 +25,7 @@ use crate::routes::{ProxyRule, RuleEffect};
 use parse::NginxParser;
 use scope::{NginxScope, ValueTest, fixed, host_patterns};
 
-/// What the translation of every block needs.
+/// The state that the translations of all blocks share.
 struct NginxImport<'a> {
     translation: Translation,
     directory: &'a ConfigDirectory,

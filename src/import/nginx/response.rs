@@ -152,7 +152,7 @@ pub(super) fn header(
 ) -> Vec<ProxyRule> {
     const CASES_MAX: usize = 8;
     let from = directive.id;
-    let keys = |value| keys::header(change, name, value, directive, scope.report);
+    let keys = |value: Option<&str>| keys::header(change, name, value, directive, scope.report);
     let cases = scope.cases(value);
     match &cases[..] {
         [only] => return vec![ProxyRule::change(keys(Some(&only.text)), from)],
@@ -161,7 +161,7 @@ pub(super) fn header(
         }
         _ => {}
     }
-    // Where no case can be told, the header of the client must not pass.
+    // If weir cannot test a case, the header of the client must not pass.
     let mut rules = vec![ProxyRule::change(keys(Some("")), from)];
     for case in exclusive(&cases) {
         rules.push(ProxyRule::new(
@@ -193,10 +193,10 @@ fn error_pages<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> TomlKe
             );
             continue;
         }
-        let is_usable = |path: &_| files::read(path).is_ok_and(|it| it.len() <= PAGE_BYTES_MAX);
+        let usable =
+            path.filter(|it| files::read(it).is_ok_and(|text| text.len() <= PAGE_BYTES_MAX));
         let statuses: Option<Vec<u16>> = statuses.iter().map(|it| it.parse().ok()).collect();
-        let (Some(path), Some(statuses)) = (path.filter(|it| is_usable(it.as_path())), statuses)
-        else {
+        let (Some(path), Some(statuses)) = (usable, statuses) else {
             let text = "weir sends its own page; error_page takes a file of up to 64 KiB that can \
                         be read here, and keeps the status";
             scope.report.missing(directive.id, text);

@@ -19,7 +19,7 @@ pub(super) struct ValueCase {
     pub(super) text: String,
 }
 
-/// How a value is compared.
+/// A comparison of a value.
 #[derive(Clone, Copy)]
 pub(super) enum ValueTest<'t> {
     Equals(&'t str),

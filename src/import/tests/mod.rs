@@ -68,7 +68,7 @@ impl Case {
         }
     }
 
-    /// Returns what becomes of a request: a status with its address, or a group with the target if
+    /// Returns the outcome of a request: a status with its address, or a group with the target if
     /// that changes. A request is a URL, with a method before it, and `from=ADDRESS` or
     /// `NAME:VALUE` after it.
     fn ask(&self, request: &str) -> String {
