@@ -1,7 +1,6 @@
 //! The pages that `errorfile` and `errorfiles` name. Their text is copied, without the HTTP head.
 
 use super::{HaproxyFile, ProxySection, keyword};
-use crate::directive::Directive;
 use crate::document::quoted;
 use crate::report::DirectiveId;
 use crate::{files, keys};

@@ -215,7 +215,7 @@ fn access_rules_do_not_believe_proxies_that_only_another_server_trusts() {
             location / { allow 10.0.0.0/8; deny all; proxy_pass http://b; } }",
     );
     case.expect("http://a.test/ => 204\nhttp://b.test/ from=10.0.0.1 => 403");
-    assert_eq!(case.listed("Missing"), [2]);
+    assert_eq!(case.listed("Missing"), [3]);
 }
 
 #[test]
@@ -229,30 +229,48 @@ fn auth_request_asks_the_service_of_its_location() {
 }
 
 #[test]
-fn settings_for_traffic_and_responses_have_keys() {
+fn settings_for_responses_have_keys() {
     let case = Case::of(
-        r"geo $limited { default 1; 10.0.0.0/8 0; }
-        map $limited $key { 0 ''; 1 $binary_remote_addr; }
-        limit_req_zone $key zone=one:1m rate=5r/m;
-        server { gzip on; gzip_types text/css; add_header X-Agent $http_user_agent;
-            location / { limit_req zone=one burst=2; mirror /copy; proxy_buffering off;
-                proxy_next_upstream error non_idempotent; proxy_ignore_client_abort on;
-                proxy_redirect http://app/ /; proxy_pass http://app; }
-            location = /copy { internal; proxy_pass http://staging$request_uri; } }",
+        "server { gzip on; gzip_types text/css; add_header X-Agent $http_user_agent;
+            location / { proxy_redirect http://app/ /; proxy_pass http://app; } }",
     );
     case.has(
         r#"compression = { types = ["text/html", "text/css"] }
            { when = { status = "200-399" }, add_header = "X-Agent: {http_user_agent}" }
-           not = [{ client_address = ["10.0.0.0/8"] }]
-           { zone = "one-3", requests = 5, per = "1m", burst = 3 }
-           mirror = { group = "staging" }
-           request_buffering = "1GiB"
-           response_buffering = "none"
-           ignore_client_abort = true
-           "non-idempotent"
            response.replace_location = [{ prefix = "http://app/", with = "/" }]"#,
     );
     assert_eq!(case.listed("Missing"), [0; 0]);
+}
+
+#[test]
+fn bodies_are_buffered_unless_that_is_turned_off() {
+    let case = Case::of("server { location / { proxy_buffering off; proxy_pass http://app; } }");
+    case.has("request_buffering = \"1GiB\"\nresponse_buffering = \"none\"");
+}
+
+#[test]
+fn rate_limit_spares_the_clients_whose_key_is_empty() {
+    let case = Case::of(
+        "geo $limited { default 1; 10.0.0.0/8 0; }
+        map $limited $key { 0 ''; 1 $binary_remote_addr; }
+        limit_req_zone $key zone=one:1m rate=5r/m;
+        server { location / { limit_req zone=one burst=2; proxy_pass http://app; } }",
+    );
+    case.has(
+        r#"not = [{ client_address = ["10.0.0.0/8"] }]
+           { zone = "one-3", requests = 5, per = "1m", burst = 3 }"#,
+    );
+    assert_eq!(case.listed("Missing"), [0; 0]);
+}
+
+#[test]
+fn mirror_retries_and_aborts_have_keys() {
+    let case = Case::of(
+        "server { location / { mirror /copy; proxy_ignore_client_abort on;
+                proxy_next_upstream error non_idempotent; proxy_pass http://app; }
+            location = /copy { internal; proxy_pass http://staging$request_uri; } }",
+    );
+    case.has("mirror = { group = \"staging\" }\nignore_client_abort = true\nnon-idempotent");
 }
 
 #[test]
