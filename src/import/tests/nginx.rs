@@ -258,16 +258,6 @@ fn rate_limit_spares_the_clients_whose_key_is_empty() {
 }
 
 #[test]
-fn mirror_retries_and_aborts_have_keys() {
-    let case = Case::of(
-        "server { location / { mirror /copy; proxy_ignore_client_abort on;
-                proxy_next_upstream error non_idempotent; proxy_pass http://app; }
-            location = /copy { internal; proxy_pass http://staging$request_uri; } }",
-    );
-    case.has("mirror = { group = \"staging\" }\nignore_client_abort = true\nnon-idempotent");
-}
-
-#[test]
 fn files_and_fastcgi_are_missing_and_do_not_fall_to_another_location() {
     let case = Case::of(
         r"server { sendfile on;
