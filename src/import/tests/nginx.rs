@@ -252,7 +252,7 @@ fn rate_limit_spares_the_clients_whose_key_is_empty() {
     );
     case.has(
         r#"not = [{ client_address = ["10.0.0.0/8"] }]
-           { zone = "one-3", requests = 5, per = "1m", burst = 3 }"#,
+           { requests = 5, per = "1m", burst = 3 }"#,
     );
     assert_eq!(case.listed("Missing"), [0; 0]);
 }
