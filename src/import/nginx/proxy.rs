@@ -175,7 +175,7 @@ fn passed<'a>(
             keys.set(name, false, from);
         }
     }
-    buffering(&scope, &mut keys);
+    buffering(&scope, &mut keys, from);
     mirror(import, place, &mut keys);
     keys.set_text("group", &group(import, &scope, pass, target), from);
     rules.push(ProxyRule::finish(keys, from));
@@ -239,15 +239,19 @@ fn new_path(place: &RequestPlace<'_>, pass: &Directive, path: &str) -> Option<To
     })
 }
 
-/// Reports buffers, and adds the key for clients that leave.
-fn buffering(scope: &NginxScope<'_>, keys: &mut TomlKeys) {
-    for setting in ["proxy_request_buffering", "proxy_buffering"]
-        .iter()
-        .filter_map(|it| scope.enabled(it))
-    {
-        scope
-            .report
-            .missing(setting.id, "weir passes bodies on as they arrive");
+/// Adds the keys for buffers, which nginx has by default, and for clients that leave.
+fn buffering(scope: &NginxScope<'_>, keys: &mut TomlKeys, pass: DirectiveId) {
+    for (name, key) in [
+        ("proxy_request_buffering", "request_buffering"),
+        ("proxy_buffering", "response_buffering"),
+    ] {
+        let setting = scope.setting(name);
+        let size = if setting.is_some_and(|it| it.has("off")) {
+            "none"
+        } else {
+            "1GiB"
+        };
+        keys.set_text(key, size, setting.map_or(pass, |it| it.id));
     }
     if let Some(setting) = scope.enabled("proxy_ignore_client_abort") {
         keys.set("ignore_client_abort", true, setting.id);

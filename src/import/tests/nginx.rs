@@ -243,6 +243,12 @@ fn settings_for_responses_have_keys() {
 }
 
 #[test]
+fn bodies_are_buffered_unless_that_is_turned_off() {
+    let case = Case::of("server { location / { proxy_buffering off; proxy_pass http://app; } }");
+    case.has("request_buffering = \"1GiB\"\nresponse_buffering = \"none\"");
+}
+
+#[test]
 fn rate_limit_spares_the_clients_whose_key_is_empty() {
     let case = Case::of(
         "geo $limited { default 1; 10.0.0.0/8 0; }
