@@ -193,7 +193,7 @@ pub(super) fn check_relaying(
     reader: &mut Reader<'_>,
 ) {
     const HTTP: &str = "route redirect return error_page basic_auth forward_auth limits request \
-                        response timeouts compression cors";
+                        response timeouts request_buffering response_buffering compression cors";
     let defaults = &config.site_defaults;
     let without_idle = SiteConfig {
         // A printed site has the keys of the defaults as well.
@@ -203,6 +203,8 @@ pub(super) fn check_relaying(
         limits: own(&site.limits, &defaults.limits),
         request: own(&site.request, &defaults.request),
         response: own(&site.response, &defaults.response),
+        request_buffering: own(&site.request_buffering, &defaults.request_buffering),
+        response_buffering: own(&site.response_buffering, &defaults.response_buffering),
         timeouts: SiteTimeouts {
             idle: None,
             ..site.timeouts

@@ -222,7 +222,7 @@ pub(super) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
                 http.finish(parts, id);
             }
         } else if let Some(upstream) = exchange.placement.upstream() {
-            if parts.conns.is_congested(exchange.client) {
+            if http.slow_clients.must_pause(&mut parts.conns, exchange) {
                 parts.conns.pause_reading(upstream);
             } else if !is_full {
                 parts.conns.resume_reading(upstream);

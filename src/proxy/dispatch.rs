@@ -36,8 +36,9 @@ use weir_base::ticks::ticks;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
+use crate::buffering;
 use crate::client::{request_progress, resume_client};
-use crate::connections::SendQueue;
+use crate::connections::{Connections, SendQueue};
 use crate::exchange::{
     DispatchReason, Event, Exchange, ExchangeId, Exchanges, Fallback, NextAttempt, Phase,
     QueuedRequest,
@@ -49,6 +50,10 @@ use crate::upstreams::{AttemptConnection, private};
 /// Maximum number of hedges that one worker has planned at one time; further requests are not
 /// hedged.
 const PLANNED_MAX: usize = 64 * 1024;
+
+/// Maximum number of bytes that are kept of a request to an HTTP/2 backend, after its first block.
+/// A backend gets no more than its first window of a request that it refuses, usually 64 KiB.
+const COPY_REST_MAX: usize = 64 * 1024;
 
 /// Chooses backends for exchanges, and holds the planned hedges.
 #[derive(Default)]
@@ -203,6 +208,10 @@ impl Dispatcher {
     /// Sends a second copy of the request, if another healthy backend is available and the retry
     /// budget permits it.
     pub(super) fn hedge<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+        // A buffered body is sent to one backend at a time.
+        if exchange.buffered.as_ref().is_some_and(|it| !it.is_sent()) {
+            return;
+        }
         let pooled = may_reuse(parts, exchange);
         let placement = &mut exchange.placement;
         let Some((attempt, connection)) = parts.upstreams.hedge(&parts.conns, placement, pooled)
@@ -211,10 +220,11 @@ impl Dispatcher {
         };
         let hedge = assign_connection(parts, exchange.id, placement, attempt, connection);
         exchange.other = hedge.map(Box::new);
-        if let (Some(copy), Some(other)) = (&exchange.copy, &exchange.other)
-            && let Some(upstream) = other.upstream
-        {
-            parts.conns.send_bytes(upstream, copy.bytes());
+        if let Some(upstream) = exchange.other.as_ref().and_then(|other| other.upstream) {
+            match &exchange.copy {
+                Some(copy) => parts.conns.send_bytes(upstream, copy.bytes()),
+                None => buffering::request::rewind(parts, exchange, Some(upstream)),
+            }
         }
     }
 
@@ -232,6 +242,7 @@ impl Dispatcher {
         mut unsent: SendQueue,
     ) -> Result<(), Fault> {
         if let Some(copy) = exchange.copy.take() {
+            unsent.prepend(std::mem::take(&mut exchange.copy_rest));
             unsent.push_front(copy);
         }
         let placement = &mut exchange.placement;
@@ -345,6 +356,10 @@ fn enqueue<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> Result<(
 
 /// Sends a request to the backend that was found for it, or keeps it while it waits.
 fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut request: SendQueue) {
+    if exchange.buffered.is_some() {
+        parts.conns.give_back_all(std::mem::take(&mut request));
+        buffering::request::rewind(parts, exchange, None);
+    }
     let upstream = exchange.placement.upstream();
     while let Some(segment) = request.pop() {
         match (&mut exchange.phase, upstream) {
@@ -361,7 +376,7 @@ fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut requ
 
 /// Keeps a segment of a request that was sent, if the request may have to be sent again. With
 /// HTTP/1.1, only a segment that contains the whole request is kept. An HTTP/2 backend can refuse a
-/// request after any part of it, so there all segments are kept, as long as they fit in one block.
+/// request after any part of it, so there all segments are kept, up to [`COPY_REST_MAX`].
 pub(super) fn keep_copy<D: Driver>(
     exchanges: &mut Exchanges,
     parts: &mut Parts<D>,
@@ -372,6 +387,7 @@ pub(super) fn keep_copy<D: Driver>(
     let is_alone = parts.conns.is_flushed(key);
     if let Some(upstream) = parts.conns.upstream(key)
         && let Some(exchange) = upstream.exchange.and_then(|id| exchanges.at(id))
+        && exchange.buffered.is_none()
     {
         let is_stream = upstream.is_stream;
         let is_whole = is_first && is_alone && exchange.keeps_copy(upstream.reused, is_stream);
@@ -383,16 +399,30 @@ pub(super) fn keep_copy<D: Driver>(
         }
         if !is_first
             && exchange.is_copy_partial
-            && let Some(mut copy) = exchange.copy.take()
+            && let Some(copy) = &mut exchange.copy
         {
-            if copy.append(segment.bytes()) == segment.len() {
-                exchange.copy = Some(copy);
-            } else {
-                parts.conns.give_back(copy);
+            let rest = &mut exchange.copy_rest;
+            if rest.bytes() + segment.len() > COPY_REST_MAX {
+                drop_copy(&mut parts.conns, exchange);
+            } else if rest.is_empty() && copy.room() >= segment.len() {
+                copy.append(segment.bytes());
+            } else if !rest.merge(&segment) {
+                return rest.push(segment);
             }
         }
     }
     parts.conns.give_back(segment);
+}
+
+/// Frees the copy of a request that will not be sent again.
+#[inline(always)]
+pub(super) fn drop_copy<D: Driver>(conns: &mut Connections<D>, exchange: &mut Exchange) {
+    if let Some(copy) = exchange.copy.take() {
+        conns.give_back(copy);
+        if unlikely(exchange.is_copy_partial) {
+            conns.give_back_all(std::mem::take(&mut exchange.copy_rest));
+        }
+    }
 }
 
 /// Returns whether a request may use a connection on which another client was served.

@@ -7,6 +7,7 @@
 //!
 //! | [`Phase`] | until |
 //! |---|---|
+//! | `Buffering` | enough of the body has arrived (`request_buffering`) |
 //! | `Queued` | a backend has capacity |
 //! | `Awaiting` | the head of the final response has been queued for the client |
 //! | `Relaying` | the last byte of the response has been queued |
@@ -37,24 +38,23 @@ use std::time::Duration;
 use weir_balance::availability::{BreakerState, ExchangeResult};
 use weir_balance::queue::Ticket;
 use weir_balance::response_observer::ResponseSample;
-use weir_balance::site::{RoutePosition, Site};
+use weir_balance::site::{Route, RoutePosition, Site};
 use weir_balance::table::{Group, Listener};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
-use weir_http::{
-    Body, BodyFraming, BodyLimits, Framing, Method, RefusalReason, RequestHead, Version,
-};
+use weir_http::{Body, BodyFraming, Framing, Method, RefusalReason, RequestHead, Version};
 use weir_runtime::buffers::Segment;
 use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
+use crate::buffering::request::BufferedRequest;
 use crate::changed_body::ChangedBody;
 use crate::clock::LoopTime;
-use crate::connections::is_worth_splicing;
+use crate::connections::{SendQueue, is_worth_splicing};
 use crate::grpc::GrpcCall;
 use crate::listeners::PinnedTable;
 use crate::message_rules::RequestFacts;
@@ -62,14 +62,14 @@ use crate::placement::{Placement, SentAttempt};
 use crate::refusals::RefusalCause;
 use crate::upstreams::{FailedAttempt, private};
 
+mod body_limits;
 mod exchanges;
 mod persistence;
 
+use body_limits::empty_body;
+pub(super) use body_limits::{request_limits, response_limits};
 pub(super) use exchanges::{ExchangeId, Exchanges};
 pub(super) use persistence::Persistence;
-
-/// Maximum length of a trailer section in bytes; a longer one is rejected.
-const TRAILER_BYTES_MAX: usize = 8 * 1024;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
 /// was dead or the backend did not process it. With `keepalive_requests 20` and 200 requests in
@@ -77,6 +77,8 @@ const TRAILER_BYTES_MAX: usize = 8 * 1024;
 const RECONNECTS_MAX: u8 = 50;
 
 pub(super) enum Phase {
+    /// The body of the request is received before a backend is chosen.
+    Buffering,
     /// The request waits until a backend of its group has capacity.
     Queued(Box<QueuedRequest>),
     /// Nothing of the final response has been queued for the client.
@@ -136,9 +138,15 @@ pub(super) struct Exchange {
     /// The request as sent, while it may have to be sent again: its connection came from a pool and
     /// may have just died, its group retries failures, or an HTTP/2 backend may refuse it.
     pub(super) copy: Option<Segment>,
+    /// What follows `copy`, if a request to an HTTP/2 backend is longer than one block.
+    pub(super) copy_rest: SendQueue,
     /// True if the request was not sent in one piece, or is still arriving. Then `copy` is used
     /// only if the backend did not process the request.
     pub(super) is_copy_partial: bool,
+    /// The request with its body, if that is buffered. It takes the place of `copy`.
+    pub(super) buffered: Option<Box<BufferedRequest>>,
+    /// True while a check is planned whether the client is too slow for the response.
+    pub(super) has_client_check: bool,
     pub(super) status: u16,
     pub(super) fault: Option<Fault>,
     /// Why the request, or the last response to it, was refused.
@@ -345,7 +353,10 @@ impl Exchange {
             persistence: Persistence::KeepAlive,
             discards_request: false,
             copy: None,
+            copy_rest: SendQueue::default(),
             is_copy_partial: false,
+            buffered: None,
+            has_client_check: false,
             status: 0,
             fault: None,
             refusal: None,
@@ -471,7 +482,8 @@ impl Exchange {
         let may_repeat = self.may_repeat();
         // An established connection may also be untouched, if it is reset before the first byte is
         // sent.
-        let is_unprocessed = failed.untouched || failed.refused && self.copy.is_some();
+        let is_kept = self.copy.is_some() || self.buffered.is_some();
+        let is_unprocessed = failed.untouched || failed.refused && is_kept;
         let backend = self.placement.attempt.as_ref()?.backend;
         let may_reconnect = failed.reused && self.reconnects < RECONNECTS_MAX;
         if may_reconnect && (is_unprocessed || may_repeat) {
@@ -504,7 +516,7 @@ impl Exchange {
     /// already begun, so that the client cannot take it for complete.
     pub(super) fn give_up(&self, fault: Fault, result: Option<ExchangeResult>) -> Action {
         match self.phase {
-            Phase::Queued(_) | Phase::Awaiting => Action::Respond(fault, result),
+            Phase::Buffering | Phase::Queued(_) | Phase::Awaiting => Action::Respond(fault, result),
             Phase::Relaying | Phase::Done => Action::Abort(fault, result),
         }
     }
@@ -570,7 +582,7 @@ impl Exchange {
     /// Whether the client has got nothing of the final response yet.
     #[inline]
     pub(super) fn is_awaiting(&self) -> bool {
-        matches!(self.phase, Phase::Awaiting | Phase::Queued(_))
+        !matches!(self.phase, Phase::Relaying | Phase::Done)
     }
 
     /// Whether the request waits for capacity.
@@ -585,7 +597,8 @@ impl Exchange {
     }
 
     fn may_repeat(&self) -> bool {
-        self.copy.is_some() && !self.is_copy_partial && self.method.is_idempotent()
+        let is_buffered = self.buffered.is_some() && self.has_request();
+        (self.copy.is_some() && !self.is_copy_partial || is_buffered) && self.method.is_idempotent()
     }
 
     /// Decides what follows if no backend takes the request, because of `refusal`. `queue_full` is
@@ -742,6 +755,10 @@ impl Exchange {
         Some(self.listener()?.site(self.route?))
     }
 
+    pub(super) fn matched_route(&self) -> Option<&Route> {
+        Some(self.listener()?.route(self.route?))
+    }
+
     #[inline]
     pub(super) fn listener(&self) -> Option<&Listener> {
         let listener = self.placement.table.listener(self.listener);
@@ -763,7 +780,9 @@ impl Exchange {
     /// Whether the remaining body is large enough to splice.
     pub(super) fn should_splice_request(&self) -> bool {
         let passes = self.request.is_verbatim() && !self.discards_request && !self.is_queued();
-        passes && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
+        passes
+            && self.buffered.is_none()
+            && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
     }
 
     /// Whether the remaining response is large enough to splice.
@@ -798,25 +817,6 @@ impl Exchange {
             listener.stats.of(worker).bytes_sent.add(count);
         }
     }
-}
-
-pub(super) fn request_limits(body_bytes: u64) -> BodyLimits {
-    BodyLimits {
-        body_bytes,
-        trailer_bytes: TRAILER_BYTES_MAX,
-    }
-}
-
-/// Limits of a response body; its length is unlimited, because it is streamed.
-pub(super) fn response_limits() -> BodyLimits {
-    BodyLimits {
-        body_bytes: u64::MAX,
-        trailer_bytes: TRAILER_BYTES_MAX,
-    }
-}
-
-fn empty_body() -> Body {
-    Body::new(Framing::Empty, BodyFraming::Raw, response_limits())
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 8] = [
+const LEFT_OUT: [(&str, &[&str]); 9] = [
     (
         "one line for each backend: the node's own dashboard has them",
         &[
@@ -100,6 +100,14 @@ const LEFT_OUT: [(&str, &[&str]); 8] = [
     (
         "constant while the process runs, and in its log",
         &["weir_worker_io_uring"],
+    ),
+    (
+        "for sizing [buffer]; the log warns when it is too small",
+        &[
+            "weir_buffer_bytes",
+            "weir_buffer_failures_total",
+            "weir_buffer_written_bytes_total",
+        ],
     ),
     (
         "what compression saves; a busy worker shows in its CPU time",
