@@ -10,7 +10,7 @@ use weir_cli::{Exit, ImportArgs, Url, output, stderr};
 use weir_config::{Config, ConfigErrors, Protocol};
 
 use crate::compare::{SafeRequest, compare};
-use crate::log::{LogReader, LoggedRequest};
+use crate::log::{LogReader, OldRequest};
 use crate::replay::replay;
 use crate::report::{Fidelity, printable};
 use crate::{Imported, files};
@@ -173,7 +173,7 @@ fn requests(
         for (number, line) in lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#')) {
             let (method, url) = line.split_once(' ').unwrap_or(("GET", line));
             let request =
-                LoggedRequest::new(method, url.trim()).and_then(|it| SafeRequest::new(&it, host));
+                OldRequest::new(method, url.trim()).and_then(|it| SafeRequest::new(&it, host));
             if request.is_none() {
                 return Err(format!(
                     "{}:{number}: write a path or URL, after GET, HEAD or nothing",

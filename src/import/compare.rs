@@ -10,7 +10,7 @@ use weir_cli::Url;
 use weir_config::GroupTls;
 use weir_tls::{ClientTls, VerifiedName};
 
-use crate::log::LoggedRequest;
+use crate::log::OldRequest;
 use crate::replay::DifferenceCounts;
 use crate::report::is_among;
 
@@ -32,7 +32,7 @@ pub(crate) struct SafeRequest {
 
 impl SafeRequest {
     /// Returns the request if its method is GET or HEAD, and it can be sent as it is.
-    pub(crate) fn new(request: &LoggedRequest<'_>, host: &str) -> Option<SafeRequest> {
+    pub(crate) fn new(request: &OldRequest<'_>, host: &str) -> Option<SafeRequest> {
         let host = request.host.unwrap_or(host);
         let is_sound = host
             .bytes()

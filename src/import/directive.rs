@@ -6,17 +6,17 @@ use crate::report::{DirectiveId, ImportReport};
 pub(crate) type EnvironmentLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Directive {
+pub(crate) struct OldDirective {
     pub(crate) id: DirectiveId,
     /// The name and the arguments, without quotes; never empty.
     pub(crate) words: Vec<String>,
     /// The directives between its braces, or in its section.
-    pub(crate) block: Vec<Directive>,
+    pub(crate) block: Vec<OldDirective>,
     /// The environment variables in the words, each with the value that replaced it.
     pub(crate) variables: Vec<(String, String)>,
 }
 
-impl Directive {
+impl OldDirective {
     pub(crate) fn name(&self) -> &str {
         &self.words[0]
     }
@@ -48,7 +48,7 @@ impl Directive {
     }
 
     /// Returns the directives of the block that have a name.
-    pub(crate) fn children<'d>(&'d self, name: &str) -> impl Iterator<Item = &'d Directive> {
+    pub(crate) fn children<'d>(&'d self, name: &str) -> impl Iterator<Item = &'d OldDirective> {
         self.block.iter().filter(move |it| it.name() == name)
     }
 

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 use crate::document::{TomlKeys, duration, quoted, quoted_with_variables};
 use crate::files;
 use crate::report::{DirectiveId, ImportReport, is_among};
@@ -79,7 +79,7 @@ pub(crate) fn header(
     change: HeaderChange,
     name: &str,
     value: Option<&str>,
-    directive: &Directive,
+    directive: &OldDirective,
     report: &ImportReport,
 ) -> TomlKeys {
     let (from, lower) = (directive.id, name.to_ascii_lowercase());
@@ -159,7 +159,7 @@ fn why_needless(name: &str, value: Option<&str>, is_request: bool) -> Option<&'s
 }
 
 /// Returns a header in TOML. A credential must come from the environment, where it stays.
-fn header_line(name: &str, value: &str, directive: &Directive) -> Option<String> {
+fn header_line(name: &str, value: &str, directive: &OldDirective) -> Option<String> {
     let line = format!("{name}: {value}");
     if weir_config::credential(&line).is_none() || value.contains('{') {
         return Some(quoted(&line));

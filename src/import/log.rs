@@ -11,7 +11,7 @@ use weir_config::Config;
 use crate::model::LogHints;
 
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct LoggedRequest<'l> {
+pub(crate) struct OldRequest<'l> {
     pub(crate) client: Option<IpAddr>,
     pub(crate) method: &'l str,
     pub(crate) target: &'l str,
@@ -92,7 +92,7 @@ impl<'a> LogReader<'a> {
     /// If the file cannot be read, has no request, or has one whose host is not known.
     pub(crate) fn read(
         &self,
-        visit: &mut dyn FnMut(u64, &LoggedRequest<'_>) -> bool,
+        visit: &mut dyn FnMut(u64, &OldRequest<'_>) -> bool,
     ) -> Result<u64, String> {
         let name = self.path.display();
         let mut input: Box<dyn BufRead> = if self.path == Path::new("-") {
@@ -146,13 +146,13 @@ impl<'a> LogReader<'a> {
     }
 }
 
-impl<'l> LoggedRequest<'l> {
+impl<'l> OldRequest<'l> {
     /// Creates a request from a method and a path or URL.
-    pub(crate) fn new(method: &'l str, url: &'l str) -> Option<LoggedRequest<'l>> {
-        let mut request = LoggedRequest {
+    pub(crate) fn new(method: &'l str, url: &'l str) -> Option<OldRequest<'l>> {
+        let mut request = OldRequest {
             method,
             target: url,
-            ..LoggedRequest::default()
+            ..OldRequest::default()
         };
         if !url.starts_with('/') {
             let (scheme, rest) = url.split_once("://")?;
@@ -165,9 +165,9 @@ impl<'l> LoggedRequest<'l> {
         is_method.then_some(request)
     }
 
-    fn of_line(line: &'l str) -> Option<LoggedRequest<'l>> {
+    fn of_line(line: &'l str) -> Option<OldRequest<'l>> {
         let mut words = line.split(' ');
-        LoggedRequest::new(words.next()?, words.next()?)
+        OldRequest::new(words.next()?, words.next()?)
     }
 
     fn add_header(&mut self, name: &'l str, value: &'l str) {
@@ -179,7 +179,7 @@ impl<'l> LoggedRequest<'l> {
     }
 }
 
-fn of_text<'l>(line: &'l str, hints: &'l LogHints) -> Option<LoggedRequest<'l>> {
+fn of_text<'l>(line: &'l str, hints: &'l LogHints) -> Option<OldRequest<'l>> {
     let (before, rest) = line.split_once(" [")?;
     let (_, rest) = rest.split_once("] ")?;
     match rest.strip_prefix('"') {
@@ -189,9 +189,9 @@ fn of_text<'l>(line: &'l str, hints: &'l LogHints) -> Option<LoggedRequest<'l>> 
 }
 
 /// Reads what stands before the time, and what follows it from inside the quotes of the request.
-fn of_combined<'l>(before: &'l str, rest: &'l str) -> Option<LoggedRequest<'l>> {
+fn of_combined<'l>(before: &'l str, rest: &'l str) -> Option<OldRequest<'l>> {
     let mut parts = rest.split('"');
-    let mut request = LoggedRequest::of_line(parts.next()?)?;
+    let mut request = OldRequest::of_line(parts.next()?)?;
     request.status = parts
         .next()?
         .split_ascii_whitespace()
@@ -211,13 +211,9 @@ fn of_combined<'l>(before: &'l str, rest: &'l str) -> Option<LoggedRequest<'l>> 
     Some(request)
 }
 
-fn of_httplog<'l>(
-    before: &'l str,
-    rest: &'l str,
-    hints: &'l LogHints,
-) -> Option<LoggedRequest<'l>> {
+fn of_httplog<'l>(before: &'l str, rest: &'l str, hints: &'l LogHints) -> Option<OldRequest<'l>> {
     let (fields, line) = rest.split_once(" \"")?;
-    let mut request = LoggedRequest::of_line(line)?;
+    let mut request = OldRequest::of_line(line)?;
     let (fields, captures) = fields.split_once(" {").unwrap_or((fields, ""));
     let mut words = fields.split(' ');
     let (frontend, (backend, server)) = (words.next()?, words.next()?.split_once('/')?);
@@ -239,21 +235,21 @@ fn of_httplog<'l>(
     Some(request)
 }
 
-fn of_json(object: &Value) -> Option<LoggedRequest<'_>> {
+fn of_json(object: &Value) -> Option<OldRequest<'_>> {
     let field = |names: &str| names.split(' ').find_map(|name| object.get(name));
     let text = |names: &str| field(names)?.as_str();
     let number = |names: &str| match field(names)? {
         Value::String(text) => text.parse().ok(),
         value => u16::try_from(value.as_u64()?).ok(),
     };
-    let mut request =
-        match text("request http_request request_line").and_then(LoggedRequest::of_line) {
-            Some(request) => request,
-            None => LoggedRequest::new(
-                text("request_method method http_method")?,
-                text("request_uri target uri url path http_uri")?,
-            )?,
-        };
+    let mut request = match text("request http_request request_line").and_then(OldRequest::of_line)
+    {
+        Some(request) => request,
+        None => OldRequest::new(
+            text("request_method method http_method")?,
+            text("request_uri target uri url path http_uri")?,
+        )?,
+    };
     request.status = number("status status_code response_status")?;
     request.port = number("server_port frontend_port");
     request.client =

@@ -61,11 +61,19 @@ impl Imported {
         }?;
         let mut sections = sites::sections(&translation, &report);
         let config = repair::repair(&mut sections, &report);
+        let mut log_hints = translation.log_hints;
+        for listener in config.iter().flat_map(|it| &it.listeners) {
+            let ports = listener
+                .addresses
+                .first()
+                .map(|it| (listener.name.to_string(), it.port()));
+            log_hints.listener_ports.extend(ports);
+        }
         Ok(Imported {
             sections,
             config,
             report,
-            log_hints: translation.log_hints,
+            log_hints,
         })
     }
 

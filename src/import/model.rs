@@ -36,6 +36,8 @@ pub(crate) struct LogHints {
     pub(crate) captures: HashMap<String, Vec<String>>,
     /// For a frontend of HAProxy, its ports.
     pub(crate) ports: HashMap<String, Vec<u16>>,
+    /// For a listener, the port of the old proxy. While weir runs beside, its own is another.
+    pub(crate) listener_ports: HashMap<String, u16>,
     /// For a group, the name of the backend or upstream that it comes from.
     pub(crate) old_names: HashMap<String, String>,
 }

@@ -12,7 +12,7 @@ use weir_planner::discovered::Resolved;
 use weir_planner::explain::{Explanation, HypotheticalRequest, RouteOutcome, explain_destination};
 use weir_planner::registry::Registry;
 
-use crate::log::{LogReader, LoggedRequest, LoggedResponder};
+use crate::log::{LogReader, LoggedResponder, OldRequest};
 use crate::model::LogHints;
 use crate::report::printable;
 
@@ -128,13 +128,14 @@ pub(crate) fn replay(
 }
 
 impl LogReplay<'_> {
-    fn ask(&mut self, line: u64, request: &LoggedRequest<'_>) {
+    fn ask(&mut self, line: u64, request: &OldRequest<'_>) {
         self.requests += 1;
         self.without_responder += u64::from(request.responder == LoggedResponder::Unknown);
         self.describe(request);
         let ports = request.frontend.and_then(|name| self.hints.ports.get(name));
         let mut candidates = self.listeners.iter().filter(|listener| {
-            let port = listener.address.port();
+            let old_port = self.hints.listener_ports.get(&*listener.config.name);
+            let port = old_port.copied().unwrap_or(listener.address.port());
             request
                 .is_tls
                 .is_none_or(|it| it == listener.config.tls.is_some())
@@ -181,7 +182,7 @@ impl LogReplay<'_> {
         });
     }
 
-    fn describe(&mut self, request: &LoggedRequest<'_>) {
+    fn describe(&mut self, request: &OldRequest<'_>) {
         let (sketch, host) = (&mut self.sketch, request.host.unwrap_or_default());
         request.method.clone_into(&mut sketch.method);
         request.target.clone_into(&mut sketch.target);
@@ -199,7 +200,7 @@ impl LogReplay<'_> {
         }
     }
 
-    fn agreement(&self, request: &LoggedRequest<'_>, explanation: &Explanation) -> LogAgreement {
+    fn agreement(&self, request: &OldRequest<'_>, explanation: &Explanation) -> LogAgreement {
         let old = request.status;
         let has_authentication = explanation.access.authentication.is_some();
         // These depend on bodies, timing and passwords.

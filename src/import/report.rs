@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 use std::rc::Rc;
 
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 
 /// The position of a directive in the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Hash)]
@@ -101,7 +101,12 @@ impl ImportReport {
     }
 
     /// Gives a directive the first entry of `table` that has `name`; false if there is none.
-    pub(crate) fn look_up(&self, directive: &Directive, name: &str, table: &[FixedEntry]) -> bool {
+    pub(crate) fn look_up(
+        &self,
+        directive: &OldDirective,
+        name: &str,
+        table: &[FixedEntry],
+    ) -> bool {
         let entry = table.iter().find(|(names, ..)| is_among(name, names));
         if let Some((_, fidelity, text)) = entry {
             self.note(directive.id, *fidelity, text);

@@ -67,7 +67,11 @@ fn move_from(old: &Path, port: &Port, listener: &str, difference: &str) {
     );
     let text = fs::read_to_string(&new).unwrap();
     fs::write(&new, format!("workers = 1\n{listen}\n{text}")).unwrap();
-    let _weir = Running::start(Command::new(WEIR).args(["run", "-c", &new]), &beside);
+    let mut command = Command::new(WEIR);
+    let _weir = Running::start(
+        command.args(["run", "-c", &new]).stdout(Stdio::null()),
+        &beside,
+    );
     fs::write(path("requests"), REQUESTS).unwrap();
     let (url, list) = (format!("http://{}", port.address()), path("requests"));
     let options = ["--config", &new, "--host", "a.test", "--rate", "1000"];
@@ -109,6 +113,7 @@ fn imported_nginx_answers_like_the_real_one_except_for_what_is_reported() {
         "daemon off; master_process off; error_log stderr; pid {root}/pid; events {{}}
         http {{ client_body_temp_path {root}/b; proxy_temp_path {root}/p;
           fastcgi_temp_path {root}/f; uwsgi_temp_path {root}/u; scgi_temp_path {root}/s;
+          proxy_http_version 1.1;
           log_format hosts '$host $remote_addr - - [$time_local] \"$request\" $status 0';
           access_log {root}/access.log hosts;
           server {{ listen {address}; return 404; }}

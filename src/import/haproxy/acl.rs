@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::matching::{MatchMethod, cookie, names};
 use super::{HaproxyFile, ProxySection};
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 use crate::files;
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
@@ -65,7 +65,7 @@ pub(super) struct AclReader<'a, 'f> {
     pub(super) is_tcp: bool,
     /// True while rules for responses are read, in which `hdr` is a header of the response.
     pub(super) is_response: bool,
-    acls: HashMap<&'a str, Vec<&'a Directive>>,
+    acls: HashMap<&'a str, Vec<&'a OldDirective>>,
     known: HashMap<(&'a str, bool), Predicate>,
     /// The value that stateful tests get, and those that the last condition had.
     assumption: bool,
@@ -95,7 +95,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
     }
 
     /// Returns the condition of a rule, in which stateful tests have the value `assumption`.
-    pub(super) fn condition(&mut self, rule: &'a Directive, assumption: bool) -> Predicate {
+    pub(super) fn condition(&mut self, rule: &'a OldDirective, assumption: bool) -> Predicate {
         self.assumption = assumption;
         self.stateful.clear();
         let Some((kind, words)) = rule.rest(arguments(rule).len()).split_first() else {
@@ -536,7 +536,7 @@ impl SampleFetch {
 }
 
 /// Returns the words of a rule before its condition.
-pub(super) fn arguments(rule: &Directive) -> &[String] {
+pub(super) fn arguments(rule: &OldDirective) -> &[String] {
     let end = rule
         .words
         .iter()

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::acl::{AclReader, StatefulTest, arguments, calls};
 use super::table;
 use super::userlist::users;
-use crate::directive::{Directive, milliseconds};
+use crate::directive::{OldDirective, milliseconds};
 use crate::document::{TomlKeys, duration, file_content, quoted};
 use crate::keys::{self, CLOSED, FORBIDDEN, HEADER_VARIABLES, HeaderChange, answer, has_only};
 
@@ -30,7 +30,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
     /// Returns the rule for a line. `rest` are the rules after its step.
     pub(super) fn rules(
         &mut self,
-        line: &'a Directive,
+        line: &'a OldDirective,
         rest: &Rc<[ProxyRule]>,
     ) -> Option<ProxyRule> {
         let (from, report) = (line.id, self.acls.file.report);
@@ -68,7 +68,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
     /// Returns the rule for an action whose condition depends on the request alone.
     fn action(
         &self,
-        line: &Directive,
+        line: &OldDirective,
         when: Predicate,
         action: &str,
         arguments: &[&str],
@@ -121,7 +121,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
     }
 
     /// Whether a rule tests the source before HAProxy has replaced it by the address of the client.
-    fn tests_proxy(&self, line: &Directive, when: &Predicate) -> bool {
+    fn tests_proxy(&self, line: &OldDirective, when: &Predicate) -> bool {
         let mut tests_source = false;
         when.each_test(&mut |test| tests_source |= test.attribute == Attribute::Client);
         let is_first = line.word(1) == "connection";
@@ -147,7 +147,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
     }
 
     /// Returns the rule for `auth`; `when` is its condition for clients without a valid password.
-    fn authentication(&mut self, line: &'a Directive, when: Predicate) -> ProxyRule {
+    fn authentication(&mut self, line: &'a OldDirective, when: Predicate) -> ProxyRule {
         let (file, from) = (self.acls.file, line.id);
         let with_password = self.acls.condition(line, true);
         self.acls.stateful.dedup();
@@ -179,7 +179,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
 
     /// Returns the rule for a refusal that depends on counters; `below` is its condition while they
     /// are below their limits.
-    fn limit(&mut self, line: &'a Directive, below: Predicate) -> Option<ProxyRule> {
+    fn limit(&mut self, line: &'a OldDirective, below: Predicate) -> Option<ProxyRule> {
         let (file, from) = (self.acls.file, line.id);
         let above = self.acls.condition(line, true);
         let tests = std::mem::take(&mut self.acls.stateful);
@@ -202,9 +202,11 @@ impl<'a, 'f> ActionReader<'a, 'f> {
                 "http_req_rate"
             };
             if let Some((tracked, table)) = self.rate(fetch, argument, *limit, counter) {
-                file.report
-                    .different(from, "requests beyond the limit get 429 and do not count; each \
-                        route counts for itself");
+                file.report.different(
+                    from,
+                    "requests beyond the limit get 429 and do not count; each \
+                        route counts for itself",
+                );
                 let mut keys = TomlKeys::default();
                 keys.put("rate_limit", &table.clone(), table, from);
                 return Some(ProxyRule::new(
@@ -271,7 +273,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
     /// Adds the keys for the proxies that name the client. It needs no rule.
     fn trust(
         &mut self,
-        line: &Directive,
+        line: &OldDirective,
         when: &Predicate,
         arguments: &[&str],
     ) -> Option<ProxyRule> {
@@ -312,7 +314,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         None
     }
 
-    fn headers(&self, line: &Directive, action: &str, arguments: &[&str]) -> Option<TomlKeys> {
+    fn headers(&self, line: &OldDirective, action: &str, arguments: &[&str]) -> Option<TomlKeys> {
         let (from, report, is_response) = (line.id, self.acls.file.report, self.acls.is_response);
         let (set, add, remove) = if is_response {
             (
@@ -375,7 +377,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
 
     fn rewrite(
         &self,
-        line: &Directive,
+        line: &OldDirective,
         mut when: Predicate,
         action: &str,
         arguments: &[&str],
@@ -458,7 +460,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         ))
     }
 
-    fn redirect(&self, line: &Directive, arguments: &[&str]) -> Option<TomlKeys> {
+    fn redirect(&self, line: &OldDirective, arguments: &[&str]) -> Option<TomlKeys> {
         let report = self.acls.file.report;
         let after = |name| Some(*arguments.get(arguments.iter().position(|it| *it == name)? + 1)?);
         let text = |it: &str| {
@@ -500,9 +502,9 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         keys::redirect(status, &url, None, line.id, report)
     }
 
-    fn answer(&self, line: &Directive, action: &str) -> Option<TomlKeys> {
+    fn answer(&self, line: &OldDirective, action: &str) -> Option<TomlKeys> {
         let (file, from) = (self.acls.file, line.id);
-        let words = Directive {
+        let words = OldDirective {
             words: arguments(line).to_vec(),
             ..line.clone()
         };
@@ -554,7 +556,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
 pub(super) fn without_state(
     acls: &AclReader<'_, '_>,
     when: Predicate,
-    line: &Directive,
+    line: &OldDirective,
 ) -> Predicate {
     if acls
         .stateful

@@ -1,7 +1,7 @@
 //! A backend of HAProxy as a group: its servers, policy, health checks and sticky sessions.
 
 use super::{HaproxyFile, ProxySection, table};
-use crate::directive::{Directive, milliseconds};
+use crate::directive::{OldDirective, milliseconds};
 use crate::document::{SectionKind, TomlKeys, TomlSection, quoted};
 use crate::files;
 use crate::keys;
@@ -108,7 +108,7 @@ fn group_keys(proxy: &ProxySection<'_>, of_servers: &TomlKeys, is_tcp: bool) -> 
     keys
 }
 
-fn address(line: &Directive, text: &str, port: Option<u16>) -> Option<TomlKeys> {
+fn address(line: &OldDirective, text: &str, port: Option<u16>) -> Option<TomlKeys> {
     let (from, mut keys) = (line.id, TomlKeys::default());
     let bare = ["ipv4@", "ipv6@", "unix@", "tcp@"]
         .iter()
@@ -139,8 +139,8 @@ fn address(line: &Directive, text: &str, port: Option<u16>) -> Option<TomlKeys> 
 /// Each word comes with its line, which may be a `default-server`.
 fn server_options(
     file: &HaproxyFile<'_>,
-    words: &[(&str, &Directive)],
-    server: &Directive,
+    words: &[(&str, &OldDirective)],
+    server: &OldDirective,
     own: &mut TomlKeys,
 ) -> TomlKeys {
     let (report, mut keys) = (file.report, TomlKeys::default());
@@ -207,8 +207,8 @@ fn server_options(
 /// Returns the keys of a group for what a server turns on: its check, its agent and TLS.
 fn switched_on(
     file: &HaproxyFile<'_>,
-    words: &[(&str, &Directive)],
-    server: &Directive,
+    words: &[(&str, &OldDirective)],
+    server: &OldDirective,
     mut keys: TomlKeys,
 ) -> TomlKeys {
     let is_on = |name: &str| {
@@ -232,8 +232,8 @@ fn switched_on(
 
 fn server_tls(
     file: &HaproxyFile<'_>,
-    words: &[(&str, &Directive)],
-    server: &Directive,
+    words: &[(&str, &OldDirective)],
+    server: &OldDirective,
     keys: &mut TomlKeys,
 ) {
     let (from, report) = (server.id, file.report);
@@ -488,7 +488,7 @@ fn check(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
     }
 }
 
-fn http_check(proxy: &ProxySection<'_>, option: &Directive, keys: &mut TomlKeys) {
+fn http_check(proxy: &ProxySection<'_>, option: &OldDirective, keys: &mut TomlKeys) {
     let report = proxy.report;
     let (method, path) = match option.rest(2) {
         [] => ("OPTIONS", "/"),
@@ -555,7 +555,7 @@ fn http_check(proxy: &ProxySection<'_>, option: &Directive, keys: &mut TomlKeys)
 }
 
 /// Returns the statuses that `expect rstatus`, `expect ! rstatus` or `expect ! status` accept.
-fn status_ranges(line: &Directive) -> Option<Vec<String>> {
+fn status_ranges(line: &OldDirective) -> Option<Vec<String>> {
     let exact = line.after("status").map(|it| format!("^{it}$"));
     let expression = regex::Regex::new(line.after("rstatus").or(exact.as_deref())?).ok()?;
     let all = 200..600_u16;

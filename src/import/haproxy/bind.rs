@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use super::{HaproxyFile, ProxySection, table};
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 use crate::document::TomlKeys;
 use crate::files;
 use crate::keys;
@@ -169,7 +169,7 @@ fn addresses(text: &str, is_v6_only: bool) -> Option<Vec<(String, u16)>> {
 /// Returns the keys for the options of a `bind`; `None` if it must not be opened without one.
 fn options(
     file: &HaproxyFile<'_>,
-    line: &Directive,
+    line: &OldDirective,
     start: usize,
     found: &mut CertificateFiles,
 ) -> Option<TomlKeys> {
@@ -235,7 +235,7 @@ fn options(
 /// Completes the keys for TLS; `None` if clients must be verified and cannot be.
 fn with_client_auth(
     file: &HaproxyFile<'_>,
-    line: &Directive,
+    line: &OldDirective,
     mut keys: TomlKeys,
 ) -> Option<TomlKeys> {
     let (from, report) = (line.id, file.report);

@@ -16,7 +16,7 @@ mod userlist;
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-use crate::directive::{Directive, EnvironmentLookup};
+use crate::directive::{EnvironmentLookup, OldDirective};
 use crate::files::ConfigDirectory;
 use crate::model::Translation;
 use crate::report::{ImportReport, is_among};
@@ -25,7 +25,7 @@ pub(crate) use parse::SECTIONS;
 
 /// The sections of a configuration.
 struct HaproxyFile<'a> {
-    sections: &'a [Directive],
+    sections: &'a [OldDirective],
     global: ProxySection<'a>,
     proxies: Vec<ProxySection<'a>>,
     /// The positions of the backends among the proxies, by name.
@@ -36,9 +36,9 @@ struct HaproxyFile<'a> {
 
 /// A frontend, backend or `listen` with its defaults.
 struct ProxySection<'a> {
-    section: &'a Directive,
+    section: &'a OldDirective,
     /// The lines of the defaults, then its own, each with its keyword.
-    lines: Vec<(String, &'a Directive)>,
+    lines: Vec<(String, &'a OldDirective)>,
     report: &'a ImportReport,
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn translate(
 }
 
 /// Returns the keyword of a line, without a `no` before it.
-fn keyword(line: &Directive) -> String {
+fn keyword(line: &OldDirective) -> String {
     let at = usize::from(line.name() == "no");
     if is_among(line.word(at), table::TWO_WORDS) {
         format!("{}:{}", line.word(at), line.word(at + 1))
@@ -97,7 +97,7 @@ fn keyword(line: &Directive) -> String {
 }
 
 /// Gives the lines that the translation has not met their entries in the report.
-fn note_others(section: &Directive, report: &ImportReport) {
+fn note_others(section: &OldDirective, report: &ImportReport) {
     let is_proxy = is_among(section.name(), "global defaults frontend backend listen");
     if is_proxy {
         report.carried(section.id);
@@ -116,14 +116,14 @@ fn note_others(section: &Directive, report: &ImportReport) {
 
 impl<'a> HaproxyFile<'a> {
     fn new(
-        sections: &'a [Directive],
-        first: &'a Directive,
+        sections: &'a [OldDirective],
+        first: &'a OldDirective,
         directory: ConfigDirectory,
         report: &'a ImportReport,
     ) -> Result<HaproxyFile<'a>, String> {
         /// Each proxy has a copy of its defaults.
         const LINES_MAX: usize = 5_000_000;
-        let lines = |section: &'a Directive| section.block.iter().map(|it| (keyword(it), it));
+        let lines = |section: &'a OldDirective| section.block.iter().map(|it| (keyword(it), it));
         let globals = sections.iter().filter(|it| it.name() == "global");
         let mut file = HaproxyFile {
             sections,
@@ -176,7 +176,7 @@ impl<'a> HaproxyFile<'a> {
     }
 
     /// Returns a section that is no proxy, and marks it as carried over.
-    fn section(&self, kind: &str, name: &str) -> Option<&'a Directive> {
+    fn section(&self, kind: &str, name: &str) -> Option<&'a OldDirective> {
         let mut sections = self.sections.iter();
         let found = sections.find(|it| it.name() == kind && it.word(1) == name)?;
         self.report.carried(found.id);
@@ -203,14 +203,14 @@ impl<'a> ProxySection<'a> {
     }
 
     /// Returns the lines with one of some keywords, in their order.
-    fn all(&self, keywords: &str) -> Vec<&'a Directive> {
+    fn all(&self, keywords: &str) -> Vec<&'a OldDirective> {
         let named = self.lines.iter().filter(|(it, _)| is_among(it, keywords));
         named.map(|(_, line)| *line).collect()
     }
 
     /// Returns the last line with one of some keywords unless it begins with `no`, and marks it as
     /// carried over.
-    fn setting(&self, keywords: &str) -> Option<&'a Directive> {
+    fn setting(&self, keywords: &str) -> Option<&'a OldDirective> {
         let (_, line) = self.lines.iter().rfind(|(it, _)| is_among(it, keywords))?;
         self.report.carried(line.id);
         Some(*line).filter(|it| it.name() != "no")
@@ -221,7 +221,7 @@ impl<'a> ProxySection<'a> {
     }
 
     /// Returns the milliseconds of a timeout, with its line.
-    fn timeout(&self, keywords: &str) -> Option<(Option<u64>, &'a Directive)> {
+    fn timeout(&self, keywords: &str) -> Option<(Option<u64>, &'a OldDirective)> {
         let line = self.setting(keywords)?;
         Some((crate::directive::milliseconds(line.words.last()?, 1), line))
     }

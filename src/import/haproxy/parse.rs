@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use crate::directive::{Directive, EnvironmentLookup, is_upper_case, refuse_template};
+use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case, refuse_template};
 use crate::report::{ImportReport, is_among};
 
 pub(crate) const SECTIONS: &str = "global defaults frontend backend listen userlist resolvers \
@@ -28,7 +28,7 @@ pub(super) struct HaproxyParser<'a> {
     /// The variables that the file sets.
     variables: HashMap<String, String>,
     blocks: Vec<ConditionalBlock>,
-    pub(super) sections: Vec<Directive>,
+    pub(super) sections: Vec<OldDirective>,
 }
 
 impl<'a> HaproxyParser<'a> {
@@ -71,7 +71,7 @@ impl<'a> HaproxyParser<'a> {
             .blocks
             .last()
             .is_none_or(|it| *it == ConditionalBlock::Active);
-        let mut directive = Directive {
+        let mut directive = OldDirective {
             id: self.report.add(file, line, &words),
             words,
             block: Vec::new(),
@@ -130,7 +130,11 @@ impl<'a> HaproxyParser<'a> {
             .or_else(|| (self.environment)(name))
     }
 
-    fn conditional(&mut self, directive: &Directive, is_active: bool) -> Result<(), &'static str> {
+    fn conditional(
+        &mut self,
+        directive: &OldDirective,
+        is_active: bool,
+    ) -> Result<(), &'static str> {
         let before = match directive.name() {
             ".if" if is_active => ConditionalBlock::Pending,
             ".if" => ConditionalBlock::Over,

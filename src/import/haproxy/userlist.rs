@@ -3,12 +3,16 @@
 use std::fmt::Write as _;
 
 use super::HaproxyFile;
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 use crate::files;
 use crate::report::is_among;
 
 /// Returns the users of a list, or those in some of its groups, as `basic_auth` takes them.
-pub(super) fn users(file: &HaproxyFile<'_>, list: &Directive, groups: &[String]) -> Option<String> {
+pub(super) fn users(
+    file: &HaproxyFile<'_>,
+    list: &OldDirective,
+    groups: &[String],
+) -> Option<String> {
     /// Each hash takes some milliseconds.
     const USERS_MAX: usize = 1000;
     const COST: u32 = 8;

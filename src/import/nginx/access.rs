@@ -3,7 +3,7 @@
 use super::location::{RequestPlace, pattern_of};
 use super::scope::{NginxScope, exclusive};
 use super::{NginxImport, proxy, table};
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::keys::FORBIDDEN;
 
@@ -74,7 +74,7 @@ pub(super) fn unknown_guards(scope: &NginxScope<'_>) -> Vec<ProxyRule> {
 }
 
 /// Returns the rule for `allow` and `deny`, of which the first that matches decides.
-pub(super) fn addresses(lists: &[&Directive], scope: &NginxScope<'_>) -> Option<ProxyRule> {
+pub(super) fn addresses(lists: &[&OldDirective], scope: &NginxScope<'_>) -> Option<ProxyRule> {
     let from = lists.first()?.id;
     let is_refused = has_verdict(lists, "deny", scope);
     let end = lists.iter().position(|it| it.word(1) == "all");
@@ -136,7 +136,7 @@ pub(super) fn trusted_proxies(scope: &NginxScope<'_>, is_tcp: bool) -> TomlKeys 
 }
 
 /// Returns the first `allow` or `deny` with an address in a block, at any depth.
-pub(super) fn first_address_rule(block: &[Directive]) -> Option<&Directive> {
+pub(super) fn first_address_rule(block: &[OldDirective]) -> Option<&OldDirective> {
     block.iter().find_map(|it| {
         let is_rule = is_among(it.name(), "allow deny") && it.word(1) != "all";
         is_rule
@@ -147,7 +147,7 @@ pub(super) fn first_address_rule(block: &[Directive]) -> Option<&Directive> {
 
 /// Returns the condition under which the first matching directive has the name `verdict`.
 pub(super) fn has_verdict(
-    lists: &[&Directive],
+    lists: &[&OldDirective],
     verdict: &str,
     scope: &NginxScope<'_>,
 ) -> Predicate {
@@ -185,7 +185,7 @@ pub(super) fn has_verdict(
 fn forward_auth<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,
-    request: &Directive,
+    request: &OldDirective,
 ) -> RuleEffect {
     const KNOWN_HEADERS: &str = "host connection content-length cookie authorization x-real-ip \
                                  x-forwarded-for x-forwarded-proto x-forwarded-host \

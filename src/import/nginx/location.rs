@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use super::scope::{NginxScope, ValueTest};
 use super::{NginxImport, access, proxy, response, table};
-use crate::directive::Directive;
+use crate::directive::OldDirective;
 use crate::document::TomlKeys;
 use crate::keys::{self, CLOSED, answer, has_group, has_only};
 use crate::pattern::Pattern;
@@ -26,7 +26,7 @@ const JUMPS_MAX: usize = 3;
 struct LocationChoice<'a> {
     when: Predicate,
     /// The location after those around it.
-    path: Vec<&'a Directive>,
+    path: Vec<&'a OldDirective>,
     /// True for the path that lacks only the final slash, to which nginx redirects.
     adds_slash: bool,
 }
@@ -36,7 +36,7 @@ struct LocationChoice<'a> {
 pub(super) struct RequestPlace<'a> {
     pub(super) scope: NginxScope<'a>,
     /// The server, the locations, and the `if` or `limit_except`.
-    pub(super) blocks: Vec<&'a Directive>,
+    pub(super) blocks: Vec<&'a OldDirective>,
     /// True after a `rewrite` with `break`.
     pub(super) is_rewritten: bool,
     jumps: usize,
@@ -51,7 +51,7 @@ struct ServerRules<'a, 'i> {
 
 pub(super) fn server_rules<'a>(
     import: &mut NginxImport<'a>,
-    server: &'a Directive,
+    server: &'a OldDirective,
     scope: NginxScope<'a>,
 ) -> Vec<ProxyRule> {
     let (early, late) = choices(server);
@@ -93,7 +93,7 @@ pub(super) fn server_rules<'a>(
 }
 
 /// Returns the modifier and the pattern of a location.
-pub(super) fn pattern_of(location: &Directive) -> (&str, &str) {
+pub(super) fn pattern_of(location: &OldDirective) -> (&str, &str) {
     if location.words.len() > 2 {
         return (location.word(1), location.word(2));
     }
@@ -106,8 +106,8 @@ pub(super) fn pattern_of(location: &Directive) -> (&str, &str) {
 
 /// Returns the locations of a block in the order of nginx: those that end the search (exact ones,
 /// `^~`, expressions), and those that count only if no expression further out matches.
-fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationChoice<'a>>) {
-    let of_kind = |kinds: &[&str]| -> Vec<&'a Directive> {
+fn choices<'a>(block: &'a OldDirective) -> (Vec<LocationChoice<'a>>, Vec<LocationChoice<'a>>) {
+    let of_kind = |kinds: &[&str]| -> Vec<&'a OldDirective> {
         let all = block.children("location");
         all.filter(|it| kinds.contains(&pattern_of(it).0)).collect()
     };
@@ -116,7 +116,7 @@ fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationCh
         path: vec![location],
         adds_slash: false,
     };
-    let inside = |outer: &'a Directive, when: &Predicate, inner: Vec<LocationChoice<'a>>| {
+    let inside = |outer: &'a OldDirective, when: &Predicate, inner: Vec<LocationChoice<'a>>| {
         let wrapped = inner.into_iter().map(|it| LocationChoice {
             when: Predicate::all([when.clone(), it.when]),
             path: [&[outer], &it.path[..]].concat(),
@@ -124,7 +124,7 @@ fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationCh
         });
         wrapped.collect::<Vec<_>>()
     };
-    let prefix = |it: &Directive| Predicate::path(Pattern::Prefix(pattern_of(it).1.to_owned()));
+    let prefix = |it: &OldDirective| Predicate::path(Pattern::Prefix(pattern_of(it).1.to_owned()));
     let (mut early, mut late) = (exact_choices(&of_kind(&["=", "", "^~"])), Vec::new());
     let (mut prefixes, expressions) = (of_kind(&["", "^~"]), of_kind(&["~", "~*"]));
     prefixes.sort_by_key(|it| Reverse(pattern_of(it).1.len()));
@@ -173,7 +173,7 @@ fn choices<'a>(block: &'a Directive) -> (Vec<LocationChoice<'a>>, Vec<LocationCh
 }
 
 /// Returns the choices for whole paths among locations without expressions.
-fn exact_choices<'a>(locations: &[&'a Directive]) -> Vec<LocationChoice<'a>> {
+fn exact_choices<'a>(locations: &[&'a OldDirective]) -> Vec<LocationChoice<'a>> {
     let paths: HashSet<&str> = locations.iter().map(|it| pattern_of(it).1).collect();
     let mut choices = Vec::new();
     for location in locations {
@@ -203,7 +203,7 @@ fn exact_choices<'a>(locations: &[&'a Directive]) -> Vec<LocationChoice<'a>> {
 }
 
 impl<'a> RequestPlace<'a> {
-    fn enter(&self, block: &'a Directive) -> RequestPlace<'a> {
+    fn enter(&self, block: &'a OldDirective) -> RequestPlace<'a> {
         let mut inner = self.clone();
         inner.scope = self.scope.enter(&block.block);
         inner.blocks.push(block);
@@ -214,11 +214,11 @@ impl<'a> RequestPlace<'a> {
         inner
     }
 
-    pub(super) fn server(&self) -> &'a Directive {
+    pub(super) fn server(&self) -> &'a OldDirective {
         self.blocks[0]
     }
 
-    pub(super) fn location(&self) -> Option<&'a Directive> {
+    pub(super) fn location(&self) -> Option<&'a OldDirective> {
         self.blocks
             .iter()
             .copied()
@@ -230,7 +230,7 @@ impl<'a> RequestPlace<'a> {
     }
 
     /// Returns a directive that inner locations do not inherit.
-    fn own(&self, names: &str) -> Option<&'a Directive> {
+    fn own(&self, names: &str) -> Option<&'a OldDirective> {
         let start = self.blocks.iter().rposition(|it| it.name() == "location");
         let mut all = self.blocks[start.unwrap_or(0)..]
             .iter()
@@ -325,7 +325,7 @@ impl<'a> ServerRules<'a, '_> {
     /// Adds the rules for `set`, `if`, `rewrite`, `return` and `break`.
     fn steps(
         &mut self,
-        block: &'a [Directive],
+        block: &'a [OldDirective],
         when: &Predicate,
         place: &mut RequestPlace<'a>,
         rules: &mut Vec<ProxyRule>,
@@ -380,7 +380,7 @@ impl<'a> ServerRules<'a, '_> {
     }
 
     /// Returns the rules for the requests that a `rewrite` matches.
-    fn rewritten(&mut self, rewrite: &Directive, place: &RequestPlace<'a>) -> Vec<ProxyRule> {
+    fn rewritten(&mut self, rewrite: &OldDirective, place: &RequestPlace<'a>) -> Vec<ProxyRule> {
         let (from, pattern, flag) = (rewrite.id, rewrite.word(1), rewrite.word(3));
         let mut place = place.clone();
         let report = place.scope.report;
@@ -537,7 +537,7 @@ fn without_backend(place: &RequestPlace<'_>) -> TomlKeys {
 }
 
 /// Reports whether a `rewrite` with `break` is all that decides about the path in its location.
-fn is_only_rewrite(rewrite: &Directive, place: &RequestPlace<'_>) -> bool {
+fn is_only_rewrite(rewrite: &OldDirective, place: &RequestPlace<'_>) -> bool {
     let own = place.location().map_or(&[][..], |it| &it.block);
     let mut steps = own
         .iter()
@@ -553,7 +553,7 @@ fn is_only_rewrite(rewrite: &Directive, place: &RequestPlace<'_>) -> bool {
 }
 
 /// Returns the condition of an `if`.
-fn condition(block: &Directive, scope: &NginxScope<'_>) -> Predicate {
+fn condition(block: &OldDirective, scope: &NginxScope<'_>) -> Predicate {
     let mut words: Vec<&str> = block.rest(1).iter().map(String::as_str).collect();
     if let Some(last) = words.pop().map(|it| it.strip_suffix(')').unwrap_or(it)) {
         words.extend(Some(last).filter(|it| !it.is_empty()));

@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::rc::Rc;
 
-use crate::directive::{Directive, EnvironmentLookup, bytes, milliseconds};
+use crate::directive::{EnvironmentLookup, OldDirective, bytes, milliseconds};
 use crate::document::{TomlKeys, size};
 use crate::files::ConfigDirectory;
 use crate::keys::{self, FORBIDDEN};
@@ -30,7 +30,7 @@ struct NginxImport<'a> {
     translation: Translation,
     directory: &'a ConfigDirectory,
     /// The upstreams and the zones of limits in `http` or `stream`, by directive and name.
-    definitions: HashMap<(&'a str, &'a str), &'a Directive>,
+    definitions: HashMap<(&'a str, &'a str), &'a OldDirective>,
     /// The number of locations and `if` blocks that may still be translated. Rewrites that lead
     /// from one to another multiply them.
     blocks_left: usize,
@@ -119,7 +119,7 @@ pub(crate) fn translate(
 }
 
 /// Gives the directives that the translation has not met their entries in the report.
-fn note_others(block: &[Directive], report: &ImportReport) {
+fn note_others(block: &[OldDirective], report: &ImportReport) {
     for directive in block {
         let is_used = report.is_marked(directive.id);
         if !is_used
@@ -141,7 +141,7 @@ fn note_others(block: &[Directive], report: &ImportReport) {
 
 impl<'a> NginxImport<'a> {
     /// Translates the content of `http` or `stream`.
-    fn servers(&mut self, block: &'a [Directive], is_tcp: bool, report: &'a ImportReport) {
+    fn servers(&mut self, block: &'a [OldDirective], is_tcp: bool, report: &'a ImportReport) {
         let definitions = block.iter().filter_map(|it| match it.name() {
             "upstream" => Some(((it.name(), it.word(1)), it)),
             _ => Some(((it.name(), it.parameter("zone")?.split(':').next()?), it)),
@@ -152,7 +152,7 @@ impl<'a> NginxImport<'a> {
         for directive in block.iter().filter(|it| it.name() == "server") {
             report.carried(directive.id);
             let scope = outer.enter(&directive.block);
-            let mut listens: Vec<&Directive> = directive.children("listen").collect();
+            let mut listens: Vec<&OldDirective> = directive.children("listen").collect();
             if listens.is_empty() {
                 listens.push(directive);
             }
@@ -167,7 +167,7 @@ impl<'a> NginxImport<'a> {
 
     fn server(
         &mut self,
-        block: &'a Directive,
+        block: &'a OldDirective,
         scope: &NginxScope<'a>,
         is_tcp: bool,
     ) -> NginxServer {
@@ -280,7 +280,7 @@ impl<'a> NginxImport<'a> {
     /// none.
     fn listen(
         &self,
-        listen: &Directive,
+        listen: &OldDirective,
         server: &Rc<NginxServer>,
         scope: &NginxScope<'a>,
         is_tcp: bool,
@@ -408,7 +408,7 @@ impl<'a> NginxImport<'a> {
 }
 
 /// Returns the names of a server: those that a site can have, and the condition for the others.
-fn server_names(block: &Directive, report: &ImportReport) -> (Vec<Pattern>, Predicate) {
+fn server_names(block: &OldDirective, report: &ImportReport) -> (Vec<Pattern>, Predicate) {
     let (mut hosts, mut other_names) = (Vec::new(), Vec::new());
     for directive in block.children("server_name") {
         report.carried(directive.id);
@@ -492,7 +492,7 @@ fn listen_address(text: &str) -> Option<(String, u16)> {
     Some((SocketAddr::new(host, port).to_string(), port))
 }
 
-fn listener_keys(listen: &Directive, scope: &NginxScope<'_>, is_tcp: bool) -> TomlKeys {
+fn listener_keys(listen: &OldDirective, scope: &NginxScope<'_>, is_tcp: bool) -> TomlKeys {
     let (mut keys, report) = (TomlKeys::default(), scope.report);
     let mut timeout = |directive, key| {
         if let Some(found) = scope.setting(directive) {

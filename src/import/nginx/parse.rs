@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::str::Chars;
 
-use crate::directive::{Directive, EnvironmentLookup, is_upper_case, refuse_template};
+use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case, refuse_template};
 use crate::files::{self, ConfigDirectory};
 use crate::keys::FORBIDDEN;
 use crate::report::{DirectiveId, ImportReport, is_among};
@@ -48,7 +48,7 @@ impl NginxParser<'_> {
         text: &str,
         depth: usize,
         owner: Option<DirectiveId>,
-    ) -> Result<Vec<Directive>, String> {
+    ) -> Result<Vec<OldDirective>, String> {
         self.bytes_read += text.len();
         self.files_read += 1;
         let mut lexer = NginxLexer {
@@ -66,7 +66,7 @@ impl NginxParser<'_> {
         opened: Option<usize>,
         depth: usize,
         owner: Option<DirectiveId>,
-    ) -> Result<Vec<Directive>, String> {
+    ) -> Result<Vec<OldDirective>, String> {
         let mut directives = Vec::new();
         loop {
             let (line, words, end) = lexer.statement()?;
@@ -85,7 +85,7 @@ impl NginxParser<'_> {
                 }
                 _ => {}
             }
-            let mut directive = Directive {
+            let mut directive = OldDirective {
                 id: owner.unwrap_or_else(|| self.report.add(&file, line, &words)),
                 words,
                 block: Vec::new(),
@@ -110,10 +110,10 @@ impl NginxParser<'_> {
 
     fn include(
         &mut self,
-        mut directive: Directive,
+        mut directive: OldDirective,
         depth: usize,
         owner: Option<DirectiveId>,
-    ) -> Result<Vec<Directive>, String> {
+    ) -> Result<Vec<OldDirective>, String> {
         let (id, pattern) = (directive.id, directive.word(1));
         if is_among(pattern, STOCK_FILES) || pattern.contains("/modules") {
             let text = "a file of media types, modules, or parameters for FastCGI or OpenSSL";

@@ -3,7 +3,7 @@
 use super::location::{RequestPlace, pattern_of};
 use super::scope::{NginxScope, fixed};
 use super::{NginxImport, access, response};
-use crate::directive::{Directive, bytes, milliseconds};
+use crate::directive::{OldDirective, bytes, milliseconds};
 use crate::document::{SectionKind, TomlKeys, TomlSection, quoted, size};
 use crate::keys::{self, CLOSED, FORBIDDEN, HeaderChange, answer, has_group, has_only};
 use crate::predicate::Predicate;
@@ -23,7 +23,7 @@ struct PassTarget<'t> {
 pub(super) fn rules<'a>(
     import: &mut NginxImport<'a>,
     place: &RequestPlace<'a>,
-    pass: &Directive,
+    pass: &OldDirective,
 ) -> Vec<ProxyRule> {
     let (from, report) = (pass.id, place.scope.report);
     report.carried(from);
@@ -115,7 +115,7 @@ impl PassTarget<'_> {
 fn passed<'a>(
     import: &mut NginxImport<'a>,
     place: &RequestPlace<'a>,
-    pass: &Directive,
+    pass: &OldDirective,
     target: &PassTarget<'_>,
 ) -> Option<Vec<ProxyRule>> {
     let (from, report) = (pass.id, place.scope.report);
@@ -183,7 +183,7 @@ fn passed<'a>(
 }
 
 /// Returns the key for the path in `proxy_pass`, if one is needed; `None` if weir cannot make it.
-fn new_path(place: &RequestPlace<'_>, pass: &Directive, path: &str) -> Option<TomlKeys> {
+fn new_path(place: &RequestPlace<'_>, pass: &OldDirective, path: &str) -> Option<TomlKeys> {
     let (from, scope) = (pass.id, &place.scope);
     let has_variables = pass.word(1).contains('$');
     if path == "{request_uri}" && place.is_rewritten {
@@ -287,7 +287,7 @@ fn mirror<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>, keys: &mut
     }
 }
 
-fn response_timeouts(read: &Directive, keys: &mut TomlKeys, report: &ImportReport) {
+fn response_timeouts(read: &OldDirective, keys: &mut TomlKeys, report: &ImportReport) {
     for name in ["timeouts.response", "timeouts.tunnel"] {
         keys::timeout(
             keys,
@@ -398,7 +398,7 @@ pub(super) fn with_port(address: &str, port: u16) -> String {
 fn group<'a>(
     import: &mut NginxImport<'a>,
     scope: &NginxScope<'a>,
-    pass: &Directive,
+    pass: &OldDirective,
     target: &PassTarget<'_>,
 ) -> String {
     let report = scope.report;
@@ -459,7 +459,7 @@ fn group<'a>(
 fn backend_tls(
     import: &NginxImport<'_>,
     scope: &NginxScope<'_>,
-    pass: &Directive,
+    pass: &OldDirective,
     keys: &mut TomlKeys,
 ) {
     let (report, prefix) = (scope.report, pass.name().trim_end_matches("_pass"));
@@ -487,8 +487,8 @@ fn backend_tls(
 }
 
 fn retries(
-    cases: Option<&Directive>,
-    tries: Option<&Directive>,
+    cases: Option<&OldDirective>,
+    tries: Option<&OldDirective>,
     keys: &mut TomlKeys,
     report: &ImportReport,
 ) {
@@ -518,7 +518,7 @@ fn retries(
 
 /// Adds the keys of an upstream, and returns its backends.
 fn upstream_keys(
-    upstream: &Directive,
+    upstream: &OldDirective,
     scope: &NginxScope<'_>,
     keys: &mut TomlKeys,
 ) -> Vec<TomlSection> {
@@ -569,7 +569,7 @@ fn upstream_keys(
     backends
 }
 
-fn backend(server: &Directive, report: &ImportReport) -> TomlSection {
+fn backend(server: &OldDirective, report: &ImportReport) -> TomlSection {
     let (from, mut keys) = (server.id, TomlKeys::default());
     report.carried(from);
     keys.set_text("address", &with_port(server.word(1), 80), from);

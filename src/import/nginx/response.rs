@@ -3,7 +3,7 @@
 use super::NginxImport;
 use super::location::{RequestPlace, pattern_of};
 use super::scope::{NginxScope, exclusive};
-use crate::directive::{Directive, milliseconds};
+use crate::directive::{OldDirective, milliseconds};
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::files;
 use crate::keys::{self, CLOSED, HEADER_VARIABLES, HeaderChange, PAGE_BYTES_MAX, answer, has_only};
@@ -15,7 +15,7 @@ use crate::routes::{ProxyRule, RuleEffect};
 pub(super) fn returned<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,
-    directive: &Directive,
+    directive: &OldDirective,
 ) -> Vec<ProxyRule> {
     let (scope, from) = (&place.scope, directive.id);
     let (status, word) = match directive.word(1).parse::<u16>() {
@@ -148,7 +148,7 @@ pub(super) fn header(
     change: HeaderChange,
     name: &str,
     value: &str,
-    directive: &Directive,
+    directive: &OldDirective,
 ) -> Vec<ProxyRule> {
     const CASES_MAX: usize = 8;
     let from = directive.id;

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use crate::directive::{Directive, WordPiece, pieces};
+use crate::directive::{OldDirective, WordPiece, pieces};
 use crate::keys::{has_group, has_only, without_variables};
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
@@ -41,9 +41,9 @@ const UNKNOWN: &str = "{unknown}";
 pub(super) struct NginxScope<'a> {
     pub(super) report: &'a ImportReport,
     /// The settings of each block, the outermost first.
-    levels: Vec<Rc<[&'a Directive]>>,
+    levels: Vec<Rc<[&'a OldDirective]>>,
     /// The blocks `map` and `geo` by the names of their variables.
-    maps: Rc<HashMap<&'a str, &'a Directive>>,
+    maps: Rc<HashMap<&'a str, &'a OldDirective>>,
     variables: Rc<HashMap<String, Rc<[ValueCase]>>>,
     /// The expression for the path whose groups `$1` and so on stand for.
     pub(super) groups_of: Option<String>,
@@ -51,7 +51,7 @@ pub(super) struct NginxScope<'a> {
 
 impl<'a> NginxScope<'a> {
     /// Creates the scope of `http` or `stream`.
-    pub(super) fn new(block: &'a [Directive], report: &'a ImportReport) -> NginxScope<'a> {
+    pub(super) fn new(block: &'a [OldDirective], report: &'a ImportReport) -> NginxScope<'a> {
         let maps = block.iter().filter(|it| is_among(it.name(), "map geo"));
         let named = maps.filter_map(|it| Some((it.words.last()?.strip_prefix('$')?, it)));
         let outside = NginxScope {
@@ -64,7 +64,7 @@ impl<'a> NginxScope<'a> {
         outside.enter(block)
     }
 
-    pub(super) fn enter(&self, block: &'a [Directive]) -> NginxScope<'a> {
+    pub(super) fn enter(&self, block: &'a [OldDirective]) -> NginxScope<'a> {
         let mut inner = self.clone();
         let settings = block.iter().filter(|it| it.block.is_empty());
         inner.levels.push(settings.collect());
@@ -72,7 +72,7 @@ impl<'a> NginxScope<'a> {
     }
 
     /// Returns the directives with one of some names in the innermost block that has any.
-    pub(super) fn all(&self, names: &str) -> Vec<&'a Directive> {
+    pub(super) fn all(&self, names: &str) -> Vec<&'a OldDirective> {
         let lists = self.levels.iter().rev().map(|level| {
             let named = level.iter().filter(|it| is_among(it.name(), names));
             named.copied().collect::<Vec<_>>()
@@ -82,13 +82,13 @@ impl<'a> NginxScope<'a> {
     }
 
     /// Returns the directives with one of some names in all blocks, the outermost first.
-    pub(super) fn at_all_levels(&self, names: &str) -> Vec<&'a Directive> {
+    pub(super) fn at_all_levels(&self, names: &str) -> Vec<&'a OldDirective> {
         let all = self.levels.iter().flat_map(|level| level.iter().copied());
         all.filter(|it| is_among(it.name(), names)).collect()
     }
 
     /// Returns the directive with a name that is in force, and marks it as carried over.
-    pub(super) fn setting(&self, name: &str) -> Option<&'a Directive> {
+    pub(super) fn setting(&self, name: &str) -> Option<&'a OldDirective> {
         let mut all = self.levels.iter().flat_map(|level| level.iter().copied());
         let found = all.rfind(|it| it.name() == name)?;
         self.report.carried(found.id);
@@ -96,12 +96,12 @@ impl<'a> NginxScope<'a> {
     }
 
     /// Returns a directive that is in force and not `off`.
-    pub(super) fn enabled(&self, name: &str) -> Option<&'a Directive> {
+    pub(super) fn enabled(&self, name: &str) -> Option<&'a OldDirective> {
         self.setting(name).filter(|it| it.word(1) != "off")
     }
 
     /// Reports whether a directive stands in a location, and not in a server or above.
-    pub(super) fn is_in_location(&self, directive: &Directive) -> bool {
+    pub(super) fn is_in_location(&self, directive: &OldDirective) -> bool {
         let mut inner = self.levels.iter().skip(2).flat_map(|level| level.iter());
         inner.any(|it| it.id == directive.id)
     }
@@ -217,7 +217,7 @@ impl<'a> NginxScope<'a> {
     }
 
     /// Returns the cases of a `map` or `geo` in the order in which nginx tries them.
-    fn map(&self, map: &Directive, depth: usize, room: &mut usize) -> Vec<ValueCase> {
+    fn map(&self, map: &OldDirective, depth: usize, room: &mut usize) -> Vec<ValueCase> {
         let is_geo = map.name() == "geo";
         let has = |name| map.children(name).next().is_some();
         let is_of_client = map.words.len() == 2 || map.word(1).ends_with("remote_addr");

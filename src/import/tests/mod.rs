@@ -17,7 +17,7 @@ use weir_planner::explain::{HypotheticalRequest, RouteOutcome, explain};
 use weir_planner::registry::Registry;
 
 use crate::Imported;
-use crate::log::LoggedRequest;
+use crate::log::OldRequest;
 
 struct Case {
     imported: Imported,
@@ -74,7 +74,7 @@ impl Case {
     fn ask(&self, request: &str) -> String {
         let mut words = request.split(' ').peekable();
         let method = words.next_if(|it| !it.contains('/')).unwrap_or("GET");
-        let url = LoggedRequest::new(method, words.next().unwrap()).unwrap();
+        let url = OldRequest::new(method, words.next().unwrap()).unwrap();
         let host = url.host.unwrap_or("any.test");
         let mut sketch = HypotheticalRequest {
             method: method.to_owned(),
