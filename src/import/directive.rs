@@ -166,7 +166,7 @@ pub(crate) fn milliseconds(text: &str, plain: u64) -> Option<u64> {
             "us" => Some(number.div_ceil(1000)),
             "ms" => Some(number),
             "s" => number.checked_mul(1000),
-            "m" => number.checked_mul(60_000),
+            "m" | "min" => number.checked_mul(60_000),
             "h" => number.checked_mul(3_600_000),
             "d" => number.checked_mul(DAY),
             "w" => number.checked_mul(7 * DAY),

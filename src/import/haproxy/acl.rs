@@ -38,6 +38,10 @@ struct MapFile {
     default: String,
 }
 
+const COUNTERS: &str = "sc_* sc0_* sc1_* sc2_* src_http_* src_conn_* src_sess_* src_bytes_* \
+                        src_kbytes_* src_get_* src_inc_* src_clr_* table_* fe_sess_rate \
+                        fe_req_rate be_sess_rate fe_conn be_conn";
+
 const BUILT_IN: [(&str, &str); 18] = [
     ("TRUE", "always_true"),
     ("FALSE", "always_false"),
@@ -242,14 +246,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         let mut names = [&fetch.name]
             .into_iter()
             .chain(fetch.converters.iter().map(|(it, _)| it));
-        names
-            .find(|it| {
-                is_among(
-                    it,
-                    "sc_* sc0_* sc1_* sc2_* src_*_* table_* fe_*_rate be_*_rate fe_conn be_conn",
-                )
-            })
-            .filter(|it| *it != "src_is_local")?;
+        names.find(|it| is_among(it, COUNTERS))?;
         let number = values.get(1).and_then(|it| it.parse::<u32>().ok());
         let includes = values.first().is_some_and(|it| is_among(it, "ge lt"));
         self.stateful.push(StatefulTest::Exceeds {

@@ -387,7 +387,9 @@ pub(super) fn first_address<'t>(import: &NginxImport<'t>, host: &'t str) -> &'t 
 }
 
 pub(super) fn with_port(address: &str, port: u16) -> String {
-    if address.contains(':') && !address.ends_with(']') {
+    if let Some(port) = address.strip_prefix("0.0.0.0:") {
+        format!("127.0.0.1:{port}")
+    } else if address.contains(':') && !address.ends_with(']') {
         address.to_owned()
     } else {
         format!("{address}:{port}")

@@ -84,7 +84,7 @@ pub(super) fn changes<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) ->
         for name in directive.rest(1) {
             keys.push_text(
                 "response.remove_header",
-                &name.to_ascii_lowercase(),
+                &name.trim_end_matches(':').to_ascii_lowercase(),
                 directive.id,
             );
         }

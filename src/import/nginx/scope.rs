@@ -201,6 +201,8 @@ impl<'a> NginxScope<'a> {
             (Some(map), _) => return self.map(map, depth + 1, room),
             (_, "remote_addr" | "binary_remote_addr" | "proxy_protocol_addr") => "client_address",
             (_, "proxy_add_x_forwarded_for") => "client_address",
+            // weir accepts no early data.
+            (_, "ssl_early_data") => return fixed(""),
             (_, "remote_port") => "client_port",
             (_, "uri" | "document_uri") => "path",
             (_, "ssl_preread_server_name") => "host",

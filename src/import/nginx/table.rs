@@ -18,7 +18,8 @@ pub(super) const HANDLERS: &str = "fastcgi_pass uwsgi_pass scgi_pass memcached_p
                                    js_content echo echo_* empty_gif passenger_enabled";
 
 /// Translated directives that hold for the blocks inside theirs, and may find none to apply to.
-const INHERITED: &str = "proxy_set_header proxy_hide_header proxy_*_timeout proxy_timeout \
+const INHERITED: &str = "proxy_set_header proxy_hide_header proxy_timeout \
+    proxy_connect_timeout proxy_read_timeout proxy_send_timeout \
     proxy_next_upstream* proxy_redirect proxy_cookie_path proxy_cookie_domain proxy_buffering \
     proxy_request_buffering proxy_intercept_errors proxy_ssl_* proxy_protocol grpc_* gzip \
     gzip_types gzip_min_length add_header more_set_headers more_clear_headers expires error_page \

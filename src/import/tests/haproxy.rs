@@ -133,7 +133,7 @@ fn stick_table_with_a_refusal_is_a_rate_limit() {
         "stick-table type ip size 1m store conn_cur,http_req_rate(10s)
          http-request track-sc0 src
          http-request deny deny_status 429 if { sc_http_req_rate(0) gt 20 }
-         tcp-request connection reject if { sc0_conn_cur ge 10 }",
+         tcp-request connection reject if { src_conn_cur ge 10 }",
     ));
     case.has(
         "rate_limit = [{ requests = 20, per = \"10s\" \
