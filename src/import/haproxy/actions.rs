@@ -8,7 +8,7 @@ use super::userlist::users;
 use crate::directive::{OldDirective, milliseconds};
 use crate::document::{TomlKeys, duration, file_content, quoted};
 use crate::keys::{self, CLOSED, FORBIDDEN, HEADER_VARIABLES, HeaderChange, answer, has_only};
-
+use crate::model::UniqueNames;
 use crate::predicate::{Attribute, Predicate};
 use crate::report::is_among;
 use crate::routes::{ProxyRule, RuleEffect};
@@ -202,11 +202,8 @@ impl<'a, 'f> ActionReader<'a, 'f> {
                 "http_req_rate"
             };
             if let Some((tracked, table)) = self.rate(fetch, argument, *limit, counter) {
-                file.report.different(
-                    from,
-                    "requests beyond the limit get 429 and do not count; each \
-                        route counts for itself",
-                );
+                file.report
+                    .different(from, "requests beyond the limit get 429, and do not count");
                 let mut keys = TomlKeys::default();
                 keys.put("rate_limit", &table.clone(), table, from);
                 return Some(ProxyRule::new(
@@ -261,12 +258,12 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             }
             _ => return None,
         };
-
+        let zone = quoted(&UniqueNames::default().claim(&format!("{}-{limit}", owner.name())));
         let per = duration(milliseconds(&period, 1)?);
         file.report.carried(track.id);
         Some((
             self.acls.condition(track, false),
-            format!("{{ requests = {limit}, per = {per}{key} }}"),
+            format!("{{ zone = {zone}, requests = {limit}, per = {per}{key} }}"),
         ))
     }
 

@@ -6,7 +6,7 @@ use super::{NginxImport, proxy, table};
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::keys::FORBIDDEN;
-
+use crate::model::UniqueNames;
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, LIST_MAX, Predicate};
 use crate::report::is_among;
@@ -254,8 +254,10 @@ fn rate_limits<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> Vec<Prox
                 text => format!(", key = {}", proxy::request_key(text)?),
             };
             scope.report.carried(zone.id);
-
-            let table = format!("{{ requests = {requests}, per = {per}, burst = {burst}{key} }}");
+            let shared = quoted(&UniqueNames::default().claim(&format!("{name}-{burst}")));
+            let table = format!(
+                "{{ zone = {shared}, requests = {requests}, per = {per}, burst = {burst}{key} }}"
+            );
             let mut keys = TomlKeys::default();
             keys.put("rate_limit", name, table, limit.id);
             Some(ProxyRule::new(

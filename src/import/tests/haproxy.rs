@@ -136,7 +136,7 @@ fn stick_table_with_a_refusal_is_a_rate_limit() {
          tcp-request connection reject if { src_conn_cur ge 10 }",
     ));
     case.has(
-        "rate_limit = [{ requests = 20, per = \"10s\" \
+        "rate_limit = [{ zone = \"web-20\", requests = 20, per = \"10s\" \
         }]\nconnections_max_per_client = 9",
     );
     case.expect("/ => a");

@@ -258,9 +258,19 @@ fn rate_limit_spares_the_clients_whose_key_is_empty() {
     );
     case.has(
         r#"not = [{ client_address = ["10.0.0.0/8"] }]
-           { requests = 5, per = "1m", burst = 3 }"#,
+           { zone = "one-3", requests = 5, per = "1m", burst = 3 }"#,
     );
     assert_eq!(case.listed("Missing"), [0; 0]);
+}
+
+#[test]
+fn mirror_retries_and_aborts_have_keys() {
+    let case = Case::of(
+        "server { location / { mirror /copy; proxy_ignore_client_abort on;
+                proxy_next_upstream error non_idempotent; proxy_pass http://app; }
+            location = /copy { internal; proxy_pass http://staging$request_uri; } }",
+    );
+    case.has("mirror = { group = \"staging\" }\nignore_client_abort = true\nnon-idempotent");
 }
 
 #[test]
