@@ -268,8 +268,8 @@ fn rate_limits<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> Vec<Prox
         });
         match own {
             Some(rule) => {
-                let text = "requests beyond the limit get 429 at once; each route counts \
-                    for itself";
+                let text = "requests beyond the limit get 429 at once; limits with another burst \
+                    count apart";
                 scope.report.different(limit.id, text);
                 rules.push(rule);
             }
