@@ -125,6 +125,10 @@ fn address(line: &OldDirective, text: &str, port: Option<u16>) -> Option<TomlKey
         None => format!("{bare}:{}", port?),
         Some((host, "")) => format!("{host}:{}", port?),
         Some((_, offset)) if offset.starts_with(['+', '-']) => return None,
+        // HAProxy ignores a path after the port.
+        Some((_, rest)) if rest.contains('/') => {
+            return address(line, bare.split('/').next()?, port);
+        }
         Some(("" | "*" | "0.0.0.0", port)) => format!("127.0.0.1:{port}"),
         Some((host, port)) if host.contains(':') && !host.starts_with('[') => {
             format!("[{host}]:{port}")

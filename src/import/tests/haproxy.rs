@@ -176,7 +176,7 @@ listen db
 .else
     server a 10.0.0.1 check port 8008 maxconn 100 weight 3 on-marked-down shutdown-sessions
 .endif
-    server b 10.0.0.2:5432 check port 8008 backup on-marked-down shutdown-sessions
+    server b 10.0.0.2:5432/db check port 8008 backup on-marked-down shutdown-sessions
     retries 99999999999
 "#;
 
