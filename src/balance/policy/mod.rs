@@ -385,8 +385,22 @@ pub fn pick(
     ask: &PickRequest<'_>,
 ) -> Result<BackendIndex, NoPick> {
     match pick_by(group, &group.policy, state, ask) {
-        Err(NoPick::Nobody) => pick_refused(group, state, ask).ok_or(NoPick::Nobody),
+        Err(NoPick::Nobody) => pick_returning(group, state, ask),
         found => found,
+    }
+}
+
+/// Chooses a backend after the policy has found none.
+#[cold]
+fn pick_returning(
+    group: &Group,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Result<BackendIndex, NoPick> {
+    match pick_refused(group, state, ask) {
+        Some(index) => Ok(index),
+        // Another thread may have put a backend back into rotation since the policy looked.
+        None => pick_by(group, &group.policy, state, ask),
     }
 }
 

@@ -50,6 +50,13 @@ fn new_backend_gets_only_its_share_of_connections_without_responses() {
 }
 
 #[test]
+fn backend_that_returns_during_a_pick_is_chosen() {
+    let ask = PickRequest::new(&AttemptedBackends::NONE, SECOND);
+    let picked = crate::policy::pick_returning(&even(ADAPTIVE, 1), &mut seeded(7), &ask);
+    assert_eq!(picked, Ok(BackendIndex(0)));
+}
+
+#[test]
 fn backend_four_times_slower_gets_a_quarter_of_the_queue() {
     for backends in [4, 40] {
         let group = even(ADAPTIVE, backends);
