@@ -81,8 +81,10 @@ impl Fleet {
             .collect();
         let before = |number: &usize| (*number, Between::before(servers[*number].address()));
         let between: BTreeMap<_, _> = behind.iter().map(before).collect();
-        let queue = "{ requests_max = 16384, timeout = \"5s\" }";
-        let mut settings = settings.workers("2").group_with("queue", queue);
+        let mut settings = settings.workers("2");
+        if keys.iter().all(|(key, _)| *key != "queue") {
+            settings = settings.group_with("queue", "{ requests_max = 16384, timeout = \"5s\" }");
+        }
         for (key, value) in keys {
             settings = settings.group_with(key, value.as_ref());
         }

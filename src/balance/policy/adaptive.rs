@@ -18,7 +18,9 @@
 //! backends, and a backend that looked slow is tried again once its time has decayed into the
 //! tolerance. A difference of less than a millisecond always counts as noise: the schedulers of the
 //! machines cause such delays, and following them would send nearly all requests of a second to one
-//! of several equal backends.
+//! of several equal backends. While a small group has no request in flight, the tolerance is wider:
+//! requests that come one at a time all go to the best backend, so one late response would keep a
+//! backend out of use for seconds.
 //!
 //! A backend that serves several requests at a time takes no longer for one more while it has
 //! capacity. So a constant is added to the requests in flight of each backend, which gives the
@@ -69,6 +71,10 @@ const TOLERANCE_LEAST: f32 = 1.0 / 3.0;
 
 /// Differences of expected times below this are noise.
 const NOISE_MICROS: f32 = 1000.0;
+
+/// In an idle group, times within this factor or this difference of the usual one count as usual.
+const IDLE_WITHIN: f32 = 2.0;
+const IDLE_NOISE_MICROS: f32 = 5000.0;
 
 /// Minimum number of recently probed backends to choose among. With fewer, the candidates come from
 /// the whole group.
@@ -125,6 +131,8 @@ struct Scale {
     fading: Decay,
     /// Times within this factor of the usual one count as usual.
     within: f32,
+    /// So do times that differ from it by less than this.
+    noise_micros: f32,
     /// The number added to the requests in flight of a backend. It includes the new request.
     beside: f32,
     /// True if the requests in flight of other nodes are taken into account.
@@ -169,6 +177,7 @@ impl AdaptiveRule {
             has_times: usual.is_some(),
             fading: self.fading(now_micros, traffic),
             within,
+            noise_micros: NOISE_MICROS,
             beside: 1.0 + (ADDED_SHARE * busy).min(ADDED_MAX),
             crowded: crowded.is_some(),
         }
@@ -181,7 +190,7 @@ impl Scale {
     fn tolerant(&self, expected: f32, bucket: usize) -> f32 {
         let usual = self.usual[bucket];
         let near = expected * self.within > usual && expected < usual * self.within;
-        if near || (expected - usual).abs() < NOISE_MICROS {
+        if near || (expected - usual).abs() < self.noise_micros {
             usual
         } else {
             expected
@@ -242,7 +251,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
     }
     match &rule.lottery {
         _ if found.count >= PROBED_LEAST => {}
-        _ if ready.len() <= EXACT_MAX => return best_of_all(choice, state, rule, &scale),
+        _ if ready.len() <= EXACT_MAX => return best_of_all(choice, state, rule, scale),
         Lottery::Even => each_part(choice, state, rule, &mut found),
         Lottery::Weighted(alias) => {
             for _ in 0..rule.choices {
@@ -300,16 +309,20 @@ fn best_of_all(
     choice: &Choice<'_>,
     state: &mut PickState,
     rule: &AdaptiveRule,
-    scale: &Scale,
+    mut scale: Scale,
 ) -> Option<u32> {
     let (ready, cycle) = (&choice.policy.ready, &rule.cycle);
+    if !scale.crowded && ready.iter().all(|it| choice.policy.in_flight(*it) == 0) {
+        scale.within = scale.within.max(IDLE_WITHIN);
+        scale.noise_micros = IDLE_NOISE_MICROS;
+    }
     let turn = state.start(cycle.len());
     let (before, from) = ready.split_at(cycle.at(turn) as usize);
     let mut found = EligibleBackends::default();
     let all = from.iter().chain(before).copied();
     all.filter(|index| choice.is_eligible(*index))
         .for_each(|index| found.add(index));
-    let best = found.best(|index| score(choice.policy, rule, scale, index))?;
+    let best = found.best(|index| score(choice.policy, rule, &scale, index))?;
     // Turns that were passed over are not made up for, or they would all go to the next backend.
     let mut turns = around(turn, cycle.len()).take(EXACT_MAX);
     let taken = turns.find(|turn| ready[cycle.at(*turn) as usize] == best);

@@ -52,8 +52,17 @@ fn new_backend_gets_only_its_share_of_connections_without_responses() {
 #[test]
 fn backend_that_returns_during_a_pick_is_chosen() {
     let ask = PickRequest::new(&AttemptedBackends::NONE, SECOND);
-    let picked = crate::policy::pick_returning(&even(ADAPTIVE, 1), &mut seeded(7), &ask);
+    let picked = pick_returning(&even(ADAPTIVE, 1), &mut seeded(7), &ask);
     assert_eq!(picked, Ok(BackendIndex(0)));
+}
+
+#[test]
+fn one_late_response_does_not_cost_a_backend_its_turn_in_an_idle_group() {
+    let group = even(ADAPTIVE, 4);
+    for (backend, took) in (0..4).zip([400, 6000, 400, 3000]) {
+        answered(&group, backend, took, SECOND);
+    }
+    assert_eq!(picks_at(&group, SECOND, 40), [10; 4]);
 }
 
 #[test]
@@ -133,6 +142,7 @@ fn small_latency_difference_counts_only_with_few_requests_in_flight() {
                 answered(&group, backend, took, SECOND + step * 2000);
             }
         }
+        load(&group, 0, 1);
         let share = picks_at(&group, SECOND + 200_000, 800)[3];
         assert_eq!(share == 800, followed, "{under_way}: {share}");
     }
@@ -185,6 +195,11 @@ fn status_429_or_a_failure_repels_requests_until_it_is_forgotten() {
         } else {
             group.failed(BackendIndex(2), SECOND);
         }
+        load(&group, 0, 1);
+        assert_eq!(picks_at(&group, SECOND, 400)[2], 0);
+        // An idle group overlooks one failure, but not several.
+        load(&group, 0, 0);
+        (0..3).for_each(|_| group.failed(BackendIndex(2), SECOND));
         assert_eq!(picks_at(&group, SECOND, 400)[2], 0);
         group.backends[2].load.latency().forget();
         assert!(picks_at(&group, SECOND, 400)[2] > 50);
