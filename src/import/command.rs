@@ -81,8 +81,8 @@ fn import(args: &ImportArgs, load: ConfigLoader) -> Result<bool, String> {
         .map(|path| LogReader::new(path, args.host.as_deref(), hints, config));
     let (text, is_same) = match (&args.compare, &log) {
         (Some(old), _) => {
-            let new = args.with.clone().or_else(|| own_address(config, old));
-            let new = new
+            let named = args.with.clone().or_else(|| own_address(config, old));
+            let new = named
                 .filter(|new| new.host != old.host)
                 .ok_or("name the address of weir with --with URL")?;
             compare(old, &new, &requests(args, old, log.as_ref())?, args.rate)?

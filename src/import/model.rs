@@ -79,8 +79,8 @@ impl Translation {
     /// Returns the keys of a section that exists once, and adds it if it is new.
     pub(crate) fn section(&mut self, name: &'static str, from: DirectiveId) -> &mut TomlKeys {
         let kind = SectionKind::Single(name);
-        let position = self.settings.iter().position(|it| it.kind == kind);
-        let position = position.unwrap_or_else(|| {
+        let known = self.settings.iter().position(|it| it.kind == kind);
+        let position = known.unwrap_or_else(|| {
             let section = TomlSection::new(kind, TomlKeys::default(), from);
             self.settings.push(section);
             self.settings.len() - 1

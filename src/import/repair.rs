@@ -38,8 +38,8 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
             break;
         }
         let printed = PrintedSections::new(sections, None);
-        let source = Source::new("weir.toml", &printed.text);
-        let source = source.complete(variable, &|_, _| Ok(Vec::new()));
+        let source =
+            Source::new("weir.toml", &printed.text).complete(variable, &|_, _| Ok(Vec::new()));
         let problems = match weir_config::load_source(&source) {
             Ok(config) => return Some(config),
             Err(errors) => errors.errors,

@@ -399,8 +399,8 @@ impl<'a> RouteWalk<'a> {
             Attribute::Host => keys.has("request.host"),
             Attribute::Header(name) if name == "host" => keys.has("request.host"),
             Attribute::Header(name) => {
-                let set = keys.named("request.set_header");
-                let mut set = set.iter().filter(|key| key.item.as_ref() == Some(name));
+                let headers = keys.named("request.set_header");
+                let mut set = headers.iter().filter(|key| key.item.as_ref() == Some(name));
                 return set.any(|key| key.value.contains('{'));
             }
             _ => false,

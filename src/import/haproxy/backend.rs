@@ -265,8 +265,9 @@ fn server_tls(
         }
         None => {}
     }
-    let authorities = after("ca-file").filter(|it| is_verified && *it != "@system-ca");
-    let authorities = authorities.map(|it| file.path("ca-base", it));
+    let authorities = after("ca-file")
+        .filter(|it| is_verified && *it != "@system-ca")
+        .map(|it| file.path("ca-base", it));
     let own = after("crt").map(|it| file.path("crt-base", it));
     keys::backend_tls_files(
         keys,

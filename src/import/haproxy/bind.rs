@@ -62,10 +62,10 @@ pub(super) fn read(
                 Vec::new()
             });
             for (address, port) in found {
-                let position = ports
+                let known = ports
                     .iter()
                     .position(|it| it.port == port && it.keys == keys);
-                let position = position.unwrap_or_else(|| {
+                let position = known.unwrap_or_else(|| {
                     ports.push(BoundPort {
                         port,
                         addresses: TomlKeys::default(),

@@ -339,8 +339,8 @@ impl<'a> FrontendRules<'a, '_> {
         };
         rules.extend(self.response.iter().cloned());
         for line in proxy.all("use-server") {
-            let when = reader.acls.condition(line, false);
-            let when = actions::without_state(&reader.acls, when, line);
+            let written = reader.acls.condition(line, false);
+            let when = actions::without_state(&reader.acls, written, line);
             let group = self.group(proxy, Some(line.word(1)));
             if let Some(keys) = file.report.read(line.id, group) {
                 rules.push(ProxyRule::new(when, RuleEffect::Finish(keys), line.id));

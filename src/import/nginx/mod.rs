@@ -307,8 +307,8 @@ impl<'a> NginxImport<'a> {
         if listen.parameter("ipv6only") == Some("off") && written.starts_with("[::]") {
             keys.push_text("address", &format!("0.0.0.0:{port}"), from);
         }
-        let position = addresses.iter().position(|it| it.address == address);
-        let position = position.unwrap_or_else(|| {
+        let known = addresses.iter().position(|it| it.address == address);
+        let position = known.unwrap_or_else(|| {
             addresses.push(ListenAddress {
                 address,
                 port,

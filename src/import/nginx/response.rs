@@ -181,8 +181,9 @@ fn error_pages<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> TomlKe
         };
         let mut locations = place.server().children("location");
         let location = locations.find(|it| pattern_of(it).1 == target);
-        let root = location.and_then(|it| it.children("root").next());
-        let root = root.or_else(|| place.server().children("root").next());
+        let root = location
+            .and_then(|it| it.children("root").next())
+            .or_else(|| place.server().children("root").next());
         let path = root.map(|it| import.directory.find(&format!("{}{target}", it.word(1))));
         if path.as_ref().is_some_and(|it| {
             it.ends_with("html/50x.html") && !it.starts_with("/var") && !it.exists()
@@ -228,8 +229,8 @@ fn compression(scope: &NginxScope<'_>, keys: &mut TomlKeys) {
     }
     let length = scope
         .setting("gzip_min_length")
-        .and_then(|it| crate::directive::bytes(it.word(1)));
-    let length = length.map_or(String::new(), |it| format!(", length_min = {}", it.max(1)));
+        .and_then(|it| crate::directive::bytes(it.word(1)))
+        .map_or(String::new(), |it| format!(", length_min = {}", it.max(1)));
     keys.set(
         "compression",
         format_args!("{{ types = [{}]{length} }}", types.join(", ")),

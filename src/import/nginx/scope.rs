@@ -316,8 +316,11 @@ impl<'a> NginxScope<'a> {
                 Predicate::constant(it.matches(value))
             });
         }
-        let name = value.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
-        let name = name.filter(|it| !it.contains('{')).unwrap_or_default();
+        let name = value
+            .strip_prefix('{')
+            .and_then(|it| it.strip_suffix('}'))
+            .filter(|it| !it.contains('{'))
+            .unwrap_or_default();
         let attribute = match (name, name.split_once('_')) {
             ("host" | "http_host", _) => return test.of_host(),
             ("https", _) => return test.of_https(),
