@@ -185,21 +185,21 @@ name = \"demo\"
 address = \"{listen}\"
 protocol = \"http\"
 connections_max = 1000
-[[site]]
-group = \"web\"
 {shared}
+[[listener]]
+name = \"https\"
+address = \"{secure}\"
+{shared}
+[listener.tls]
+
+[[site]]
+listeners = [\"demo\", \"https\"]
+group = \"web\"
+
 [[site.route]]
 name = \"api\"
 path_prefix = \"/api/\"
 group = \"api\"
-
-[[listener]]
-name = \"https\"
-address = \"{secure}\"
-[[site]]
-group = \"web\"
-{shared}
-[listener.tls]
 
 [[certificate]]
 cert_file = {certificate:?}
