@@ -20,6 +20,7 @@ use weir_link::control_side::WorkerIds;
 use weir_runtime::kick_waiter::KickWaiter;
 
 use crate::certificates::host_certificates;
+use crate::changes::store_sync::ReachabilityLog;
 use crate::changes::supervision::{ChangeMode, ChangesLink};
 use crate::clock::sleep_until_some;
 use crate::handle::Handle;
@@ -112,6 +113,7 @@ impl Supervisor {
             kicked = self.kicks.kicked() => kicked?,
             _ = self.look.tick() => {}
             Ok(()) = self.changes.status.changed() => {}
+            () = ReachabilityLog::changed(&mut self.services.reachability) => {}
             signal = self.signals.next() => self.handle_signal(signal),
             Some(step) = self.upgrade.next() => self.step_upgrade(step),
             () = sleep_until_some(self.ending.as_ref().and_then(|ending| ending.deadline)) => {

@@ -30,7 +30,7 @@ impl ReloadedFile {
         &self.split.document
     }
 
-    /// Reads the file again, and returns it if it is to be applied. With a persistent store it is
+    /// Reads the file again, and returns it if it must be applied. With a persistent store it is
     /// not, but its differences from the `present` objects cause warnings.
     pub(super) fn read(&mut self, present: &Document) -> Option<Split> {
         let Some((split, config)) = reload::read(&self.path) else {

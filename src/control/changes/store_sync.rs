@@ -397,6 +397,16 @@ impl ReachabilityLog {
         }
     }
 
+    /// Waits until there may be something to log; for ever without a shared store. Cancel safe.
+    pub(crate) async fn changed(log: &mut Option<ReachabilityLog>) {
+        if let Some(log) = log
+            && log.feed.changed().await.is_ok()
+        {
+            return;
+        }
+        pending().await
+    }
+
     /// Logs the reachability if it has changed, each kind at most once a minute: the reason may
     /// change with each attempt, because it names another member.
     pub(crate) fn log(&mut self, now: Instant) {
