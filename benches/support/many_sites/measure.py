@@ -21,7 +21,8 @@ SINGLE_CHANGES = 9
 TUNNELS = 100
 REQUESTS_PER_SECOND = 2_000
 LIVE_SECONDS_MAX = 120
-CLIENTS = 50
+# With more than 32, the admin interface closes connections after each response.
+CLIENTS = 30
 
 COLUMNS = (
     "5,000 sites live",
@@ -90,14 +91,17 @@ def add_at_rate(proxy, per_second, seconds):
 def memory_with_tunnels(proxy):
     """Opens a WebSocket before each change; returns the MiB (PSS) and processes of the proxy."""
     upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n"
+    # The example of RFC 6455; HAProxy requires these fields.
+    key = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
+    accept = "Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"
     with ExitStack() as open_:
         backend = open_.enter_context(socket.create_server(("127.0.0.1", TUNNEL_PORT)))
         backend.settimeout(LIVE_SECONDS_MAX)
         for number in range(TUNNELS):
-            client = open_.enter_context(connect("tunnel.example", upgrade))
+            client = open_.enter_context(connect("tunnel.example", upgrade + key))
             server = open_.enter_context(backend.accept()[0])
             server.recv(4096)
-            server.sendall(f"HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\n".encode())
+            server.sendall(f"HTTP/1.1 101 Switching Protocols\r\n{upgrade}{accept}\r\n".encode())
             if not client.recv(4096).startswith(b"HTTP/1.1 101"):
                 raise BenchError(f"{proxy.name} opens no tunnel")
             seconds_to_add(proxy, f"tunnel{number}.example")
