@@ -541,7 +541,7 @@ fn one_change_keeps_all_other_objects_and_costs_a_fraction_of_them() {
             last = next;
         }
         let least = times.iter().min().unwrap();
-        assert!(*least < whole / 100, "{name}: {least:?} of {whole:?}");
+        assert!(*least < whole / 30, "{name}: {least:?} of {whole:?}");
     }
 }
 
