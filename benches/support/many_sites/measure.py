@@ -29,7 +29,7 @@ COLUMNS = (
     "one more",
     "100 a second: live after",
     "p99 of traffic at rest, meanwhile",
-    "failed requests",
+    "requests failed or not sent in time",
     "100 changes with open tunnels",
 )
 
