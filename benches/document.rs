@@ -9,7 +9,7 @@ use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use weir_base::epoch::Epoch;
-use weir_control::document::{ObjectPath, Operation, Split, split, validate, validate_change};
+use weir_document::{ObjectPath, Operation, Split, split, validate, validate_change};
 use weir_planner::compile::plan;
 use weir_planner::discovered::Resolved;
 use weir_planner::registry::Registry;

@@ -16,10 +16,10 @@ use axum::Router;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::routing::any;
 use tokio::net::TcpListener;
+use weir_admin::random_token;
 use weir_cli::{Demo, Exit, output, stderr};
-use weir_control::admin::random_token;
-use weir_control::files::replace_secret;
 use weir_control::setup::ReadyNode;
+use weir_runtime::files::replace_secret;
 use weir_tls::self_signed;
 
 use crate::node;
@@ -271,12 +271,6 @@ fn received(name: &str, method: &Method, uri: &Uri, headers: &HeaderMap) -> Stri
     text
 }
 
-/// Returns a link to the dashboard with a one-time login.
-fn dashboard(ready: &ReadyNode) -> Option<String> {
-    let path = ready.sessions.link().ok()?;
-    Some(format!("http://{}{path}", ready.admin?))
-}
-
 fn explain(ready: &ReadyNode, file: &Path, socket: &Path) {
     let [(_, proxy), (_, secure)] = &ready.listeners[..] else {
         return;
@@ -298,7 +292,7 @@ weir demo is ready: 5 backends, 2 groups, one proxy at http://{proxy}
                                     the same over TLS and HTTP/2, with a certificate of its own
 "
     );
-    if let Some(dashboard) = dashboard(ready) {
+    if let Some(dashboard) = &ready.login_link {
         let socket = socket.display();
         text += &format!(
             "

@@ -21,12 +21,11 @@ use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
 use weir_config::{Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers};
-use weir_control::admin::paths;
+use weir_control::admin_paths;
 use weir_control::authentication::AuthService;
 use weir_control::bootstrap::{self, InitialConfig, InitialConfigError};
 use weir_control::certificates::{CertificateReader, directory_warnings, host_certificates};
 use weir_control::config_file;
-use weir_control::document::Split;
 use weir_control::export;
 use weir_control::files;
 use weir_control::listen;
@@ -34,6 +33,7 @@ use weir_control::named_files;
 use weir_control::setup::{ControlSetup, ExitOutcome, ReadyNode};
 use weir_control::signals::ControlSignal;
 use weir_control::upgrade::{self, HandedState, TakeoverClaim, TakeoverError};
+use weir_document::Split;
 use weir_link::connection_dump::{DumpRequester, dump_channel};
 use weir_link::control_side::ControlEnd;
 use weir_link::link;
@@ -105,7 +105,7 @@ pub fn check(file: &Path, print: bool) -> Exit {
     // The default path of the admin socket depends on the user and on systemd, so it is not in the
     // configuration.
     if let Some(admin) = &mut config.admin {
-        admin.unix = Some(paths::socket_of(admin));
+        admin.unix = Some(admin_paths::socket_of(admin));
     }
     if print && let Err(error) = output::show(&config.to_toml_without_secrets()) {
         stderr::print_line(format_args!("cannot write: {error}"));
@@ -508,7 +508,7 @@ fn serve(
     }
     let pid = std::process::id();
     tracing::info!(pid, workers = cpus.len(), ?cpus, "started");
-    let outcome = weir_control::setup::run(ControlSetup {
+    let setup = ControlSetup {
         initial,
         config_path: setting.config_path,
         certificates: setting.certificates,
@@ -525,7 +525,8 @@ fn serve(
         on_ready: setting.on_ready,
         signals: setting.orders.is_none(),
         orders: setting.orders,
-    })?;
+    };
+    let outcome = weir_control::setup::run(setup, Box::new(weir_admin::open))?;
     if matches!(outcome, ExitOutcome::Ended { .. } | ExitOutcome::Kept(_)) {
         for worker in started.workers {
             // Each worker has reported its end; joining lets it close its descriptors.

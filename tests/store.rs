@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use weir_control::store::{Content, Embedded, Revision, Store, Write};
+use weir_store::{Content, Embedded, Revision, Store, Write};
 
 /// Environment variable with the path of the child's store.
 const PATH_VARIABLE: &str = "WEIR_TEST_STORE";
@@ -53,7 +53,7 @@ fn expected(count: u64) -> Content {
     }
     Content {
         revision: Revision(count),
-        records,
+        records: records.into(),
     }
 }
 

@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::files::{SECRET_BYTES_MAX, read_text, write_note};
-use crate::store::{Content, Revision};
+use weir_runtime::files::{SECRET_BYTES_MAX, read_text, write_note};
+use weir_store::{Content, Revision};
 
 /// Time for which a skipped revision is not tried again.
 pub(super) const SKIPPED_FOR: Duration = Duration::from_secs(600);

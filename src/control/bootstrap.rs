@@ -15,17 +15,19 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weir_base::epoch::Epoch;
 use weir_config::Config;
+use weir_document::{
+    BackendStates, CorruptRecord, Document, Family, NotOpened, ObjectError, Section, Split, Vault,
+    validate,
+};
+use weir_runtime::clock::unix_time;
+use weir_store::{
+    Content, Embedded, Etcd, MemoryStore, Revision, Shared, SigningKeys, Store, StoreError,
+};
 
 use crate::acme;
 use crate::apply_marker::ApplyMarker;
 use crate::certificates::CertificateReader;
-use crate::clock::unix_time;
 use crate::cluster;
-use crate::document::{
-    BackendStates, CorruptRecord, Document, Family, NotOpened, ObjectError, Section, Split, Vault,
-    validate,
-};
-use crate::store::{self, Content, Embedded, Etcd, MemoryStore, Revision, SigningKeys, StoreError};
 use crate::upgrade::HandedState;
 
 /// Maximum time for which a node without listeners waits for another node to fill the store. Less
@@ -38,7 +40,7 @@ const LOAD_EVERY: Duration = Duration::from_millis(500);
 /// The configuration that a node starts with.
 pub struct InitialConfig {
     /// The store that changes are written to.
-    pub store: Arc<dyn store::Store>,
+    pub store: Arc<dyn Store>,
     /// True if the store is persistent; it then takes precedence over the file.
     pub lasting: bool,
     /// The settings of the process.
@@ -137,9 +139,9 @@ pub async fn load_initial_config(
 pub async fn load_initial_config_from(
     file: Split,
     config: &Config,
-    store: Arc<store::Shared>,
+    store: Arc<Shared>,
 ) -> Result<InitialConfig, InitialConfigError> {
-    let content = store::Store::load(&*store)
+    let content = Store::load(&*store)
         .await
         .map_err(|error| InitialConfigError::Unusable("memory".to_owned(), error))?;
     let opened = OpenedStore {
@@ -316,7 +318,7 @@ fn place_of(config: &Config) -> String {
 
 /// An open store and its content.
 struct OpenedStore {
-    store: Arc<dyn store::Store>,
+    store: Arc<dyn Store>,
     etcd: Option<Etcd>,
     /// True if the store is persistent and takes precedence over the file once it is filled.
     lasting: bool,
@@ -355,7 +357,7 @@ async fn open(
 ) -> Result<OpenedStore, StoreError> {
     let shared = config.store.as_ref().filter(|store| store.is_shared());
     let etcd = shared.map(|shared| Etcd::new(shared, signing));
-    let store: Arc<dyn store::Store> = match (&etcd, &config.store) {
+    let store: Arc<dyn Store> = match (&etcd, &config.store) {
         (Some(etcd), _) => Arc::new(etcd.clone()),
         (None, Some(store)) => open_embedded(store.path.clone()).await?,
         (None, None) => Arc::new(MemoryStore::after(Revision(before.revision()))),
@@ -381,7 +383,7 @@ async fn open(
 ///
 /// # Errors
 /// If the store cannot be used.
-pub(crate) async fn open_embedded(path: PathBuf) -> Result<Arc<dyn store::Store>, StoreError> {
+pub(crate) async fn open_embedded(path: PathBuf) -> Result<Arc<dyn Store>, StoreError> {
     let opening = tokio::task::spawn_blocking(move || Embedded::open(&path));
     let opened = opening
         .await
@@ -400,19 +402,13 @@ fn fresh_seed() -> u64 {
     RandomState::new().hash_one(0) >> 1
 }
 
-impl Revision {
-    /// Returns the epoch of tables planned from this revision.
-    #[must_use]
-    pub fn epoch(self) -> Epoch {
-        Epoch::of(self.0)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::document::{ObjectPath, Operation, split};
-    use crate::store::{Server, StoreFeed};
+    use crate::tests::etcd_settings;
+    use weir_document::{ObjectPath, Operation, split};
+    use weir_fixtures::etcd::EtcdServer;
+    use weir_store::StoreFeed;
 
     const FILE: &str = "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"web\"\n\
         address = \"127.0.0.1:1\"\n\
@@ -478,8 +474,8 @@ mod tests {
     #[tokio::test]
     #[ignore = "needs etcd"]
     async fn only_the_first_node_needs_listeners_in_its_file() {
-        let server = Server::start();
-        let settings = server.settings("one");
+        let server = EtcdServer::start();
+        let settings = etcd_settings(&server, "one");
         let (path, etcd) = (&settings.path, &settings.etcd);
         let text = format!(
             "listen = [{{ listener = \"web\", address = \"127.0.0.1:3\" }}]\n[store]\n\
@@ -506,8 +502,8 @@ mod tests {
     #[tokio::test]
     #[ignore = "needs etcd"]
     async fn restart_after_unreadable_revisions_uses_the_last_served_one() {
-        let server = Server::start();
-        let settings = server.settings("one");
+        let server = EtcdServer::start();
+        let settings = etcd_settings(&server, "one");
         let text = format!(
             "[store]\npath = {:?}\netcd = {:?}\nprefix = \"/test/\"\n{FILE}",
             settings.path, settings.etcd

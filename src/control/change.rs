@@ -9,10 +9,10 @@ use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
+use weir_document::{Document, ObjectError, ObjectPath, Operation, OperationError, Section};
 use weir_planner::discovered::Discovered;
+use weir_store::Revision;
 
-use crate::document::{Document, ObjectError, ObjectPath, Operation, OperationError, Section};
-use crate::store::Revision;
 use crate::upgrade::HandedState;
 
 /// Maximum number of times a change is evaluated again because the store had a newer revision.
@@ -61,7 +61,7 @@ impl Change {
     }
 
     /// Sends the result; the client may have disconnected.
-    pub(super) fn reply(self, result: Result<AppliedChange, ChangeError>) {
+    pub fn reply(self, result: Result<AppliedChange, ChangeError>) {
         let result = result.map_err(|refusal| refusal.with_way_out(&self.ops));
         let _ = self.answer.send(result);
     }
@@ -328,24 +328,18 @@ impl Snapshot {
         Snapshot::first(revision, epoch, process, document)
     }
 
-    /// Returns the same configuration at a later epoch, with the backends and addresses discovered
-    /// by then.
-    #[must_use]
-    pub fn at(&self, epoch: Epoch, facts: Discovered) -> Self {
-        Snapshot {
-            revision: self.revision,
-            epoch,
-            facts,
-            process: self.process.clone(),
-            document: self.document.clone(),
-            file: self.file.clone(),
-            hash: self.hash.clone(),
-        }
+    /// Returns the hash for a snapshot of the `next` document. Once the hash is in use, each one is
+    /// derived from the one before.
+    pub(super) fn hash_for(&self, next: &Document) -> OnceLock<u64> {
+        let known = self.hash.get();
+        known.map_or_else(OnceLock::new, |hash| {
+            next.content_hash_since(&self.document, *hash).into()
+        })
     }
 
     /// Returns the hash of the document's content.
     #[must_use]
-    pub(crate) fn content_hash(&self) -> u64 {
+    pub fn content_hash(&self) -> u64 {
         *self.hash.get_or_init(|| self.document.content_hash())
     }
 }
@@ -386,7 +380,10 @@ mod tests {
             ..Snapshot::default()
         };
         let found = before.epoch.next_found();
-        let now = before.at(found, Discovered::default());
+        let now = Snapshot {
+            epoch: found,
+            ..before
+        };
         let at = |epoch| ChangeConditions {
             epochs: Some(vec![epoch]),
             ..ChangeConditions::default()

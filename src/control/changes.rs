@@ -20,19 +20,19 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
+use weir_document::{Document, Family, ObjectError, ObjectPath, Section, Split};
+use weir_document::{validate, validate_change};
 use weir_planner::discovered::Resolved;
+use weir_runtime::yield_cpu::yield_to_workers;
+use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;
 use crate::change::{Change, ChangeError, ChangeQueue, Snapshot};
-use crate::document::{Document, Family, ObjectError, ObjectPath, Section, Split};
-use crate::document::{validate, validate_change};
 use crate::handle::Handle;
 use crate::planning::{PlanError, PreparedTable};
 use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
-use crate::store::{Content, Revision, StoreError};
 use crate::tables::NodeTables;
 use crate::upgrade::FollowedConfig;
-use crate::yield_cpu::yield_to_workers;
 
 mod batch;
 pub(crate) mod discovery;
@@ -151,25 +151,22 @@ impl Changes {
             return Ok(earlier);
         }
         yield_to_workers();
-        // What comes from outside may be large or hostile, and systemd ends a process whose
-        // control thread stands still.
-        let validating = match origin {
+        match origin {
             ChangeOrigin::Api(batch) => {
                 if let Some(refusal) = self.no_change_now() {
                     return Err(refusal);
                 }
                 let snapshot = self.handle.snapshot();
-                return Ok(batch.evaluate(&self.present, &snapshot, &mut self.queue));
+                Ok(batch.evaluate(&self.present, &snapshot, &mut self.queue))
             }
             ChangeOrigin::Reload(split) => {
                 let document = self.present.document.reloaded(self.file.document(), split);
                 let next = self.present.followed_by(split.process.clone(), document);
-                return next.map(Some).map_err(ChangeError::Invalid);
+                next.map(Some).map_err(ChangeError::Invalid)
             }
             ChangeOrigin::Store(content) => {
-                let (content, vault) = (Arc::clone(content), self.store.vault().clone());
-                let present = self.present.clone();
-                spawn_blocking(move || store_sync::validate_content(&content, &vault, &present))
+                let next = self.store.validate(content, &self.present).await;
+                next.map(Some).map_err(ChangeError::Store)
             }
             ChangeOrigin::Successor(next) => {
                 if !next.is_whole && next.writes.is_empty() && next.process == self.present.process
@@ -178,11 +175,11 @@ impl Changes {
                     return Ok(None);
                 }
                 let (next, present) = (Arc::clone(next), self.present.clone());
-                spawn_blocking(move || present.followed_by_successor(&next))
+                let validating = spawn_blocking(move || present.followed_by_successor(&next));
+                let validated = validating.await.map_err(|error| error.to_string());
+                validated.flatten().map(Some).map_err(ChangeError::Store)
             }
-        };
-        let validated = validating.await.map_err(|error| error.to_string());
-        validated.flatten().map(Some).map_err(ChangeError::Store)
+        }
     }
 
     /// Returns the epoch of the next configuration, unless this process makes no more tables.
@@ -345,22 +342,14 @@ impl Changes {
 
     /// Shows the present configuration to readers, under this epoch.
     fn announce(&self, epoch: Epoch) {
-        let (before, facts) = (self.handle.snapshot(), self.discovery.facts());
-        let next = if before.revision == self.revision {
-            before.at(epoch, facts)
-        } else {
-            Snapshot {
-                revision: self.revision,
-                epoch,
-                facts,
-                ..Snapshot::default()
-            }
-        };
         self.handle.replace(Snapshot {
+            revision: self.revision,
+            epoch,
             process: self.present.process.clone(),
             document: self.present.document.clone(),
             file: self.file.document().clone(),
-            ..next
+            facts: self.discovery.facts(),
+            hash: self.handle.snapshot().hash_for(&self.present.document),
         });
         self.supervisor.report_config(&self.present.config);
         yield_to_workers();

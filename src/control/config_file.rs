@@ -5,9 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use weir_config::{Config, ConfigErrors, Opened, Problem, Source};
-
-use crate::document::{Split, split_source};
-use crate::files::read_text;
+use weir_document::{Split, split_source};
+use weir_runtime::files::read_text;
 
 /// Maximum size of a configuration file.
 const CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;

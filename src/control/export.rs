@@ -12,11 +12,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use weir_config::Config;
+use weir_document::{Document, Section, Split, Vault, to_toml, without_secrets};
+use weir_store::{Embedded, StoreError};
 
-use crate::admin::paths;
+use crate::admin_paths;
 use crate::cluster;
-use crate::document::{Document, Section, Split, Vault, to_toml, without_secrets};
-use crate::store::{Embedded, StoreError};
 
 /// Timeout for connecting to a node, and for each read from it.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -98,7 +98,7 @@ pub fn of_node(
     let place = admin
         .map(str::to_owned)
         .or_else(|| env::var("WEIR_ADMIN").ok())
-        .unwrap_or_else(|| paths::socket_of_node().to_string_lossy().into_owned());
+        .unwrap_or_else(|| admin_paths::socket_of_node().to_string_lossy().into_owned());
     let admin = place.strip_prefix("unix:").unwrap_or(&place);
     let token = match token_file {
         Some(path) => {
@@ -116,7 +116,7 @@ pub fn of_node(
         connect(admin).and_then(|stream| {
             stream.set_read_timeout(Some(PATIENCE))?;
             let (peer, own) = (stream.peer_addr()?, stream.local_addr()?);
-            let token = token.or_else(|| paths::token_of_node(peer, own));
+            let token = token.or_else(|| admin_paths::token_of_node(peer, own));
             request(stream, token, with_secrets)
         })
     }
@@ -135,7 +135,7 @@ pub fn of_node(
 }
 
 fn connect(address: &str) -> io::Result<TcpStream> {
-    let addresses = paths::address_of_node(address).to_socket_addrs()?;
+    let addresses = admin_paths::address_of_node(address).to_socket_addrs()?;
     let mut last = io::Error::other("no such address");
     for address in addresses {
         match TcpStream::connect_timeout(&address, PATIENCE) {

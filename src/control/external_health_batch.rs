@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
+use weir_document::Operation;
 
 use crate::change::{AppliedChange, Change, ChangeConditions, ChangeError};
-use crate::document::Operation;
 
 /// Minimum time between two writes, counted over all nodes.
 const ONE_EVERY: Duration = Duration::from_millis(125);
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
     use crate::change::Snapshot;
-    use crate::document::{Document, HEALTH_KEY, Section};
+    use weir_document::{Document, HEALTH_KEY, Section};
 
     fn verdict(backend: u64) -> Operation {
         Operation::Patch {

@@ -15,14 +15,10 @@ use tokio::sync::{mpsc, watch};
 use weir_base::limits::ADMIN_BODY_BYTES_MAX;
 use weir_config::BackendConfig;
 use weir_config::{MembersForm, load_members};
+use weir_runtime::files::{READ_WITHIN, read_now, within};
 
-mod open;
 mod path_watch;
 
-pub(super) use open::{Progress, READ_WITHIN, is_exposed, read_now, while_progressing, within};
-pub use open::{
-    SECRET_BYTES_MAX, open_log, open_own, read_secret, read_text, replace_secret, write_note,
-};
 pub use path_watch::{PathWatch, WRITING};
 
 /// Maximum size of a file; the same as for a group written through the API.

@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, watch};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHANGES_MAX;
+use weir_document::Operation;
 
 use crate::change::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
 use crate::cluster::ResultSharing;
-use crate::document::Operation;
 use crate::external_health_batch::ExternalHealthBatch;
 use crate::health::HealthHandle;
 use crate::publisher::{PublishProgress, wait_adopted};
@@ -67,7 +67,7 @@ impl Handle {
 
     /// Returns the configuration in effect.
     #[must_use]
-    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+    pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
     }
 

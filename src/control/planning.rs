@@ -28,6 +28,7 @@ use weir_planner::compile::{
 };
 use weir_planner::registry::Registry;
 use weir_runtime::net;
+use weir_runtime::yield_cpu::yield_to_workers;
 
 use crate::access_log::LogHandle;
 use crate::cluster::ClusterHandle;
@@ -35,7 +36,6 @@ use crate::listen::{self, ListenError, ReplacementFile};
 use crate::log_labels::LogLabels;
 use crate::publisher::Publisher;
 use crate::table_metadata::TableMetadata;
-use crate::yield_cpu::yield_to_workers;
 
 /// Maximum number of backends per table that are logged because their addresses are refused.
 const REFUSED_LOGGED_MAX: usize = 20;

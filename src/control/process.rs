@@ -9,7 +9,7 @@ use weir_telemetry::exposition::ProcessFacts;
 
 /// Returns the current metrics; values that cannot be read are zero.
 #[must_use]
-pub(crate) fn facts(started: SystemTime) -> ProcessFacts {
+pub fn facts(started: SystemTime) -> ProcessFacts {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     let started = started
@@ -40,7 +40,7 @@ fn number_of(status: &str, key: &str) -> u64 {
 /// Returns the CPU time of a thread, and the time it was runnable but waited for a CPU, both in
 /// microseconds. None if the kernel does not report them.
 #[must_use]
-pub(crate) fn thread_times(thread: u32) -> Option<(u64, u64)> {
+pub fn thread_times(thread: u32) -> Option<(u64, u64)> {
     let text = fs::read_to_string(format!("/proc/self/task/{thread}/schedstat")).ok()?;
     let mut nanos = text.split_whitespace().map_while(|part| part.parse().ok());
     let (ran, waited): (u64, u64) = (nanos.next()?, nanos.next()?);

@@ -44,7 +44,7 @@ pub struct PublishProgress {
 impl PublishProgress {
     /// Returns the workers that serve an older epoch than this one.
     #[must_use]
-    pub(crate) fn lagging_workers(&self, epoch: Epoch) -> Vec<WorkerId> {
+    pub fn lagging_workers(&self, epoch: Epoch) -> Vec<WorkerId> {
         self.select(|worker| {
             worker.adopted < epoch && !matches!(worker.state, WorkerState::Stopped { .. })
         })
@@ -65,7 +65,7 @@ impl PublishProgress {
 
     /// Returns the workers whose threads have died.
     #[must_use]
-    pub(crate) fn died(&self) -> Vec<WorkerId> {
+    pub fn died(&self) -> Vec<WorkerId> {
         self.select(|worker| worker.state == WorkerState::Died)
     }
 

@@ -18,21 +18,21 @@ use weir_balance::table::Group;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupSlot, WorkerId};
+use weir_document::{Family, HEALTH_KEY, ObjectError, ObjectPath, Operation, Section, is_name};
 use weir_health::status::HealthSource;
 
 use crate::change::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
-use crate::document::{Family, HEALTH_KEY, ObjectError, ObjectPath, Operation, Section, is_name};
 use crate::handle::Handle;
 
 /// Weight of a server that is added without one.
-pub(super) const WEIGHT_DEFAULT: u64 = 1;
+pub const WEIGHT_DEFAULT: u64 = 1;
 
 /// Balancing state of the calls that choose a server, by group.
 pub(super) type ServerPicker = Arc<Mutex<BTreeMap<GroupSlot, PickState>>>;
 
 /// The server that would receive the next request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Server {
+pub struct Server {
     pub server_id: Arc<str>,
     pub address: Address,
     pub group: Arc<str>,
@@ -42,7 +42,7 @@ pub(crate) struct Server {
 
 /// The reason why there is no next server.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum NoServer {
+pub enum NoServer {
     /// No server of this group takes traffic.
     Nobody(Arc<str>),
     /// The group does not exist.
@@ -54,7 +54,7 @@ impl Handle {
     ///
     /// # Errors
     /// If the group does not exist, or none of its servers takes traffic.
-    pub(crate) fn get_next_server(
+    pub fn get_next_server(
         &self,
         group: Option<&str>,
         key: Option<&[u8]>,
@@ -84,7 +84,7 @@ impl Handle {
         })
     }
 
-    pub(super) async fn add_server_at(
+    pub async fn add_server_at(
         &self,
         path: &ObjectPath,
         address: &str,
@@ -123,7 +123,7 @@ impl Handle {
         }
     }
 
-    pub(super) async fn remove_server_at(
+    pub async fn remove_server_at(
         &self,
         path: &ObjectPath,
         conditions: ChangeConditions,
@@ -132,7 +132,7 @@ impl Handle {
         self.change(vec![op], conditions).await
     }
 
-    pub(super) async fn judge_server_at(
+    pub async fn judge_server_at(
         &self,
         path: &ObjectPath,
         passed: bool,
@@ -186,7 +186,7 @@ impl Handle {
     }
 
     /// Returns the path of an existing server, which needs no group if only one has this id.
-    pub(super) async fn find_server(
+    pub async fn find_server(
         &self,
         group: Option<&str>,
         server_id: &str,
@@ -204,7 +204,7 @@ impl Handle {
 
     /// Returns the path of a server. If the group is unknown here, looks for it in the newest
     /// revision, because another node may have created it.
-    pub(super) async fn server_path(
+    pub async fn server_path(
         &self,
         group: Option<&str>,
         server_id: &str,

@@ -18,7 +18,7 @@ use weir_runtime::resource_usage::ResourceSampler;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::access_log::LogHandle;
-use crate::admin::Sessions;
+use crate::admin_interface::OpenAdmin;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
 use crate::collector::SpanExporter;
@@ -75,8 +75,8 @@ pub struct ReadyNode {
     pub listeners: Vec<(Arc<str>, Address)>,
     /// The address of the admin interface.
     pub admin: Option<SocketAddr>,
-    /// Browser sessions of the admin interface.
-    pub sessions: Sessions,
+    /// A URL that logs a browser in to the dashboard once.
+    pub login_link: Option<String>,
     /// Reads and changes the configuration from inside the process.
     pub handle: Handle,
 }
@@ -113,7 +113,7 @@ impl fmt::Display for ExitOutcome {
 /// # Errors
 /// If the node cannot start: no runtime, an address that cannot be bound, or a worker that takes no
 /// table. The message names the cause and the address.
-pub fn run(setup: ControlSetup) -> io::Result<ExitOutcome> {
+pub fn run(setup: ControlSetup, open_admin: OpenAdmin) -> io::Result<ExitOutcome> {
     if let Err(error) = priority::lower_priority() {
         tracing::debug!(%error, "cannot lower the priority of the control thread");
     }
@@ -124,7 +124,7 @@ pub fn run(setup: ControlSetup) -> io::Result<ExitOutcome> {
         .build()?;
     let health_thread = HealthThread::start()?;
     let outcome = runtime.block_on(async {
-        let (mut changes, mut supervisor) = starting::start(setup).await?;
+        let (mut changes, mut supervisor) = starting::start(setup, open_admin).await?;
         supervisor.start_checks(health_thread);
         let outcome = tokio::select! {
             outcome = supervisor.run() => outcome?,

@@ -5,18 +5,19 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use weir_config::{Config, StoreConfig};
 use weir_planner::compile::Resolved;
 use weir_runtime::kick_waiter::KickWaiter;
-use weir_telemetry::exposition::BackendDetail;
+use weir_store::Following;
 use weir_telemetry::stats::ControlStats;
 
 use crate::access_log::LogHandle;
-use crate::admin::{self, ApiContext, Interface, KeyShares, Profile};
+use crate::admin_interface::{AdminSockets, LogState, NodeState, OpenAdmin, StoreState};
+use crate::admin_paths;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateWatch;
 use crate::change::{ChangeQueue, Snapshot};
@@ -35,7 +36,6 @@ use crate::planning::TablePlanner;
 use crate::publisher::Publisher;
 use crate::setup::ControlSetup;
 use crate::signals::SignalSource;
-use crate::store::Following;
 use crate::supervisor::services::ControlServices;
 use crate::supervisor::upgrading::UpgradeState;
 use crate::supervisor::{LOOK_EVERY, Supervisor};
@@ -59,7 +59,10 @@ struct StartingParts {
 }
 
 /// Creates both halves of the control side, and publishes the first table.
-pub(crate) async fn start(mut setup: ControlSetup) -> io::Result<(Changes, Supervisor)> {
+pub(crate) async fn start(
+    mut setup: ControlSetup,
+    open_admin: OpenAdmin,
+) -> io::Result<(Changes, Supervisor)> {
     let mut claim = setup.claim.take();
     let mut handed = claim.as_mut().map(TakeoverClaim::take).unwrap_or_default();
     let mut parts = StartingParts::new(&mut setup, &mut handed).await?;
@@ -67,7 +70,9 @@ pub(crate) async fn start(mut setup: ControlSetup) -> io::Result<(Changes, Super
     if is_takeover {
         parts.tables.limits.begin_takeover();
     }
-    let services = parts.open_services(&mut setup, &mut handed).await?;
+    let services = parts
+        .open_services(&mut setup, &mut handed, open_admin)
+        .await?;
     let mut upgrade = UpgradeState::new(setup.upgrades, claim, &handed.state);
     upgrade.open_socket(&setup.initial.config, handed.socket.take())?;
     let (link, to_supervisor) = supervision::link(upgrade.mode(), setup.initial.config.clone());
@@ -170,24 +175,25 @@ impl StartingParts {
         &mut self,
         setup: &mut ControlSetup,
         handed: &mut InheritedState,
+        open_admin: OpenAdmin,
     ) -> io::Result<ControlServices> {
         let gossip = self.open_gossip(&setup.initial.config, handed).await?;
         self.tables.planner.cluster = gossip.as_ref().map(ClusterSocket::cluster);
-        let context = self.api_context(setup);
-        let sockets = admin::Sockets {
+        let node = self.node_state(setup);
+        let sockets = AdminSockets {
             tcp: std::mem::take(&mut handed.admin),
             unix: handed.admin_unix.take(),
         };
-        let interface = match &setup.initial.config.admin {
-            Some(admin) => Interface::open(admin, context, sockets)?,
-            None => Interface::default(),
-        };
+        let admin = setup.initial.config.admin.as_ref();
+        let admin = admin
+            .map(|admin| open_admin(admin, node, sockets))
+            .transpose()?;
         let heartbeats = match &setup.initial.config.heartbeat {
             Some(socket) => Some(HeartbeatSocket::open(socket, handed.heartbeat.take()).await?),
             None => None,
         };
         Ok(ControlServices {
-            interface,
+            admin,
             heartbeats,
             gossip,
             store: Arc::downgrade(&setup.initial.store),
@@ -226,30 +232,29 @@ impl StartingParts {
     }
 
     /// Collects the state that the admin interface shows.
-    fn api_context(&self, setup: &mut ControlSetup) -> ApiContext {
+    fn node_state(&self, setup: &mut ControlSetup) -> NodeState {
         let (tables, store) = (&self.tables, setup.initial.config.store.as_ref());
-        ApiContext {
+        NodeState {
             handle: self.handle.clone(),
             view: tables.planner.view(),
             progress: tables.publisher.watch(),
             workers: setup.worker_stats.clone(),
             control: Arc::clone(&tables.stats),
-            store: self.following.clone(),
-            // Weak, because the store is closed when another process takes over.
-            shared: (self.following.as_ref()).map(|_| Arc::downgrade(&setup.initial.store)),
-            vault: setup.initial.vault.clone(),
-            ready_age_max: store.and_then(|store| store.ready_age_max),
+            store: StoreState {
+                following: self.following.clone(),
+                // Weak, because the store is closed when another process takes over.
+                shared: (self.following.as_ref()).map(|_| Arc::downgrade(&setup.initial.store)),
+                vault: setup.initial.vault.clone(),
+                ready_age_max: store.and_then(|store| store.ready_age_max),
+            },
             cluster: tables.planner.cluster.clone(),
             monitor: tables.monitor.clone(),
-            log: tables.log.as_ref().map(|log| Arc::clone(log.stats())),
-            access_log: tables.log.as_ref().and_then(LogHandle::output).cloned(),
-            site_logs: setup.initial.config.log.site_directory.clone(),
-            detail: BackendDetail::default(),
-            pages: Arc::default(),
+            logs: LogState {
+                stats: tables.log.as_ref().map(|log| Arc::clone(log.stats())),
+                access_log: tables.log.as_ref().and_then(LogHandle::output).cloned(),
+                site_directory: setup.initial.config.log.site_directory.clone(),
+            },
             dump_requesters: std::mem::take(&mut setup.dump_requesters).into(),
-            shares: KeyShares::default(),
-            profile: Profile::default(),
-            started: SystemTime::now(),
             config_path: setup.config_path.clone(),
             certificates: setup.certificates.clone(),
             reloads: Arc::clone(self.signals.reloads()),
@@ -286,7 +291,7 @@ async fn planner_of(
     let _ = timeout(STORE_LOOKUP_TIMEOUT, store.changed()).await;
     // Clients look for a node at the default socket paths, even if this node's admin interface has
     // only a TCP address. A listener at such a path would get their tokens.
-    let sockets = admin::paths::sockets_of_nodes();
+    let sockets = admin_paths::sockets_of_nodes();
     let own = sockets.iter().fold(config.own_interfaces(), |own, path| {
         own.with_socket("admin", Some(path))
     });

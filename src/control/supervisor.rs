@@ -17,12 +17,12 @@ use weir_base::id::WorkerId;
 use weir_config::Shutdown;
 use weir_link::DrainLimits;
 use weir_link::control_side::WorkerIds;
+use weir_runtime::clock::sleep_until_some;
 use weir_runtime::kick_waiter::KickWaiter;
 
 use crate::certificates::host_certificates;
 use crate::changes::store_sync::ReachabilityLog;
 use crate::changes::supervision::{ChangeMode, ChangesLink};
-use crate::clock::sleep_until_some;
 use crate::handle::Handle;
 use crate::health_thread::HealthThread;
 use crate::housekeeping::Housekeeping;
@@ -219,10 +219,11 @@ impl Supervisor {
         self.services.start_ordering(&self.handle);
         self.notifier.ready(snapshot.epoch);
         if let Some(on_ready) = self.on_ready.take() {
+            let admin = self.services.admin.as_deref();
             on_ready(ReadyNode {
                 listeners: self.tables.borrow().planner.listening(),
-                admin: self.services.interface.address(),
-                sessions: self.services.interface.sessions(),
+                admin: admin.and_then(|admin| admin.address()),
+                login_link: admin.and_then(|admin| admin.login_link()),
                 handle: self.handle.clone(),
             });
         }
@@ -329,7 +330,9 @@ impl Supervisor {
     /// Finishes the work of the control side after the workers have ended.
     pub(crate) async fn end(mut self, outcome: ExitOutcome) -> ExitOutcome {
         if self.upgrade.is_over() {
-            self.services.interface.finish(ANSWER_WITHIN).await;
+            if let Some(admin) = &self.services.admin {
+                admin.finish(ANSWER_WITHIN).await;
+            }
         }
         self.services.leave_cluster().await;
         let log = self.tables.borrow_mut().log.take();

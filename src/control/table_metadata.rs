@@ -42,7 +42,7 @@ impl TableMetadata {
     /// Returns a hash that two tables share only if they have the same backends. The hash of the
     /// configuration is not enough for this, because it does not include discovered backends.
     #[must_use]
-    pub(crate) fn backends_hash(&self) -> u64 {
+    pub fn backends_hash(&self) -> u64 {
         *self.backends_hash.get_or_init(|| hash_of(&self.table))
     }
 

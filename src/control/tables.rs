@@ -11,21 +11,21 @@ use tokio::time::Instant;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
+use weir_document::{Document, ObjectPath};
 use weir_link::control_side::WorkerIds;
 use weir_planner::discovered::Resolved;
+use weir_runtime::yield_cpu::yield_to_workers;
+use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 
 use crate::access_log::LogHandle;
 use crate::apply_marker::ApplyMarker;
 use crate::changes::ValidConfig;
 use crate::cluster::LimitSharing;
-use crate::document::{Document, ObjectPath};
 use crate::health::HealthHandle;
 use crate::monitor::Monitor;
 use crate::planning::{PlanError, PreparedTable, TablePlanner};
 use crate::publisher::{LifecyclePhase, PublishProgress, Publisher};
-use crate::store::Revision;
-use crate::yield_cpu::yield_to_workers;
 
 /// Time after which an epoch that some worker has not adopted is logged as a warning.
 const ADOPTION_EXPECTED: Duration = Duration::from_secs(2);

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use weir_cli::{AdminAddress, NodeOptions};
-use weir_control::admin::paths;
+use weir_control::admin_paths;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
@@ -59,14 +59,14 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
     let (name, reply) = match &asking
         .admin
         .clone()
-        .unwrap_or_else(|| AdminAddress::Socket(paths::socket_of_node()))
+        .unwrap_or_else(|| AdminAddress::Socket(admin_paths::socket_of_node()))
     {
         AdminAddress::Address(address) => {
             let exchanged = async {
-                let connect = TcpStream::connect(paths::address_of_node(address));
+                let connect = TcpStream::connect(admin_paths::address_of_node(address));
                 let stream = within(CONNECT_MAX, "connect", connect).await?;
                 let (peer, own) = (stream.peer_addr()?, stream.local_addr()?);
-                let token = token.or_else(|| paths::token_of_node(peer, own));
+                let token = token.or_else(|| admin_paths::token_of_node(peer, own));
                 exchange(stream, address, token, request).await
             };
             (address.clone(), runtime.block_on(exchanged))
@@ -78,7 +78,7 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
         }
     };
     reply.map_err(|error| {
-        let hint = match paths::address_with_token() {
+        let hint = match admin_paths::address_with_token() {
             _ if asking.admin.is_some() => String::new(),
             Some(address) => format!("; if a node runs here, try --admin {address}"),
             None => {

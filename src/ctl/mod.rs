@@ -25,7 +25,7 @@ pub use top::run as top;
 use weir_cli::output::print;
 use weir_cli::{CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs, stderr};
 use weir_control::config_file;
-use weir_control::document::PROCESS_KEYS;
+use weir_document::PROCESS_KEYS;
 use weir_planner::compare::KEYS_DEFAULT;
 
 use self::client::{ApiReply, ApiRequest, ask};

@@ -7,13 +7,12 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
+use weir_admin::random_token;
 use weir_cli::{Demo, Exit, output, stderr};
-use weir_control::admin::random_token;
 use weir_control::setup::ReadyNode;
 
 use super::{
-    NodeAddresses, Stage, configuration, dashboard, free_addresses, start_backends,
-    write_certificate,
+    NodeAddresses, Stage, configuration, free_addresses, start_backends, write_certificate,
 };
 use crate::node;
 
@@ -93,7 +92,7 @@ weir demo is ready: 5 backends, 2 groups, {count} nodes with one store at http:/
 
 "
     );
-    for dashboard in readies.iter().filter_map(dashboard) {
+    for dashboard in readies.iter().filter_map(|ready| ready.login_link.as_ref()) {
         text += &format!("  {dashboard}\n");
     }
     text += "  the dashboards of the nodes; each link works for one login\n";

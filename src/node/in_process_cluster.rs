@@ -13,12 +13,12 @@ use tokio::sync::mpsc as queue;
 use weir_cli::{Exit, stderr};
 use weir_control::bootstrap::{self, InitialConfig};
 use weir_control::certificates::CertificateReader;
-use weir_control::document::Split;
 use weir_control::setup::ReadyNode;
 use weir_control::signals::ControlSignal;
-use weir_control::store::Shared;
+use weir_document::Split;
 use weir_runtime::cpus::{self, Topology};
 use weir_runtime::driver::IoKind;
+use weir_store::Shared;
 
 use super::{Setting, choose_io, ended, load, raise_descriptors, serve, start_log, wanted};
 

@@ -4,12 +4,14 @@
 pub mod buffer_files;
 mod buffer_ring;
 pub mod buffers;
+pub mod clock;
 pub mod control_cpu;
 pub mod cpus;
 pub mod driver;
 pub mod epoll;
 mod epoll_socket;
 pub mod executor;
+pub mod files;
 pub mod kick;
 pub mod kick_waiter;
 pub mod limits;
@@ -28,3 +30,4 @@ mod sends;
 #[cfg(test)]
 mod tests;
 pub mod watch;
+pub mod yield_cpu;

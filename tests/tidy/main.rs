@@ -19,7 +19,7 @@ use source::{
 
 /// Each top-level module with its layer and the modules of the same layer that it may import. All
 /// other imports must be from lower layers.
-const LAYERS: [(&str, u32, &[&str]); 27] = [
+const LAYERS: [(&str, u32, &[&str]); 30] = [
     ("workspace-hack", 0, &[]),
     ("base", 0, &[]),
     ("state", 0, &[]),
@@ -33,6 +33,7 @@ const LAYERS: [(&str, u32, &[&str]); 27] = [
     ("telemetry", 1, &[]),
     ("tls", 1, &["config"]),
     ("planner", 2, &[]),
+    ("document", 3, &[]),
     ("runtime", 3, &[]),
     ("tracker", 3, &[]),
     // The simulator compiles without the layers above, which proves that the logic does no I/O.
@@ -40,11 +41,13 @@ const LAYERS: [(&str, u32, &[&str]); 27] = [
     // Messages between the control thread and workers. They need tables (layer 1) and wake-ups
     // (layer 3).
     ("link", 4, &[]),
+    ("store", 4, &[]),
     ("control", 5, &[]),
     ("proxy", 5, &[]),
-    ("node", 6, &["cli"]),
+    ("admin", 6, &[]),
+    ("node", 6, &["admin", "cli"]),
     ("bench", 6, &["cli"]),
-    ("demo", 6, &["cli", "node"]),
+    ("demo", 6, &["admin", "cli", "node"]),
     ("cli", 6, &[]),
     ("ctl", 6, &["cli"]),
     ("import", 6, &["cli"]),
@@ -82,7 +85,9 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "thread_rng",
             "thread::sleep",
         ],
-        &["runtime", "control", "node", "demo", "bench", "import"],
+        &[
+            "runtime", "store", "control", "admin", "node", "demo", "bench", "import",
+        ],
         "logic takes time and randomness as parameters, so that tests control them",
     ),
     (
@@ -95,8 +100,8 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "socket2::",
         ],
         &[
-            "runtime", "control", "ctl", "node", "demo", "link", "simulate", "bench", "machine",
-            "import",
+            "runtime", "store", "control", "admin", "ctl", "node", "demo", "link", "simulate",
+            "bench", "machine", "import",
         ],
         "logic does no I/O: it takes bytes and returns bytes",
     ),

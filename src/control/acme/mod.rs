@@ -34,10 +34,10 @@ use self::order::{OrderAttempt, OrderError};
 use self::records::Records;
 pub(super) use self::records::recall;
 use self::state::{OrderState, Wanted};
-use crate::clock::unix_time;
 use crate::cluster::{ClusterHandle, random_bytes};
-use crate::document::Family;
 use crate::handle::Handle;
+use weir_document::Family;
+use weir_runtime::clock::unix_time;
 
 /// Maximum time for one attempt to get a certificate.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(600);

@@ -10,14 +10,14 @@ use instant_acme::{
 };
 use serde_json::{Value, json};
 use weir_config::GroupTls;
+use weir_document::Section;
+use weir_runtime::clock::unix_time;
 use weir_tls::{Certificate, ClientTls, certificate_request, new_private_key};
 
 use super::OrderSettings;
 use super::client::HttpsClient;
 use super::records::Records;
 use super::state::{OrderState, Wanted, renewal_of};
-use crate::clock::unix_time;
-use crate::document::Section;
 
 /// Time limit for the authority to verify the names, and again to issue the certificate.
 const PATIENCE: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(180));

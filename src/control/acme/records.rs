@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use weir_document::{
+    AcmeRecords, Document, Family, ObjectPath, Operation, Section, automatic_certificate,
+};
+use weir_runtime::files::{read_text, replace_secret};
 
 use super::OrderSettings;
 use super::order::OrderError;
 use super::state::{OrderState, Wanted};
 use crate::change::{ChangeConditions, ChangeError, Snapshot};
 use crate::cluster::ClusterHandle;
-use crate::document::{
-    AcmeRecords, Document, Family, ObjectPath, Operation, Section, automatic_certificate,
-};
-use crate::files::{read_text, replace_secret};
 use crate::handle::Handle;
 
 /// Maximum size of the file in which ordered certificates are kept without a store.

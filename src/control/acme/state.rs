@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weir_config::CertificateConfig;
+use weir_document::Section;
 use weir_tls::{Certificate, Challenge};
 
 use super::order::OrderError;
-use crate::document::Section;
 
 /// The first and the longest pause between attempts if the authority has refused the order. Let's
 /// Encrypt accepts five failures an hour for each name.

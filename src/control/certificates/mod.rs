@@ -39,7 +39,7 @@ use weir_tls::{
 
 use crate::acme;
 use crate::change::ChangeError;
-use crate::files::{self, Progress};
+use weir_runtime::files::Progress;
 
 /// Time limit for reading a certificate.
 const READ_WITHIN: Duration = Duration::from_secs(30);
@@ -301,13 +301,13 @@ impl CertificateReader {
 
     /// Same as [`CertificateReader::mistakes_in_directory`], but for all certificates there,
     /// including those in use.
-    pub(super) fn present_mistakes_in_directory(&self, config: &Config) -> Vec<String> {
+    pub fn present_mistakes_in_directory(&self, config: &Config) -> Vec<String> {
         self.mistakes_at(CertificatePlaces::in_directory_of(config), true)
     }
 
     /// Same as [`CertificateReader::mistakes`], but for all TLS files, including those in use.
     /// Parses only files that have changed.
-    pub(super) fn present_mistakes(&self, config: &Config) -> Vec<String> {
+    pub fn present_mistakes(&self, config: &Config) -> Vec<String> {
         self.mistakes_at(CertificatePlaces::of(config), true)
     }
 
@@ -399,7 +399,7 @@ impl CertificateReader {
         work: impl FnOnce(&mut Memory, &Progress) -> T + Send + 'static,
     ) -> io::Result<T> {
         let memory = Arc::clone(&self.memory);
-        files::while_progressing(READ_WITHIN, move |progress| {
+        weir_runtime::files::while_progressing(READ_WITHIN, move |progress| {
             let mut memory = memory.lock().unwrap_or_else(PoisonError::into_inner);
             work(&mut memory, progress)
         })

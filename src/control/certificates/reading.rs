@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use weir_runtime::files::{Progress, SECRET_BYTES_MAX};
 use weir_tls::Certificate;
 
 use super::cache::Paths;
-use crate::files::{self, Progress, SECRET_BYTES_MAX};
 
 /// Maximum size in bytes of all certificates in memory, together with the files that are being
 /// read. A directory of certificates may belong to another user, who could fill it with links to
@@ -71,7 +71,9 @@ impl CertificateBatch<'_> {
     }
 
     fn check_mode(&self, key: &Path) {
-        if files::is_exposed(key) && self.exposed.fetch_add(1, Ordering::Relaxed) < EXPOSED_MAX {
+        if weir_runtime::files::is_exposed(key)
+            && self.exposed.fetch_add(1, Ordering::Relaxed) < EXPOSED_MAX
+        {
             let key = key.display();
             tracing::warn!("{key}: every user of this machine can read this private key");
         }
@@ -86,7 +88,7 @@ impl CertificateBatch<'_> {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let text = files::read_now(path, SECRET_BYTES_MAX);
+    let text = weir_runtime::files::read_now(path, SECRET_BYTES_MAX);
     text.map(String::into_bytes)
         .map_err(|error| error.to_string())
 }

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weir_config::Secret;
+use weir_document::{Document, ObjectError, ObjectPath};
 use weir_tls::{Certificate, CertificateOrigin, CertificateSource};
 
 use super::parallel;
-use crate::document::{Document, ObjectError, ObjectPath};
 
 /// A certificate with its private key, as PEM.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use weir_config::Config;
+use weir_runtime::clock::unix_time;
 use weir_tls::TlsFiles;
 
 use super::expiry::{ExpiryWarnings, WARN_EVERY};
 use super::{CertificatePlaces, CertificateReader};
 use crate::acme::CertificateOrders;
-use crate::clock::unix_time;
 use crate::files::{PathWatch, WRITING};
 
 /// Time to wait after a file has changed, in case more writes follow. It is short, because a

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weir_document::Document;
+use weir_runtime::clock::unix_time;
+use weir_runtime::yield_cpu::yield_to_workers;
 use weir_telemetry::stats::ControlStats;
 
 use super::ValidConfig;
 use crate::change::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
-use crate::clock::unix_time;
-use crate::document::Document;
-use crate::yield_cpu::yield_to_workers;
 
 /// Time after which further requests are left to the next batch, because signals wait meanwhile.
 const EVALUATION_MAX: Duration = Duration::from_millis(100);

@@ -11,11 +11,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use weir_config::{BackendConfig, Clash, Config, Members};
 use weir_planner::discovered::{Discovered, Resolved};
+use weir_runtime::clock::sleep_until_some;
 use weir_telemetry::stats::ControlStats;
 use weir_tls::TlsFiles;
 
 use crate::certificates::{CertificatePlaces, CertificateWatch};
-use crate::clock::sleep_until_some;
 use crate::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
 use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use weir_config::Config;
+use weir_document::{Document, Family, Split};
 use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, listed};
 use crate::change::Snapshot;
-use crate::document::{Document, Family, Split};
 use crate::reload::{self, ReloadRequests};
 
 /// The configuration file as it was last read.

@@ -5,6 +5,8 @@ use std::convert::Infallible;
 use std::io;
 
 use weir_config::Config;
+use weir_document::Document;
+use weir_store::{Content, Revision};
 
 use super::batch::ChangeBatch;
 use super::discovery::DiscoveryEvent;
@@ -13,9 +15,7 @@ use super::supervision::{ChangeMode, Directive};
 use super::{ChangeOrigin, Changes};
 use crate::change::{Change, ChangeError, Snapshot};
 use crate::cluster::ClusterSocket;
-use crate::document::Document;
 use crate::planning::PlanError;
-use crate::store::{Content, Revision};
 use crate::upgrade::HandedState;
 
 impl Changes {

@@ -6,11 +6,11 @@ use std::task::Poll;
 
 use tokio::task::JoinHandle;
 use weir_base::limits::CHANGES_MAX;
+use weir_store::Revision;
 
 use super::{ChangeOrigin, ValidConfig};
 use crate::change::ChangeError;
 use crate::resolve_config::ResolvedConfig;
-use crate::store::Revision;
 
 type LookupResult = Result<ResolvedConfig, ChangeError>;
 

@@ -20,19 +20,19 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use weir_config::Config;
+use weir_document::{Document, Vault};
+use weir_runtime::clock::sleep_until_some;
+use weir_store::{
+    Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnservedRevision,
+};
 use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, joined};
 use crate::apply_marker::{ApplyMarker, SKIPPED_FOR};
 use crate::bootstrap;
 use crate::change::ChangeError;
-use crate::clock::sleep_until_some;
 use crate::cluster::{ClusterSocket, random_bytes};
-use crate::document::{Document, Vault};
 use crate::handle::Handle;
-use crate::store::{
-    Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnservedRevision,
-};
 
 /// Delay before a revision that could not be served is retried; it doubles up to the maximum.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
@@ -53,6 +53,8 @@ pub(crate) struct StoreSync {
     vault: Vault,
     /// The subscription to a store that other nodes write too.
     following: Option<Following>,
+    /// The last valid revision of another node.
+    decoded: DecodedContent,
     unserved: Option<RevisionRetry>,
     /// The reachability of the store at the last check.
     sight: Reachability,
@@ -94,14 +96,11 @@ impl StoreSync {
             path,
             vault,
             following,
+            decoded: DecodedContent::default(),
             unserved: None,
             sight: Reachability::Current,
             stats,
         }
-    }
-
-    pub(super) fn vault(&self) -> &Vault {
-        &self.vault
     }
 
     /// Reports whether other nodes write the store too.
@@ -202,6 +201,29 @@ impl StoreSync {
             retry.revision == content.revision && Instant::now() < retry.again
         });
         (!waits).then_some(content)
+    }
+
+    /// Decodes and validates a revision of another node. That is done on another thread, because
+    /// the revision may be large or hostile, and systemd ends a process whose control thread stands
+    /// still.
+    pub(super) async fn validate(
+        &mut self,
+        content: &Arc<Content>,
+        present: &ValidConfig,
+    ) -> Result<ValidConfig, String> {
+        let (before, content) = (self.decoded.clone(), Arc::clone(content));
+        let (vault, present) = (self.vault.clone(), present.clone());
+        let validating = spawn_blocking(move || {
+            let decoded = before.followed_by(content, &vault)?;
+            let next = present.followed_by(present.process.clone(), decoded.document.clone());
+            Ok((decoded, next.map_err(|mistakes| joined(&mistakes))?))
+        });
+        let (decoded, next) = validating
+            .await
+            .map_err(|error| error.to_string())
+            .flatten()?;
+        self.decoded = decoded;
+        Ok(next)
     }
 
     /// Records that a revision of another node is not served here, and schedules a retry.
@@ -364,20 +386,24 @@ async fn reopen(path: PathBuf, expected: Revision) -> Arc<dyn Store> {
     store
 }
 
-/// Decodes and validates a state of the store.
-pub(super) fn validate_content(
-    content: &Content,
-    vault: &Vault,
-    present: &ValidConfig,
-) -> Result<ValidConfig, String> {
-    let records = content.records.iter();
-    let document = Document::from_records(records.map(|(key, record)| (&**key, &**record)))
-        .map_err(|error| error.to_string())?
-        .opened(vault)
-        .map_err(|error| error.to_string())?;
-    present
-        .followed_by(present.process.clone(), document)
-        .map_err(|mistakes| joined(&mistakes))
+/// A state of the store with its objects.
+#[derive(Clone, Default)]
+struct DecodedContent {
+    content: Arc<Content>,
+    document: Document,
+}
+
+impl DecodedContent {
+    /// Decodes another state. Only records that differ are read.
+    fn followed_by(&self, content: Arc<Content>, vault: &Vault) -> Result<Self, String> {
+        let writes = content.writes_since(&self.content);
+        let writes = writes.iter().map(|(key, it)| (&**key, it.as_deref()));
+        let document = (self.document.with_records(writes))
+            .map_err(|error| error.to_string())?
+            .opened_since(&self.document, vault)
+            .map_err(|error| error.to_string())?;
+        Ok(DecodedContent { content, document })
+    }
 }
 
 /// Logs whether a shared store can be reached.

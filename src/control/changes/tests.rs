@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
 use weir_base::limits::CHANGES_MAX;
+use weir_document::{Operation, split};
 use weir_link::worker_side::WorkerEnd;
+use weir_store::{MemoryStore, Store, StoreFuture, Write};
 use weir_telemetry::stats::ControlStats;
 
 use super::discovery::DiscoveryEvent;
@@ -16,10 +18,8 @@ use super::supervision::ChangeStatus;
 use super::*;
 use crate::bootstrap::{self, InitialConfig};
 use crate::change::{AppliedChange, ChangeConditions};
-use crate::document::{Operation, split};
 use crate::resolver;
 use crate::signals::ControlSignal;
-use crate::store::{MemoryStore, Store, StoreFuture, Write};
 use crate::supervisor::tests::{free_address, setup, text};
 use crate::upgrade::HandedState;
 
@@ -67,7 +67,8 @@ async fn start_with(
     let (mut setup, workers) = setup(dir.path(), &text, change(initial));
     let (store, (signals, received)) = (Arc::clone(&setup.initial.store), mpsc::channel(8));
     setup.orders = Some(received);
-    let (mut changes, mut supervisor) = crate::starting::start(setup).await.unwrap();
+    let open_admin = crate::supervisor::tests::silent_admin(std::sync::mpsc::channel().0);
+    let (mut changes, mut supervisor) = crate::starting::start(setup, open_admin).await.unwrap();
     first(&mut changes);
     let stats = Arc::clone(&changes.tables.borrow().stats);
     let control = Control {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_cluster::{Moment, Peer, PeerStatus};
+use weir_runtime::clock::unix_time;
+use weir_store::Registered;
 use weir_telemetry::exposition::ClusterFacts;
 
 use super::{ClusterHandle, ClusterView};
-use crate::clock::unix_time;
-use crate::store::Registered;
 
 /// The status of a node that is registered and was never heard from.
-pub(crate) const UNHEARD: &str = "unheard";
+pub const UNHEARD: &str = "unheard";
 
 /// Difference from which on the clocks of two nodes differ. A report of a node may be late by a
 /// second.
@@ -24,7 +24,7 @@ impl ClusterView {
     }
 
     /// Reports whether a peer uses another store, or has different content at this node's revision.
-    pub(crate) fn differs(&self, peer: &Peer) -> bool {
+    pub fn differs(&self, peer: &Peer) -> bool {
         let theirs = peer.state.as_ref();
         theirs.is_some_and(|state| state.contradicts(&self.state))
     }
@@ -38,7 +38,7 @@ impl ClusterView {
         others.map(|peer| &*peer.member.name).collect()
     }
 
-    pub(crate) fn has_other_certificates(&self, peer: &Peer) -> bool {
+    pub fn has_other_certificates(&self, peer: &Peer) -> bool {
         let theirs = peer.state.as_ref();
         theirs.is_some_and(|state| state.has_other_certificates(&self.state))
     }
@@ -57,7 +57,7 @@ impl ClusterView {
     }
 
     /// Returns the names of the other nodes in the cluster, whether they respond or not.
-    pub(crate) fn others(&self) -> Vec<Arc<str>> {
+    pub fn others(&self) -> Vec<Arc<str>> {
         let peers = self
             .peers
             .iter()
@@ -69,7 +69,7 @@ impl ClusterView {
 
     /// Returns the nodes that are registered and were never heard from. They include any other node
     /// with the same name as this node.
-    pub(crate) fn unheard(&self) -> impl Iterator<Item = &Registered> {
+    pub fn unheard(&self) -> impl Iterator<Item = &Registered> {
         let registered = self.registered().iter();
         registered.filter(move |other| self.peers.iter().all(|peer| peer.member.name != other.node))
     }
@@ -78,7 +78,7 @@ impl ClusterView {
 impl ClusterHandle {
     /// Returns the nodes whose clocks differ from that of this node, and by how many seconds they
     /// are ahead.
-    pub(crate) fn other_clocks(&self) -> Vec<(Arc<str>, i64)> {
+    pub fn other_clocks(&self) -> Vec<(Arc<str>, i64)> {
         let now = self.origin.elapsed();
         self.roll.borrow().other_clocks(now, unix_time())
     }

@@ -23,7 +23,7 @@ use weir_cluster::quota::{
 };
 use weir_cluster::{Moment, NodeIdentity};
 
-use crate::yield_cpu::yielding;
+use weir_runtime::yield_cpu::yielding;
 
 /// Interval at which the capacities that backends report are read.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(1);

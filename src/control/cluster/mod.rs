@@ -19,22 +19,22 @@ mod warnings;
 use std::sync::Arc;
 
 pub(crate) use check_sharing::CheckSharing;
-pub(crate) use facts::UNHEARD;
+pub use facts::UNHEARD;
 pub(crate) use limit_sharing::{HandedLimits, LimitSharing, backend_key};
-pub(crate) use own_state::OwnState;
+pub use own_state::OwnState;
 pub(crate) use result_sharing::ResultSharing;
 pub(crate) use seeds::follow as follow_addresses;
-pub(crate) use socket::{
+pub use socket::{
     ClusterSocket, client_seed_of, name_of, random_bytes, signing_keys_of, ticket_keys_of, vault_of,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-pub(crate) use waiting::LaggingNode;
+pub use waiting::LaggingNode;
 use weir_cluster::{Moment, NodeIdentity, NodeState, Peer};
 use weir_config::ClusterAddresses;
 use weir_telemetry::cluster::ClusterStats;
 
-use crate::store::{Registered, RegisteredNodes};
+use weir_store::{Registered, RegisteredNodes};
 
 /// The members of the cluster, as this node sees them.
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ impl ClusterHandle {
 
     /// Returns the age of a moment in milliseconds.
     #[must_use]
-    pub(crate) fn age_millis(&self, moment: Moment) -> u64 {
+    pub fn age_millis(&self, moment: Moment) -> u64 {
         let age = self.origin.elapsed().saturating_sub(moment);
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }

@@ -5,23 +5,23 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use weir_cluster::{self as cluster, NodeLoad, NodeState};
+use weir_runtime::clock::unix_time;
+use weir_store::{Following, Reachability};
 
-use crate::clock::unix_time;
 use crate::handle::Handle;
 use crate::publisher::{LifecyclePhase, PublishProgress};
-use crate::store::{Following, Reachability};
 use crate::table_metadata::TableMetadata;
 
 /// The sources of the state that this node reports.
-pub(crate) struct OwnState {
-    pub(crate) handle: Handle,
-    pub(crate) view: Arc<ArcSwapOption<TableMetadata>>,
-    pub(crate) store: Option<Following>,
+pub struct OwnState {
+    pub handle: Handle,
+    pub view: Arc<ArcSwapOption<TableMetadata>>,
+    pub store: Option<Following>,
 }
 
 impl OwnState {
     /// Returns the state, with the given progress of the workers.
-    pub(crate) fn state(&self, progress: &PublishProgress) -> NodeState {
+    pub fn state(&self, progress: &PublishProgress) -> NodeState {
         let snapshot = self.handle.snapshot();
         let view = self.view.load();
         let certificates = snapshot.facts.resolved.tls.files.certificates.digest();

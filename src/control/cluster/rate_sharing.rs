@@ -8,8 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use weir_balance::client_limits::ClientLimits;
 use weir_base::counted_request::CountedRequest;
 use weir_cluster::{COUNTED_REQUESTS_MAX, Membership, Moment, RateMessagePacer};
-
-use crate::clock::unix_micros;
+use weir_runtime::clock::unix_micros;
 
 #[derive(Default)]
 pub(super) struct RateSharing {

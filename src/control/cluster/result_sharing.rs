@@ -8,10 +8,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use weir_cluster::{ExternalResults, GroupAndBackend, Membership, Moment};
+use weir_document::{HEALTH_KEY, ObjectPath};
+use weir_runtime::clock::unix_micros;
 
 use crate::change::Snapshot;
-use crate::clock::unix_micros;
-use crate::document::{HEALTH_KEY, ObjectPath};
 use crate::handle::Handle;
 use crate::servers::health_patch;
 

@@ -10,8 +10,7 @@ use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use weir_config::HostAddress;
-
-use crate::store::RegisteredNodes;
+use weir_store::RegisteredNodes;
 
 /// Interval between lookups of host names.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(10);

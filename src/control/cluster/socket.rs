@@ -15,6 +15,9 @@ use tokio::time::timeout;
 use weir_cluster::{
     ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, derived_keys,
 };
+use weir_document::Vault;
+use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
+use weir_store::{Registered, Registration, SigningKeys, Store};
 use weir_tls::TicketKeys;
 
 use super::check_sharing::CheckSharing;
@@ -24,17 +27,14 @@ use super::rate_sharing::RateSharing;
 use super::task::ClusterTask;
 use super::warnings::Warnings;
 use super::{ClusterHandle, ClusterView, seeds};
-use crate::document::Vault;
-use crate::files::{SECRET_BYTES_MAX, read_text};
 use crate::monitor::Monitor;
 use crate::publisher::PublishProgress;
-use crate::store::{Registered, Registration, SigningKeys, Store};
 
 /// Time limit for leaving the cluster.
 const LEAVE_WITHIN: Duration = Duration::from_millis(500);
 
 /// The socket and the tasks of a node in a cluster.
-pub(crate) struct ClusterSocket {
+pub struct ClusterSocket {
     address: SocketAddr,
     /// A duplicate of the socket, for handing over.
     duplicate: OwnedFd,
@@ -209,7 +209,7 @@ fn membership_of(me: NodeIdentity, keys: ClusterKeys) -> Membership {
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub(crate) fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
+pub fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
     let keys = keys_for(settings, "weir hashes of clients")?;
     let seed = keys.first().and_then(|key| key.first_chunk().copied());
     Ok(u64::from_be_bytes(seed.unwrap_or_else(random_bytes)))
@@ -219,7 +219,7 @@ pub(crate) fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Res
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub(crate) fn vault_of(settings: Option<&weir_config::Cluster>) -> io::Result<Vault> {
+pub fn vault_of(settings: Option<&weir_config::Cluster>) -> io::Result<Vault> {
     keys_for(settings, "weir secrets in a store").map(|keys| Vault::new(&keys))
 }
 
@@ -227,7 +227,7 @@ pub(crate) fn vault_of(settings: Option<&weir_config::Cluster>) -> io::Result<Va
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub(crate) fn signing_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<SigningKeys> {
+pub fn signing_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<SigningKeys> {
     keys_for(settings, "weir heads of a store").map(|keys| SigningKeys::new(&keys))
 }
 
@@ -242,7 +242,7 @@ fn keys_for(settings: Option<&weir_config::Cluster>, purpose: &str) -> io::Resul
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub(crate) fn ticket_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<TicketKeys> {
+pub fn ticket_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<TicketKeys> {
     let Some(settings) = settings else {
         return Ok(TicketKeys::default());
     };
@@ -266,7 +266,7 @@ fn read_key_file<T>(
 }
 
 /// Returns the name of the node: the configured one, or the name of the machine.
-pub(crate) fn name_of(settings: Option<&weir_config::Cluster>) -> Arc<str> {
+pub fn name_of(settings: Option<&weir_config::Cluster>) -> Arc<str> {
     let named = settings.and_then(|settings| settings.node.clone());
     named.unwrap_or_else(machine_name)
 }
@@ -296,7 +296,7 @@ fn now_micros() -> u64 {
 }
 
 /// Returns random bytes, based on the random keys that the kernel gives the process.
-pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
+pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     for (index, part) in bytes.chunks_mut(8).enumerate() {
         let drawn = RandomState::new().hash_one(index).to_ne_bytes();

@@ -13,6 +13,7 @@ use weir_cluster::quota::OtherNodes;
 use weir_cluster::{
     DATAGRAM_BYTES_MAX, Membership, Moment, NodeIdentity, NodePhase, Peer, PeerStatus,
 };
+use weir_store::RegisteredNodes;
 use weir_telemetry::cluster::ClusterStats;
 
 use super::ClusterView;
@@ -24,7 +25,6 @@ use super::seeds;
 use super::warnings::Warnings;
 use crate::monitor::{Monitor, TELL_EVERY};
 use crate::publisher::PublishProgress;
-use crate::store::RegisteredNodes;
 
 /// Interval at which the node's load is updated.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use weir_base::epoch::Epoch;
 use weir_cluster::{NodeState, Peer, PeerStatus};
+use weir_store::Registered;
 
 use super::{ClusterHandle, ClusterView};
-use crate::store::Registered;
 
 /// A node that did not serve the awaited revision when it last reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,8 +145,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::store::RegisteredNodes;
     use weir_cluster::{ClusterKeys, Membership, NodeIdentity, NodeSettings};
+    use weir_store::RegisteredNodes;
 
     /// Returns nodes a and b, which have not exchanged any messages yet.
     fn pair() -> [Membership; 2] {

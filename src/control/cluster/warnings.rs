@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weir_cluster::{DatagramRejection, Moment};
+use weir_runtime::clock::unix_time;
 
 use super::ClusterView;
-use crate::clock::unix_time;
 
 /// Minimum time between two warnings of one kind.
 const WARN_EVERY: Duration = Duration::from_secs(60);

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub(crate) use overview::HealthBrief;
+pub use overview::HealthBrief;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -36,16 +36,16 @@ use weir_health::status::{HealthSource, OperatorState, Opinion};
 use weir_telemetry::stats::ControlStats;
 use weir_tracker::HealthTracker;
 use weir_tracker::check_queue::{CheckRequest, DueCheck};
-pub(crate) use weir_tracker::heartbeats::{AcceptedReport, Heartbeat};
+pub use weir_tracker::heartbeats::{AcceptedReport, Heartbeat};
 use weir_tracker::shared_checks::CheckExchange;
 pub(crate) use weir_tracker::snapshot::BackendSnapshot;
 
-use crate::clock::unix_time;
 use crate::cluster::{CheckSharing, name_of};
-use crate::document::{Document, Family, HEALTH_KEY, ObjectPath, Section};
 use crate::health::checks::HealthCheck;
 use crate::health::loads::LoadProber;
-use crate::yield_cpu::yield_to_workers;
+use weir_document::{Document, Family, HEALTH_KEY, ObjectPath, Section};
+use weir_runtime::clock::unix_time;
+use weir_runtime::yield_cpu::yield_to_workers;
 
 /// Minimum time between two warnings about wrong signatures.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -142,7 +142,7 @@ impl HealthHandle {
         flag.store(is_handed_over, Ordering::Relaxed);
     }
 
-    pub(super) fn is_handed_over(&self) -> bool {
+    pub fn is_handed_over(&self) -> bool {
         self.0.is_handed_over.load(Ordering::Relaxed)
     }
 
@@ -220,14 +220,14 @@ impl HealthHandle {
     }
 
     /// Ends the ejection of a backend, because of an external health check or an operator.
-    pub(super) fn readmit(&self, group: &str, id: &str, source: HealthSource) {
+    pub fn readmit(&self, group: &str, id: &str, source: HealthSource) {
         let now = self.now();
         self.tracker().readmit((group, id), source, now);
     }
 
     /// Sets the state of a backend on this node only. Returns its state in the configuration, or
     /// `None` if there is no such backend.
-    pub(super) fn set_node_state(
+    pub fn set_node_state(
         &self,
         group: &str,
         id: &str,
@@ -238,7 +238,7 @@ impl HealthHandle {
     }
 
     /// Returns the state that was set for a backend on this node only.
-    pub(super) fn node_state(&self, group: &str, id: &str) -> OperatorState {
+    pub fn node_state(&self, group: &str, id: &str) -> OperatorState {
         self.tracker().opinions_here(group, id).0
     }
 
@@ -260,12 +260,12 @@ impl HealthHandle {
     }
 
     /// Returns why this node should get no clients, if another one serves them better.
-    pub(crate) fn not_ready(&self) -> Option<String> {
+    pub fn not_ready(&self) -> Option<String> {
         self.tracker().not_ready().map(str::to_owned)
     }
 
     /// Reports whether every heartbeat needs a signature.
-    pub(crate) fn has_signed_heartbeats(&self) -> bool {
+    pub fn has_signed_heartbeats(&self) -> bool {
         self.0.secret.is_some()
     }
 
@@ -293,7 +293,7 @@ impl HealthHandle {
     ///
     /// # Errors
     /// When it is not signed as required.
-    pub(crate) fn authenticate(
+    pub fn authenticate(
         &self,
         claim: &Heartbeat,
         report: &[u8],
@@ -339,7 +339,7 @@ impl HealthHandle {
     }
 
     /// Counts a rejected heartbeat.
-    pub(crate) fn count_rejection(&self, rejection: HeartbeatRejection) {
+    pub fn count_rejection(&self, rejection: HeartbeatRejection) {
         self.0.stats.health.rejected.inc(rejection.name());
         tracing::debug!(reason = rejection.name(), "heartbeat refused");
         let now = self.now();

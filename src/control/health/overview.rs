@@ -12,7 +12,7 @@ use crate::health::HealthHandle;
 
 /// The health of a backend, in short.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HealthBrief {
+pub struct HealthBrief {
     /// The configured state.
     pub operator: OperatorState,
     pub status: &'static str,
@@ -29,7 +29,7 @@ pub(crate) struct HealthBrief {
 impl HealthHandle {
     /// Returns the health of every backend.
     #[must_use]
-    pub(crate) fn briefs(&self) -> BTreeMap<BackendSlot, HealthBrief> {
+    pub fn briefs(&self) -> BTreeMap<BackendSlot, HealthBrief> {
         let tracker = self.tracker();
         let members = tracker.members.iter();
         members

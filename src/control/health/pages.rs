@@ -24,7 +24,7 @@ use crate::health::HealthHandle;
 impl HealthHandle {
     /// Returns all details of the backend in a slot, without its configuration and figures.
     #[must_use]
-    pub(crate) fn details(&self, slot: BackendSlot) -> Option<BackendDetails> {
+    pub fn details(&self, slot: BackendSlot) -> Option<BackendDetails> {
         let tracker = self.tracker();
         let member = tracker.members.get(&slot)?;
         Some(self.details_of(&tracker, member))
@@ -32,7 +32,7 @@ impl HealthHandle {
 
     /// Reports whether a group is in panic mode, because too few of its backends are healthy.
     #[must_use]
-    pub(crate) fn is_panicking(&self, group: GroupSlot) -> bool {
+    pub fn is_panicking(&self, group: GroupSlot) -> bool {
         let tracker = self.tracker();
         tracker
             .groups

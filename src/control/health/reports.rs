@@ -7,9 +7,9 @@ use std::time::Duration;
 use weir_base::id::BackendSlot;
 use weir_cluster::{RELAYED_BYTES_MAX, ReportedStats};
 use weir_health::report::BackendReport;
+use weir_runtime::clock::unix_time;
 use weir_tracker::reports::RemoteStats;
 
-use crate::clock::unix_time;
 use crate::health::HealthHandle;
 
 impl HealthHandle {

@@ -6,6 +6,7 @@ use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHECKS_MAX;
+use weir_document::split;
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::report::BackendReport;
 use weir_health::status::{HealthSource, HealthStatus};
@@ -16,7 +17,6 @@ use weir_tracker::check_queue::CheckPlace;
 use weir_tracker::member::TrackedBackend;
 
 use super::*;
-use crate::document::split;
 use crate::health::Heartbeat;
 
 const LISTENER: &str =

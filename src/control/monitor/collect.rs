@@ -9,6 +9,7 @@ use weir_balance::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::{BackendIndex, BackendSlot, ListenerSlot, WorkerId};
 use weir_cluster::{Moment, NodeStats, ReportedStats};
+use weir_runtime::yield_cpu::yielding;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker, WorkerStats};
 use weir_tracker::outlier_inputs::BackendTotals;
 
@@ -16,7 +17,6 @@ use super::history::{BackendPlace, MonitorHistory};
 use super::process;
 use super::traffic::TrafficTotals;
 use crate::cluster::backend_key;
-use crate::yield_cpu::yielding;
 
 /// A backend with the counters of this node.
 pub(super) struct CountedBackend {

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 pub(crate) use exchange::TELL_EVERY;
-pub(crate) use page::MonitorQuery;
+pub use page::MonitorQuery;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use weir_balance::table::Table;
@@ -34,9 +34,9 @@ use self::collect::Sampler;
 use self::exchange::StatsExchange;
 use self::history::MonitorHistory;
 use self::traffic::ClusterTraffic;
-use crate::clock::unix_time;
 use crate::health::HealthHandle;
-use crate::yield_cpu::{yield_to_workers, yielding};
+use weir_runtime::clock::unix_time;
+use weir_runtime::yield_cpu::{yield_to_workers, yielding};
 
 /// Interval of measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
@@ -69,11 +69,7 @@ struct State {
 impl Monitor {
     /// Creates the service for a node with this name and the counters of its workers.
     #[must_use]
-    pub(crate) fn new(
-        me: Arc<str>,
-        workers: &[Arc<WorkerStats>],
-        health: &HealthHandle,
-    ) -> Monitor {
+    pub fn new(me: Arc<str>, workers: &[Arc<WorkerStats>], health: &HealthHandle) -> Monitor {
         Monitor(Arc::new(Shared {
             state: Mutex::new(State {
                 me,
@@ -200,13 +196,13 @@ impl Monitor {
     }
 
     /// Returns the requests of the whole cluster. `others` are the names of the other nodes.
-    pub(crate) fn system(&self, others: &[Arc<str>]) -> SystemTraffic {
+    pub fn system(&self, others: &[Arc<str>]) -> SystemTraffic {
         let state = self.state();
         state.traffic.system(others, self.now())
     }
 
     /// Returns the statistics as a page.
-    pub(crate) fn page(&self, query: &MonitorQuery, system: SystemTraffic) -> History {
+    pub fn page(&self, query: &MonitorQuery, system: SystemTraffic) -> History {
         let state = self.state();
         // Read the time after locking, or measurements made while waiting for the lock would be in
         // the future.

@@ -21,7 +21,7 @@ const PAST: u32 = 300;
 /// The query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MonitorQuery {
+pub struct MonitorQuery {
     /// Length of the history, in seconds.
     seconds: Option<u32>,
     /// Only the node with this name.

@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use weir_store::Store;
 
 use crate::acme::CertificateOrders;
-use crate::admin::Interface;
+use crate::admin_interface::AdminInterface;
 use crate::changes::store_sync::ReachabilityLog;
 use crate::cluster::ClusterSocket;
 use crate::handle::Handle;
 use crate::health::HeartbeatSocket;
 use crate::health_thread::HealthThread;
-use crate::store::Store;
 
 /// Time limit for sending the last spans to the trace collector.
 const SPANS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The sockets and tasks of the control side.
 pub(crate) struct ControlServices {
-    pub(crate) interface: Interface,
+    pub(crate) admin: Option<Box<dyn AdminInterface>>,
     pub(crate) heartbeats: Option<HeartbeatSocket>,
     /// The connection to the other nodes of the cluster.
     pub(crate) gossip: Option<ClusterSocket>,
@@ -40,7 +40,9 @@ pub(crate) struct ControlServices {
 impl ControlServices {
     /// Starts to serve the admin interface, heartbeats and the cluster socket.
     pub(crate) fn listen(&mut self, handle: &Handle) {
-        self.interface.answer();
+        if let Some(admin) = &mut self.admin {
+            admin.answer();
+        }
         if let Some(socket) = &mut self.heartbeats {
             socket.listen(handle.health());
         }
@@ -60,7 +62,9 @@ impl ControlServices {
         if let Some(task) = self.ordering.take() {
             task.abort();
         }
-        self.interface.close();
+        if let Some(admin) = &mut self.admin {
+            admin.close();
+        }
     }
 
     pub(super) async fn leave_cluster(&mut self) {

@@ -1,9 +1,10 @@
 //! Tests of the whole control plane, with workers that serve no traffic: start, reload, drain,
 //! death of a worker.
 
-use std::io::{Read, Write};
+use std::cell::LazyCell;
 use std::net::{SocketAddr, TcpListener as Blocker, TcpStream};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::mpsc as channel;
@@ -12,6 +13,7 @@ use std::thread::JoinHandle as Thread;
 use tokio::sync::mpsc;
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
+use weir_document::split;
 use weir_link::link;
 use weir_link::worker_side::WorkerEnd;
 use weir_runtime::kick::Kick;
@@ -19,10 +21,11 @@ use weir_runtime::resource_usage::ResourceSampler;
 
 use super::predecessor::Predecessor;
 use super::*;
+use crate::admin_interface::{AdminInterface, AdminSockets, NodeState, OpenAdmin};
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
+use crate::change::{ChangeConditions, ChangeError};
 use crate::changes::Changes;
-use crate::document::split;
 use crate::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};
 use crate::upgrade::{HandedState, Handoff, UpgradeOutbox, UpgradeStep};
@@ -31,11 +34,45 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Node {
     dir: tempfile::TempDir,
-    admin: SocketAddr,
+    state: LazyCell<NodeState, Box<dyn FnOnce() -> NodeState>>,
     orders: mpsc::Sender<ControlSignal>,
     ready: channel::Receiver<ReadyNode>,
     control: Thread<io::Result<ExitOutcome>>,
     workers: Vec<Thread<()>>,
+}
+
+/// An admin interface that holds its address and answers nothing.
+struct SilentAdmin(Blocker);
+
+impl AdminInterface for SilentAdmin {
+    fn address(&self) -> Option<SocketAddr> {
+        self.0.local_addr().ok()
+    }
+
+    fn login_link(&self) -> Option<String> {
+        None
+    }
+
+    fn duplicates(&self) -> io::Result<AdminSockets> {
+        Ok(AdminSockets::default())
+    }
+
+    fn answer(&mut self) {}
+
+    fn close(&mut self) {}
+
+    fn finish(&self, _: Duration) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(async {})
+    }
+}
+
+/// Opens a `SilentAdmin`, and gives the test the state that a real one would show.
+pub(crate) fn silent_admin(states: channel::Sender<NodeState>) -> OpenAdmin {
+    Box::new(move |admin, state, _| {
+        let listener = Blocker::bind(admin.address.unwrap())?;
+        let _ = states.send(state);
+        Ok(Box::new(SilentAdmin(listener)))
+    })
 }
 
 /// Returns a free port on a loopback address that no other test uses.
@@ -88,12 +125,8 @@ fn initial(text: &str) -> InitialConfig {
 pub(crate) fn setup(
     dir: &Path,
     text: &str,
-    mut initial: InitialConfig,
+    initial: InitialConfig,
 ) -> (ControlSetup, Vec<WorkerEnd>) {
-    // All tests would share the default socket.
-    if let Some(admin) = &mut initial.config.admin {
-        admin.unix = Some(dir.join("admin.sock"));
-    }
     std::fs::write(path(dir), text).unwrap();
     let kick = Kick::new().unwrap();
     let (ends, workers): (Vec<_>, Vec<_>) = (0..2).map(|_| link(&kick).unwrap()).unzip();
@@ -117,9 +150,10 @@ pub(crate) fn setup(
     (setup, workers)
 }
 
-fn start(habit: WorkerBehaviour, admin: SocketAddr, text: &str) -> Node {
+fn start(habit: WorkerBehaviour, text: &str) -> Node {
     let dir = tempfile::tempdir().unwrap();
     let (orders, receiver) = mpsc::channel(8);
+    let (states, state) = channel::channel();
     let (told, ready) = channel::channel();
     let (setup, workers) = setup(dir.path(), text, initial(text));
     // The setup is built on the control thread, because its callback for readiness need not be
@@ -134,7 +168,7 @@ fn start(habit: WorkerBehaviour, admin: SocketAddr, text: &str) -> Node {
         ..
     } = setup;
     let control = std::thread::spawn(move || {
-        run(ControlSetup {
+        let setup = ControlSetup {
             initial,
             config_path,
             certificates: CertificateReader::default(),
@@ -150,12 +184,13 @@ fn start(habit: WorkerBehaviour, admin: SocketAddr, text: &str) -> Node {
             upgrades: false,
             signals: false,
             orders: Some(receiver),
-        })
+        };
+        run(setup, silent_admin(states))
     });
     let workers = fake_worker::start(workers, habit);
     Node {
         dir,
-        admin,
+        state: LazyCell::new(Box::new(move || state.recv_timeout(PATIENCE).unwrap())),
         orders,
         ready,
         control,
@@ -173,25 +208,8 @@ impl Node {
         self.order(ControlSignal::Reload);
     }
 
-    /// Requests a page, as soon as the admin interface is open.
-    fn page(&self, page: &str) -> String {
-        let start = std::time::Instant::now();
-        let mut stream = loop {
-            match TcpStream::connect(self.admin) {
-                Ok(stream) => break stream,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "no admin: {error}"),
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        };
-        let token = "Authorization: Bearer 0123456789abcdef";
-        write!(stream, "GET {page} HTTP/1.0\r\n{token}\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer.split_once("\r\n\r\n").unwrap().1.to_owned()
-    }
-
-    fn json(&self, page: &str) -> serde_json::Value {
-        serde_json::from_str(&self.page(page)).unwrap()
+    fn progress(&self) -> PublishProgress {
+        self.state.progress.borrow().clone()
     }
 
     fn until(&self, what: &str, holds: impl Fn(&Node) -> bool) {
@@ -204,14 +222,15 @@ impl Node {
 
     fn until_adopted(&self, epoch: u64) {
         self.until("epoch", |node| {
-            let page = &node.json("/v1/status")["epoch"];
-            page["published"] == epoch && page["stragglers"] == serde_json::json!([])
+            let (progress, epoch) = (node.progress(), Epoch::of(epoch));
+            progress.published == epoch && progress.is_adopted(epoch)
         });
     }
 
     fn until_refused(&self, times: u64) {
-        let line = format!("weir_reloads_total{{result=\"refused\"}} {times}\n");
-        self.until("refusal", |node| node.page("/metrics").contains(&line));
+        self.until("refusal", |node| {
+            node.state.control.reload_failures.read() == times
+        });
     }
 
     fn end(self) -> ExitOutcome {
@@ -226,24 +245,16 @@ impl Node {
 #[test]
 fn ready_node_reports_its_addresses_and_drains_cleanly() {
     let (admin, web) = (free_address(), free_address());
-    let node = start(
-        WorkerBehaviour::Good,
-        admin,
-        &text(admin, &[("web", web)], ""),
-    );
+    let node = start(WorkerBehaviour::Good, &text(admin, &[("web", web)], ""));
     let ready = node.ready.recv_timeout(PATIENCE).unwrap();
     assert_eq!(ready.listeners, [("web".into(), web.into())]);
     assert_eq!(ready.admin, Some(admin));
-    assert_eq!(node.page("/ready"), "ready\n");
+    assert_eq!(node.progress().phase, LifecyclePhase::Serving);
     TcpStream::connect(web).unwrap();
-    let status = node.json("/v1/status?backends");
-    assert_eq!(status["listeners"][0]["name"], "web");
-    let backends = status["backends"].as_array().unwrap();
-    let of = |id: &str| backends.iter().filter(|it| it["id"] == id).count();
+    let view = node.state.view.load_full().unwrap();
+    let of = |id: &str| view.backends().iter().filter(|it| &*it.id == id).count();
     assert_eq!(of("127.0.0.1:9"), 1);
-    assert!(of("localhost:9") >= 1, "{backends:?}");
-    let metrics = node.page("/metrics");
-    assert!(metrics.contains(&format!("listener=\"web\",address=\"{web}\"")));
+    assert!(of("localhost:9") >= 1);
     node.order(ControlSignal::Drain);
     assert_eq!(node.end(), ExitOutcome::Ended { cut: 0 });
     assert!(TcpStream::connect(web).is_err());
@@ -252,11 +263,7 @@ fn ready_node_reports_its_addresses_and_drains_cleanly() {
 #[test]
 fn reload_opens_and_closes_listeners() {
     let (admin, one, two) = (free_address(), free_address(), free_address());
-    let node = start(
-        WorkerBehaviour::Good,
-        admin,
-        &text(admin, &[("one", one)], ""),
-    );
+    let node = start(WorkerBehaviour::Good, &text(admin, &[("one", one)], ""));
     node.until_adopted(1);
     node.reload(&text(admin, &[("one", one), ("two", two)], "workers = 2"));
     node.until_adopted(2);
@@ -266,11 +273,9 @@ fn reload_opens_and_closes_listeners() {
     node.until_adopted(3);
     assert!(TcpStream::connect(one).is_err());
     TcpStream::connect(two).unwrap();
-    let listeners = node.json("/v1/status")["listeners"].clone();
-    assert_eq!(
-        (&listeners[0]["live"], &listeners[1]["live"]),
-        (&false.into(), &true.into())
-    );
+    let view = node.state.view.load_full().unwrap();
+    let live: Vec<bool> = view.listeners().iter().map(|it| it.live).collect();
+    assert_eq!(live, [false, true]);
     node.order(ControlSignal::Stop);
     assert!(node.end().is_success());
 }
@@ -278,18 +283,14 @@ fn reload_opens_and_closes_listeners() {
 #[test]
 fn refused_reload_changes_nothing_and_the_next_one_works() {
     let (admin, one, two) = (free_address(), free_address(), free_address());
-    let node = start(
-        WorkerBehaviour::Good,
-        admin,
-        &text(admin, &[("one", one)], ""),
-    );
+    let node = start(WorkerBehaviour::Good, &text(admin, &[("one", one)], ""));
     node.until_adopted(1);
     node.reload("this is not TOML");
     node.until_refused(1);
     let taken = Blocker::bind(two).unwrap();
     node.reload(&text(admin, &[("two", two)], ""));
     node.until_refused(2);
-    assert_eq!(node.json("/v1/status")["epoch"]["published"], 1);
+    assert_eq!(node.progress().published, Epoch::of(1));
     TcpStream::connect(one).unwrap();
     drop(taken);
     node.reload(&text(admin, &[("two", two)], ""));
@@ -304,12 +305,13 @@ fn second_drain_signal_aborts_the_remaining_connections() {
     let (admin, web) = (free_address(), free_address());
     let node = start(
         WorkerBehaviour::NeverDrains,
-        admin,
         &text(admin, &[("web", web)], ""),
     );
     node.until_adopted(1);
     node.order(ControlSignal::Drain);
-    node.until("draining", |node| node.page("/ready") == "draining\n");
+    node.until("draining", |node| {
+        node.progress().phase == LifecyclePhase::Draining
+    });
     node.order(ControlSignal::Drain);
     assert_eq!(node.end(), ExitOutcome::Ended { cut: 2 });
 }
@@ -320,7 +322,6 @@ fn drain_timeout_aborts_the_remaining_connections() {
     let more = "[shutdown]\ndrain_timeout = \"0s\"";
     let node = start(
         WorkerBehaviour::NeverDrains,
-        admin,
         &text(admin, &[("web", web)], more),
     );
     node.until_adopted(1);
@@ -333,7 +334,6 @@ fn process_fails_if_its_workers_die() {
     let (admin, web) = (free_address(), free_address());
     let node = start(
         WorkerBehaviour::DiesAt(2),
-        admin,
         &text(admin, &[("web", web)], ""),
     );
     node.until_adopted(1);
@@ -347,26 +347,15 @@ fn process_fails_if_its_workers_die() {
 fn address_in_use_fails_the_start_and_stops_the_workers() {
     let (admin, web) = (free_address(), free_address());
     let taken = Blocker::bind(admin).unwrap();
-    let node = start(
-        WorkerBehaviour::Good,
-        admin,
-        &text(admin, &[("web", web)], ""),
-    );
-    let error = node.control.join().unwrap().unwrap_err().to_string();
-    assert!(
-        error.contains(&format!("admin cannot listen on {admin}")),
-        "{error}"
-    );
+    let node = start(WorkerBehaviour::Good, &text(admin, &[("web", web)], ""));
+    let error = node.control.join().unwrap().unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     node.workers
         .into_iter()
         .for_each(|worker| worker.join().unwrap());
     drop(taken);
     let taken = Blocker::bind(web).unwrap();
-    let node = start(
-        WorkerBehaviour::Good,
-        admin,
-        &text(admin, &[("web", web)], ""),
-    );
+    let node = start(WorkerBehaviour::Good, &text(admin, &[("web", web)], ""));
     let error = node.control.join().unwrap().unwrap_err().to_string();
     assert!(
         error.contains("listener \"web\" cannot listen on"),
@@ -384,7 +373,8 @@ async fn by_steps(dir: &Path, text: &str) -> (Supervisor, Changes, Vec<WorkerEnd
     let (split, before) = (split(text).unwrap(), HandedState::default());
     let initial = crate::bootstrap::load_initial_config(split, &config, &before);
     let (setup, workers) = setup(dir, text, initial.await.unwrap());
-    let (changes, supervisor) = crate::starting::start(setup).await.unwrap();
+    let admin = silent_admin(channel::channel().0);
+    let (changes, supervisor) = crate::starting::start(setup, admin).await.unwrap();
     (supervisor, changes, workers)
 }
 
@@ -425,31 +415,15 @@ async fn flood_of_datagrams_leaves_time_for_other_tasks() {
     assert!(is_seen_between, "all datagrams were handled in one turn");
 }
 
-/// Changes the group, and returns the head and body of the response.
-fn change(admin: SocketAddr) -> String {
-    let mut stream = TcpStream::connect(admin).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let body = "{\"retries\": 3}";
-    write!(
-        stream,
-        "PATCH /v1/groups/app HTTP/1.1\r\nHost: localhost\r\n\
-         Content-Type: application/json\r\nAuthorization: Bearer 0123456789abcdef\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
-}
-
 #[tokio::test]
-async fn change_after_a_takeover_gets_503_with_retry_after() {
+async fn change_that_waits_at_a_takeover_is_refused() {
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
     let text = text(admin, &[("web", web)], "");
     let (mut supervisor, changes, _workers) = by_steps(dir.path(), &text).await;
-    let asking = tokio::task::spawn_blocking(move || change(admin));
+    let handle = supervisor.handle.clone();
+    let asking =
+        tokio::spawn(async move { handle.change(Vec::new(), ChangeConditions::default()).await });
     let start = Instant::now();
     while supervisor.handle.changes.capacity() == CHANGES_MAX {
         assert!(start.elapsed() < PATIENCE, "the change was not received");
@@ -461,14 +435,7 @@ async fn change_after_a_takeover_gets_503_with_retry_after() {
     changes.close();
     let outcome = supervisor.end(ExitOutcome::Ended { cut: 0 }).await;
     assert!(outcome.is_success());
-    let answer = asking.await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
-    assert!(answer.contains("retry-after: 1\r\n"), "{answer}");
-    assert!(
-        answer.contains("another process is taking over; retry"),
-        "{answer}"
-    );
-    assert!(answer.contains("connection: close\r\n"), "{answer}");
+    assert_eq!(asking.await.unwrap().unwrap_err(), ChangeError::HandingOver);
 }
 
 #[tokio::test]

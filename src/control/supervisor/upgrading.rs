@@ -320,7 +320,8 @@ impl Supervisor {
 
     fn handoff(&self) -> io::Result<Handoff> {
         let (snapshot, tables) = (self.handle.snapshot(), self.tables.borrow());
-        let admin = self.services.interface.duplicates()?;
+        let admin = self.services.admin.as_ref().map(|admin| admin.duplicates());
+        let admin = admin.transpose()?.unwrap_or_default();
         let socket = self.upgrade.socket.as_ref();
         let heartbeats = self.services.heartbeats.as_ref();
         let gossip = self.services.gossip.as_ref();

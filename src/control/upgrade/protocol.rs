@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_cluster::quota::SlotUse;
+use weir_document::{BackendStates, Section};
 
 use crate::cluster::HandedLimits;
-use crate::document::{BackendStates, Section};
 use crate::health::BackendSnapshot;
 use crate::signals::ControlSignal;
 

@@ -18,7 +18,6 @@ use super::outbox::UpgradeOutbox;
 use super::predecessor::UpgradeStep;
 use super::protocol::{HandedState, PROTOCOL, SocketId, UpgradeMessage};
 use super::upgrade_socket::{STDIN, VARIABLE, check_peer};
-use crate::admin::VERSION;
 use crate::cluster::{HandedLimits, LimitSharing};
 
 /// A channel to the old process, and what that process has handed over.
@@ -110,7 +109,7 @@ pub fn claim(
     let ask = UpgradeMessage::Ask {
         protocol: PROTOCOL,
         pid: std::process::id(),
-        version: VERSION.to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     channel.send(&ask, &[]).map_err(broken)?;
     let mut handed = InheritedState::default();

@@ -17,7 +17,7 @@ use weir_runtime::control_cpu;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;
-use crate::admin::listeners;
+use crate::private_socket;
 
 /// The environment variable that declares standard input to be the channel.
 pub(super) const VARIABLE: &str = "WEIR_TAKEOVER";
@@ -70,8 +70,8 @@ impl UpgradeSocket {
         steps: mpsc::Sender<UpgradeStep>,
     ) -> io::Result<UpgradeSocket> {
         let listener = match handed {
-            Some((at, fd)) if at == path => listeners::unix_from(fd)?,
-            _ => listeners::unix(path, "upgrade")?,
+            Some((at, fd)) if at == path => private_socket::adopt(fd)?,
+            _ => private_socket::open(path, "upgrade")?,
         };
         let duplicate = listener.as_fd().try_clone_to_owned()?;
         let knocks = tokio::spawn(async move { answer(&listener, &steps).await });
@@ -110,7 +110,7 @@ pub(super) fn check_peer(stream: &UnixStream) -> io::Result<()> {
 async fn answer(listener: &UnixListener, steps: &mpsc::Sender<UpgradeStep>) {
     loop {
         let channel = match listener.accept().await {
-            Ok((stream, _)) if listeners::comes_from_here(&stream) => Err(io::Error::other(
+            Ok((stream, _)) if private_socket::comes_from_here(&stream) => Err(io::Error::other(
                 "the path of a backend leads to this socket",
             )),
             Ok((stream, _)) => stream.into_std().and_then(|stream| {

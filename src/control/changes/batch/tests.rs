@@ -4,11 +4,11 @@
 use serde_json::json;
 use weir_balance::table::BackendState;
 use weir_base::epoch::Epoch;
+use weir_document::{ObjectPath, Operation};
+use weir_store::{Revision, Store as _};
 
 use super::super::tests::{Control, Fragile, behind, beside, published, start};
 use crate::change::{AppliedChange, ChangeConditions, ChangeError};
-use crate::document::{ObjectPath, Operation};
-use crate::store::{Revision, Store as _};
 
 fn patch(path: &str, value: serde_json::Value) -> Operation {
     Operation::Patch {

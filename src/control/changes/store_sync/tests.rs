@@ -7,16 +7,17 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use weir_balance::table::BackendState;
 use weir_base::epoch::Epoch;
+use weir_document::{ObjectPath, Operation, Section};
+use weir_fixtures::etcd::EtcdServer;
+use weir_store::{
+    Content, Etcd, MemoryStore, SigningKeys, Store, StoreError, StoreFeed, StoreFuture, Write,
+};
 
 use super::super::tests::{Asleep, Control, ask, beside, published, retries, run_until, start};
 use super::*;
 use crate::bootstrap::InitialConfig;
 use crate::change::{AppliedChange, ChangeConditions};
-use crate::document::{ObjectPath, Operation, Section};
-use crate::store::{
-    Content, Etcd, MemoryStore, Server, SigningKeys, Store, StoreError, StoreFeed, StoreFuture,
-    Write,
-};
+use crate::tests::etcd_settings;
 
 /// A store in memory that several loops follow, and that can be made unavailable.
 #[derive(Clone)]
@@ -418,8 +419,8 @@ async fn revision_that_cannot_be_served_is_reported_and_retried() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
-    let server = Server::start();
-    let etcd = Etcd::new(&server.settings("one"), SigningKeys::default());
+    let server = EtcdServer::start();
+    let etcd = Etcd::new(&etcd_settings(&server, "one"), SigningKeys::default());
     while etcd.begin().await.is_err() {
         sleep(Duration::from_millis(50)).await;
     }

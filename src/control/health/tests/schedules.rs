@@ -7,9 +7,9 @@
 
 use proptest::prelude::*;
 use weir_balance::availability::AvailabilityBits;
+use weir_document::{ObjectPath, Operation, Section};
 
 use super::*;
-use crate::document::{ObjectPath, Operation, Section};
 
 /// An event at the second of three backends.
 #[derive(Clone, Copy, Debug)]

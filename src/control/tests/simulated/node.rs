@@ -13,14 +13,15 @@ use weir_cluster::shared_checks::{Finding, PresentNode, SharedChecks, Subject};
 use weir_cluster::{
     ClusterKeys, Membership, Moment, NodeIdentity, NodePhase, NodeSettings, NodeState,
 };
+use weir_document::Section;
 use weir_fixtures::simulated::SeededRng;
+use weir_store::simulated::{Known, Read};
+use weir_store::{Registered, RegisteredNodes, Revision};
 
 use super::process::{Process, WORKERS};
 use crate::change::Snapshot;
 use crate::cluster::ClusterView;
-use crate::document::Section;
 use crate::publisher::LifecyclePhase;
-use crate::store::{Known, Read, Registered, RegisteredNodes, Revision};
 
 #[path = "../../../cluster/quota/tests/counted.rs"]
 mod counted;

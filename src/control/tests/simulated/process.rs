@@ -7,18 +7,18 @@ use std::time::Duration;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
+use weir_document::{Document, Section, validate};
 use weir_fixtures::simulated::SeededRng;
 use weir_link::ToWorker;
 use weir_link::worker_side::{Pinned, WorkerSide};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 use weir_runtime::kick::Kick;
+use weir_store::{Content, Revision};
 
 use crate::change::Snapshot;
 use crate::changes::ValidConfig;
-use crate::document::{Document, Section, validate};
 use crate::publisher::{PublishProgress, Publisher};
-use crate::store::{Content, Revision};
 use crate::supervisor::predecessor::{Predecessor, adopted_hash};
 use crate::upgrade::{FollowedConfig, UpgradeOutbox};
 

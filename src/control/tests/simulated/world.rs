@@ -7,14 +7,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_document::{Document, Operation, Section, split};
 use weir_fixtures::simulated::{NetworkFaults, SeededRng, SimulatedNetwork};
+use weir_store::simulated::{Known, Quorum};
+use weir_store::{Content, Registered, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Tally;
 use super::node::{Birth, CHECKED, Node, Start};
 use super::process::WORKERS;
-use crate::document::{Document, Operation, Section, split};
-use crate::store::{Content, Known, Quorum, Registered, Revision};
 
 const FILE: &str = "workers = 2\n[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:8080\"\n\
     [[site]]\ngroup = \"app\"\n[[group]]\nname = \"app\"\ncheck = false\n\

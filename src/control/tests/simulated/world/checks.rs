@@ -7,11 +7,11 @@ use weir_base::epoch::Epoch;
 use weir_cluster::PeerStatus;
 use weir_cluster::quota::LimitedSlots as _;
 use weir_cluster::shared_checks::Finding;
+use weir_document::Document;
+use weir_store::Revision;
 
 use super::super::node::{KEY, Node, SEATS, agent_of, agent_says};
 use super::{BACKEND, CALM, LONGEST_MS, World};
-use crate::document::Document;
-use crate::store::Revision;
 
 /// Time after which the maximum holds again, once no node is missing any more.
 const EXCESS_ENDS_WITHIN: Duration = Duration::from_millis(LONGEST_MS + 2000);

@@ -1,0 +1,366 @@
+//! Accepts connections to the admin interface and limits their number, the time for a request head,
+//! and the time without progress.
+//!
+//! A connection waits for its peer unless a complete request is being answered. When all places are
+//! taken, a new connection replaces a waiting connection of the peer with the most connections. So
+//! peers that send or read slowly, or not at all, do not lock others out, however many connections
+//! they open: whoever sends a request at once gets a response.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::connect_info::ConnectInfo;
+use axum::http::{HeaderValue, header};
+use axum::serve::Listener;
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::{AbortHandle, yield_now};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use weir_base::limits::ADMIN_CONNECTIONS_MAX;
+
+use super::ClientAddress;
+use crate::v1::WAIT_SECONDS_MAX;
+
+/// Time limit for a complete request head, from the end of the previous response.
+const HEAD_MAX: Duration = Duration::from_secs(10);
+
+/// Longest time without progress. It exceeds the longest timeout of `?wait=cluster`, because the
+/// response begins only after the wait.
+const SILENCE_MAX: Duration = Duration::from_secs(WAIT_SECONDS_MAX + 10);
+
+/// Longest time in which a peer reads nothing of a response.
+const UNREAD_MAX: Duration = Duration::from_secs(5);
+
+/// Interval at which a new connection looks for one to replace while no connection waits for its
+/// peer.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// Accepts and serves connections until the sender of `open` is dropped. Connections that are in
+/// the backlog at that time are left to the process that has taken over the socket.
+pub(super) async fn accept<L: Listener>(
+    mut listener: L,
+    router: Router,
+    places: Arc<Semaphore>,
+    mut open: watch::Receiver<()>,
+) where
+    L::Addr: Into<ClientAddress>,
+{
+    let mut connections = AdminConnections::default();
+    loop {
+        let (stream, address) = tokio::select! {
+            biased;
+            _ = open.changed() => return,
+            accepted = listener.accept() => accepted,
+        };
+        let peer: ClientAddress = address.into();
+        let place = connections.place(&places).await;
+        let waits = PeerWait::default();
+        waits.begin();
+        let served = ServedConnection {
+            router: router.clone(),
+            peer,
+            waits: waits.clone(),
+            places: Arc::clone(&places),
+            open: open.clone(),
+        };
+        let task = tokio::spawn(served.serve(stream, place));
+        connections.0.push(AdminConnection {
+            network: peer.network(),
+            waits,
+            task: task.abort_handle(),
+        });
+        // A request that has arrived is answered before the next connection can replace this one.
+        yield_now().await;
+    }
+}
+
+/// The connections of one listener.
+#[derive(Default)]
+struct AdminConnections(Vec<AdminConnection>);
+
+struct AdminConnection {
+    network: Option<IpAddr>,
+    waits: PeerWait,
+    task: AbortHandle,
+}
+
+/// The time since which a connection has been waiting for its peer; `None` if it is not waiting.
+#[derive(Clone, Default)]
+pub(super) struct PeerWait(Arc<Mutex<Option<Instant>>>);
+
+impl PeerWait {
+    /// Records that the connection waits, from now on if it did not before.
+    pub(super) fn begin(&self) {
+        self.with(|since| {
+            since.get_or_insert_with(Instant::now);
+        });
+    }
+
+    /// Records that a request is complete.
+    pub(super) fn end(&self) {
+        self.with(|since| *since = None);
+    }
+
+    fn since(&self) -> Option<Instant> {
+        self.with(|since| *since)
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut Option<Instant>) -> T) -> T {
+        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl AdminConnections {
+    /// Waits for a permit for another connection. If there is none, closes a connection that waits
+    /// for its peer; if none does, a request must end first.
+    async fn place(&mut self, places: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+        self.0.retain(|connection| !connection.task.is_finished());
+        let mut free = pin!(Arc::clone(places).acquire_owned());
+        loop {
+            if places.available_permits() == 0
+                && let Some(at) = self.replaceable()
+            {
+                self.0.swap_remove(at).task.abort();
+            }
+            if let Ok(place) = timeout(LOOK_EVERY, &mut free).await {
+                return place.ok();
+            }
+        }
+    }
+
+    /// Returns the connection that has waited longest for its peer, among those of the network with
+    /// the most connections.
+    fn replaceable(&self) -> Option<usize> {
+        let mut counts = BTreeMap::new();
+        for each in &self.0 {
+            *counts.entry(each.network).or_insert(0) += 1;
+        }
+        let connections = self.0.iter().enumerate();
+        let waiting = connections.filter_map(|(at, each)| Some((at, each, each.waits.since()?)));
+        let longest =
+            waiting.max_by_key(|(_, each, since)| (counts.get(&each.network), Reverse(*since)));
+        longest.map(|(at, ..)| at)
+    }
+}
+
+/// The context in which a connection is served.
+struct ServedConnection {
+    router: Router,
+    peer: ClientAddress,
+    waits: PeerWait,
+    places: Arc<Semaphore>,
+    open: watch::Receiver<()>,
+}
+
+impl ServedConnection {
+    async fn serve<S>(self, stream: S, _place: Option<OwnedSemaphorePermit>)
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let router = TowerToHyperService::new(self.router);
+        let (places, open, waits) = (&self.places, &self.open, &self.waits);
+        let service = service_fn(|mut request: hyper::Request<Incoming>| {
+            waits.end();
+            let extensions = request.extensions_mut();
+            extensions.insert(ConnectInfo(self.peer));
+            extensions.insert(waits.clone());
+            let answer = router.call(request);
+            async move {
+                let mut answer = answer.await?;
+                // A body of known length is complete, so from now on the connection waits for its
+                // peer. A streamed body is still being written, and is the last on its connection.
+                let is_complete = answer.body().size_hint().exact().is_some();
+                if is_complete {
+                    waits.begin();
+                }
+                // After a takeover, closing makes clients reconnect to the new process. When more
+                // than half of the permits are taken, it makes room for other clients.
+                let is_full = places.available_permits() < ADMIN_CONNECTIONS_MAX / 2;
+                if is_full || !is_complete || open.has_changed().is_err() {
+                    let close = HeaderValue::from_static("close");
+                    answer.headers_mut().insert(header::CONNECTION, close);
+                }
+                Ok::<_, Infallible>(answer)
+            }
+        });
+        let connection = LimitedConnection::new(stream, waits.clone());
+        let served = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_MAX)
+            .serve_connection(TokioIo::new(connection), service)
+            .await;
+        if let Err(error) = served {
+            tracing::debug!(%error, "a connection to the admin interface failed");
+        }
+    }
+}
+
+/// A connection that fails when it makes no progress.
+struct LimitedConnection<S> {
+    stream: S,
+    silence: Pin<Box<Sleep>>,
+    /// Timer that runs while the peer reads nothing of a response; `None` while it reads.
+    unread: Option<Pin<Box<Sleep>>>,
+    waits: PeerWait,
+}
+
+impl<S> LimitedConnection<S> {
+    fn new(stream: S, waits: PeerWait) -> LimitedConnection<S> {
+        LimitedConnection {
+            stream,
+            silence: Box::pin(sleep(SILENCE_MAX)),
+            unread: None,
+            waits,
+        }
+    }
+
+    /// Returns `polled`, or an error if there was no progress for [`SILENCE_MAX`].
+    fn within<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            self.silence.as_mut().reset(Instant::now() + SILENCE_MAX);
+            return polled;
+        }
+        ready!(self.silence.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for LimitedConnection<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
+        self.within(cx, polled)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for LimitedConnection<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
+        if polled.is_ready() {
+            self.unread = None;
+            return self.within(cx, polled);
+        }
+        // From now on the connection waits for its peer, even if the peer reads on slowly.
+        self.waits.begin();
+        let unread = self
+            .unread
+            .get_or_insert_with(|| Box::pin(sleep(UNREAD_MAX)));
+        ready!(unread.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{UnixListener, UnixStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn new_connection_replaces_the_longest_wait_of_the_peer_with_most_connections() {
+        let connection = |last: u8| {
+            let waits = PeerWait::default();
+            waits.begin();
+            AdminConnection {
+                network: Some(IpAddr::from([10, 0, 0, last])),
+                waits,
+                task: tokio::spawn(std::future::pending::<()>()).abort_handle(),
+            }
+        };
+        let connections = AdminConnections([1, 2, 2, 2, 3, 3].map(connection).into());
+        connections.0[1].waits.end();
+        assert_eq!(connections.replaceable(), Some(2));
+        connections.0[2].waits.end();
+        connections.0[3].waits.end();
+        assert_eq!(
+            connections.replaceable(),
+            Some(4),
+            "a request is never cut off"
+        );
+        connections.0.iter().for_each(|each| each.waits.end());
+        assert_eq!(connections.replaceable(), None);
+    }
+
+    #[tokio::test]
+    async fn clients_that_stop_reading_do_not_block_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("admin.sock");
+        let long = "x".repeat(1 << 20);
+        let streamed = async || {
+            let parts = std::iter::repeat_n(Ok::<_, Infallible>("x".repeat(1 << 10)), 1 << 10);
+            Body::from_stream(tokio_stream::iter(parts))
+        };
+        let router = Router::new()
+            .route("/live", get("live"))
+            .route("/long", get(async move || long))
+            .route("/streamed", get(streamed));
+        let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
+        let (_going_on, open) = watch::channel(());
+        let listener = UnixListener::bind(&path).unwrap();
+        tokio::spawn(accept(listener, router, places, open));
+        let ask = async |page: &str| {
+            let mut stream = UnixStream::connect(&path).await.unwrap();
+            let head = format!("GET {page} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stream
+        };
+        for page in ["/long", "/streamed"] {
+            let mut unread = Vec::new();
+            for _ in 0..ADMIN_CONNECTIONS_MAX {
+                unread.push(ask(page).await);
+            }
+            let mut answer = String::new();
+            let mut live = ask("/live").await;
+            let read = live.read_to_string(&mut answer);
+            let read = timeout(UNREAD_MAX / 2, read).await;
+            read.expect("an answer in time").unwrap();
+            assert!(answer.ends_with("live"), "{page}: {answer}");
+        }
+    }
+
+    /// Takes five seconds, the time limit for such a peer.
+    #[tokio::test]
+    async fn connection_whose_peer_reads_nothing_ends_within_seconds() {
+        let (stream, _peer) = tokio::io::duplex(16);
+        let mut connection = LimitedConnection::new(stream, PeerWait::default());
+        let began = Instant::now();
+        let written = connection.write_all(&[0; 32]).await;
+        assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(began.elapsed() < UNREAD_MAX * 2);
+    }
+}

@@ -1,0 +1,262 @@
+//! Opens, serves and closes the admin interface. Its sockets are opened when the node starts, so
+//! that an address in use is reported before any traffic is served. Requests are answered later,
+//! from `Interface::answer` on. When another process has taken over, this interface closes, because
+//! it would report the state of a node that is stopping.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::serve::Listener;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+use weir_base::limits::ADMIN_CONNECTIONS_MAX;
+use weir_config::{Admin, MetricsDetail};
+use weir_control::admin_interface::{AdminInterface, AdminSockets, NodeState};
+use weir_control::{admin_paths, private_socket};
+use weir_telemetry::exposition::BackendDetail;
+
+use super::access::Access;
+use super::sessions::Sessions;
+use super::{
+    ApiContext, ClientAddress, connection_limit, health_router, listeners, profile, router, token,
+};
+
+/// Opens the sockets, reusing those in `handed` that have the same address. No request is answered
+/// yet.
+///
+/// # Errors
+/// If an address, the socket or the token is not available; the message names it.
+pub fn open(
+    admin: &Admin,
+    node: NodeState,
+    handed: AdminSockets,
+) -> io::Result<Box<dyn AdminInterface>> {
+    Ok(Box::new(Interface::open(admin, node, handed)?))
+}
+
+#[derive(Default)]
+struct Interface {
+    address: Option<SocketAddr>,
+    sessions: Sessions,
+    /// Duplicates of the listening sockets, to be passed to another process.
+    sockets: AdminSockets,
+    waiting: Option<Waiting>,
+    answering: Vec<ActiveListener>,
+    /// Task that collects samples of the time that requests take.
+    profiling: Option<JoinHandle<()>>,
+    /// Dropped to stop the listeners: they accept no more connections, and open connections get one
+    /// more response.
+    going_on: Option<watch::Sender<()>>,
+}
+
+/// A listener that is being served.
+pub(super) struct ActiveListener {
+    /// One permit for each connection that can still be accepted.
+    places: Arc<Semaphore>,
+}
+
+impl ActiveListener {
+    /// Waits for connections to end, at most until `deadline`.
+    pub(super) async fn finish(&self, deadline: Instant) {
+        let all = self.places.acquire_many(ADMIN_CONNECTIONS_MAX as u32);
+        let _ = timeout_at(deadline, all).await;
+    }
+
+    /// Returns how many more connections can be accepted now.
+    #[cfg(test)]
+    pub(super) fn free_places(&self) -> usize {
+        self.places.available_permits()
+    }
+}
+
+struct Waiting {
+    sources: Arc<ApiContext>,
+    tcp: Vec<(TcpListener, Router)>,
+    unix: Option<(UnixListener, Router)>,
+}
+
+impl Interface {
+    fn open(admin: &Admin, node: NodeState, handed: AdminSockets) -> io::Result<Interface> {
+        let detail = match admin.metrics_detail {
+            MetricsDetail::Backend => BackendDetail::Backend,
+            MetricsDetail::Group => BackendDetail::Group,
+            MetricsDetail::Listener => BackendDetail::Listener,
+        };
+        let sources = Arc::new(ApiContext::new(node, detail));
+        let is_taken_over = handed.tcp.iter().any(|(at, _)| Some(*at) == admin.address);
+        let mut interface = Interface {
+            address: admin.address,
+            ..Interface::default()
+        };
+        let unix = interface.listen_at_socket(admin, handed.unix)?;
+        let mut handed = handed.tcp;
+        let tcp = interface.listen(admin.address, &mut handed)?;
+        let health = interface.listen(admin.health_address, &mut handed)?;
+        // Create the token only once the sockets are bound: if another process has the address, its
+        // token must not be replaced.
+        let access = Access {
+            has_signed_heartbeats: sources.node.handle.health().has_signed_heartbeats(),
+            ..interface.access(admin, is_taken_over)?
+        };
+        let of_socket = Arc::new(Access {
+            is_socket: true,
+            ..access.clone()
+        });
+        let access = Arc::new(access);
+        let tcp = tcp.map(|it| (it, router(Arc::clone(&sources), &access)));
+        let health = health.map(|it| (it, health_router(Arc::clone(&sources), &access)));
+        interface.waiting = Some(Waiting {
+            unix: unix.map(|listener| (listener, router(Arc::clone(&sources), &of_socket))),
+            tcp: tcp.into_iter().chain(health).collect(),
+            sources,
+        });
+        Ok(interface)
+    }
+
+    fn access(&self, admin: &Admin, is_taken_over: bool) -> io::Result<Access> {
+        let token = match (&admin.token, admin.address) {
+            (Some(token), _) => Some(token::read(token)?),
+            (None, Some(address)) => {
+                let file = admin_paths::token_file(address)?;
+                Some(token::generate(&file, is_taken_over)?)
+            }
+            (None, None) => None,
+        };
+        Ok(Access {
+            token,
+            is_socket: false,
+            has_signed_heartbeats: false,
+            host_names: admin.host_names.clone(),
+            sessions: self.sessions.clone(),
+        })
+    }
+
+    /// Listens on an address, with the socket that was handed over for it if there is one.
+    fn listen(
+        &mut self,
+        address: Option<SocketAddr>,
+        handed: &mut Vec<(SocketAddr, OwnedFd)>,
+    ) -> io::Result<Option<TcpListener>> {
+        let Some(address) = address else {
+            return Ok(None);
+        };
+        let listener = match handed.iter().position(|(at, _)| *at == address) {
+            Some(at) => listeners::tcp_from(handed.swap_remove(at).1)?,
+            None => listeners::tcp(address)?,
+        };
+        let duplicate = listener.as_fd().try_clone_to_owned()?;
+        self.sockets.tcp.push((address, duplicate));
+        Ok(Some(listener))
+    }
+
+    /// Opens the unix socket. If it is at the default path, which the nodes of a machine share, and
+    /// there is an address as well, an error is only logged.
+    fn listen_at_socket(
+        &mut self,
+        admin: &Admin,
+        handed: Option<(PathBuf, OwnedFd)>,
+    ) -> io::Result<Option<UnixListener>> {
+        let path = admin_paths::socket_of(admin);
+        let is_default = admin.unix.is_none();
+        let opened = match handed {
+            Some((at, fd)) if at == path => private_socket::adopt(fd),
+            _ if is_default => {
+                admin_paths::create_directory().and_then(|()| private_socket::open(&path, "admin"))
+            }
+            _ => private_socket::open(&path, "admin"),
+        };
+        let listener = match (opened, admin.address) {
+            (Err(error), Some(address)) if is_default => {
+                tracing::warn!("{error}; weir ctl finds this node with --admin {address}");
+                return Ok(None);
+            }
+            (opened, _) => opened?,
+        };
+        let duplicate = listener.as_fd().try_clone_to_owned()?;
+        self.sockets.unix = Some((path, duplicate));
+        Ok(Some(listener))
+    }
+}
+
+impl AdminInterface for Interface {
+    fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    fn login_link(&self) -> Option<String> {
+        let address = self.address?;
+        Some(format!("http://{address}{}", self.sessions.link().ok()?))
+    }
+
+    fn duplicates(&self) -> io::Result<AdminSockets> {
+        let tcp = self.sockets.tcp.iter();
+        let unix = self.sockets.unix.as_ref();
+        Ok(AdminSockets {
+            tcp: tcp
+                .map(|(at, fd)| Ok((*at, fd.try_clone()?)))
+                .collect::<io::Result<_>>()?,
+            unix: unix
+                .map(|(at, fd)| Ok::<_, io::Error>((at.clone(), fd.try_clone()?)))
+                .transpose()?,
+        })
+    }
+
+    fn answer(&mut self) {
+        let Some(waiting) = self.waiting.take() else {
+            return;
+        };
+        let Waiting { sources, tcp, unix } = waiting;
+        self.profiling = Some(tokio::spawn(profile::follow(sources)));
+        let (going_on, over) = watch::channel(());
+        self.going_on = Some(going_on);
+        if let Some((listener, router)) = unix {
+            let listener = listeners::OperatorSocket::from(listener);
+            self.answering.push(serve(listener, router, over.clone()));
+        }
+        for (listener, router) in tcp {
+            self.answering.push(serve(listener, router, over.clone()));
+        }
+    }
+
+    fn close(&mut self) {
+        self.going_on = None;
+        self.waiting = None;
+        self.sockets = AdminSockets::default();
+        if let Some(profiling) = self.profiling.take() {
+            profiling.abort();
+        }
+    }
+
+    fn finish(&self, within: Duration) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        let deadline = Instant::now() + within;
+        Box::pin(async move {
+            for answering in &self.answering {
+                answering.finish(deadline).await;
+            }
+        })
+    }
+}
+
+/// Serves the pages on `listener`, in tasks, until the sender of `open` is dropped.
+pub(super) fn serve<L>(listener: L, router: Router, open: watch::Receiver<()>) -> ActiveListener
+where
+    L: Listener,
+    L::Addr: Into<ClientAddress>,
+{
+    let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
+    tokio::spawn(connection_limit::accept(
+        listener,
+        router,
+        Arc::clone(&places),
+        open,
+    ));
+    ActiveListener { places }
+}

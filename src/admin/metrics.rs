@@ -1,0 +1,170 @@
+//! The metrics page. Where it shows the same as the admin API, it is made from the same state.
+
+use std::collections::HashMap;
+use std::time::SystemTime;
+
+use weir_balance::breaker::Overflow;
+use weir_balance::limit::Limited;
+use weir_balance::policy::estimate;
+use weir_balance::table::{BackendState, Table};
+use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
+use weir_control::cluster::ClusterHandle;
+use weir_control::health::HealthHandle;
+use weir_control::process;
+use weir_control::table_metadata::TableMetadata;
+use weir_health::status::HealthStatus;
+use weir_runtime::clock::unix_time;
+use weir_telemetry::exposition::{
+    self, BackendFacts, EstimateFacts, GroupFacts, ListenerFacts, MetricsSnapshot, PageParts,
+    RouteFacts,
+};
+use weir_tls::TlsFiles;
+
+use super::status::{backend_counters, group_state, listener_counters};
+use super::{ApiContext, VERSION};
+
+/// Writes the page in parts.
+pub(super) fn render(sources: &ApiContext, parts: PageParts) {
+    let current = sources.node.view.load_full();
+    let view = current.as_deref();
+    let threads = sources
+        .node
+        .workers
+        .iter()
+        .map(|worker| process::thread_times(worker.thread.read()));
+    let snapshot = sources.node.handle.snapshot();
+    let progress = sources.node.progress.borrow().clone();
+    let facts = MetricsSnapshot {
+        certificates: expiry_times(&snapshot.facts.resolved.tls.files),
+        version: VERSION,
+        epoch: progress.published,
+        adopted: progress.workers.iter().map(|it| it.adopted).collect(),
+        detail: sources.detail,
+        listeners: view.map(listeners).unwrap_or_default(),
+        routes: view.map(routes).unwrap_or_default(),
+        groups: view
+            .map(|view| groups(&view.table, sources.node.handle.health()))
+            .unwrap_or_default(),
+        backends: view.map(backends).unwrap_or_default(),
+        workers: &sources.node.workers,
+        threads: threads.collect(),
+        control: &sources.node.control,
+        store: sources.node.store.following.as_ref().map(|store| {
+            let age = store.stats.age(SystemTime::now());
+            let micros = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+            (&*store.stats, micros)
+        }),
+        cluster: sources.node.cluster.as_ref().map(ClusterHandle::facts),
+        log: sources.node.logs.stats.as_deref(),
+        process: process::facts(sources.started),
+    };
+    exposition::render(&facts, parts);
+}
+
+/// Returns when the certificates and revocation lists expire, with the names of their files.
+fn expiry_times(files: &TlsFiles) -> Vec<(&str, u64)> {
+    let certificates = files.certificates.sources().iter();
+    let revocations = files.revocations.iter();
+    certificates
+        .filter_map(|it| Some((&*it.place, it.certificate.as_ref()?.not_after.as_secs())))
+        .chain(
+            revocations.filter_map(|(path, it)| Some((path.to_str()?, it.validity?[1].as_secs()))),
+        )
+        .collect()
+}
+
+fn listeners(view: &TableMetadata) -> Vec<ListenerFacts<'_>> {
+    let facts = view.listeners().iter().map(|entry| ListenerFacts {
+        listener: listener_counters(entry),
+        stats: &entry.stats,
+    });
+    facts.collect()
+}
+
+fn routes(view: &TableMetadata) -> Vec<RouteFacts<'_>> {
+    let facts = view.routes().iter().map(|entry| RouteFacts {
+        site: &entry.site,
+        route: &entry.name,
+        serial: entry.account.serial,
+        unplaced: &entry.account.unplaced,
+    });
+    facts.collect()
+}
+
+fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
+    let mut estimates = estimates(&view.table);
+    // Former backends without traffic are left out: a DNS name may have had many addresses.
+    let entries = view.backends().iter();
+    let shown = entries.filter(|entry| entry.live || entry.had_traffic());
+    let facts = shown.map(|entry| {
+        let word = entry.standing.word();
+        let (estimate, shadowed) = estimates.remove(&entry.slot).unwrap_or_default();
+        BackendFacts {
+            backend: backend_counters(entry),
+            up: entry
+                .live
+                .then(|| word.is_up() && word.state() == BackendState::Ready),
+            breaker: word.breaker() as u8,
+            estimate,
+            shadowed,
+            stats: &entry.stats,
+        }
+    });
+    facts.collect()
+}
+
+fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
+    let statuses = health.statuses();
+    let facts = table.whole_groups().map(|group| {
+        let state = group_state(group, health);
+        let breaker = &group.breaker;
+        let mut in_use = vec![("pending", u64::from(state.waiting))];
+        if let Some(limits) = &breaker.limits {
+            for (name, max, what) in [
+                ("connections", limits.connections_max, Limited::Connections),
+                ("requests", limits.requests_max, Limited::Requests),
+                ("retries", limits.retries_max, Limited::Retries),
+            ] {
+                if max.is_some() {
+                    in_use.push((name, u64::from(breaker.gate.taken(what))));
+                }
+            }
+        }
+        let overflows = Overflow::ALL.map(|what| (what.name(), breaker.overflows.read(what)));
+        let mut backends = HealthStatus::ALL.map(|status| (status.name(), 0));
+        for backend in &group.backends {
+            if let Some(status) = statuses.get(&backend.slot) {
+                backends[*status as usize].1 += 1;
+            }
+        }
+        GroupFacts {
+            backends: backends.into(),
+            ejections: group.standing.ejections().by_cause.iter().collect(),
+            breaker: group.standing.breaker() as u8,
+            overflows: overflows.into(),
+            in_use,
+            group: state,
+        }
+    });
+    facts.collect()
+}
+
+/// Returns the adaptive policies' estimates of backends, and whether their group has a shadow
+/// policy.
+fn estimates(table: &Table) -> HashMap<BackendSlot, (Option<EstimateFacts>, bool)> {
+    let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(0);
+    let groups = table
+        .whole_groups()
+        .filter(|group| group.adaptive().is_some() || group.shadow.is_some());
+    let estimates = groups.flat_map(|group| {
+        (0_u32..).zip(&group.backends).map(move |(at, backend)| {
+            let estimate = estimate(group, BackendIndex(at), WorkerId(0), now_micros);
+            let facts = estimate.map(|estimate| EstimateFacts {
+                latency_micros: estimate.latency_micros as u64,
+                pace_permille: (estimate.pace * 1000.0) as u64,
+            });
+            (backend.slot, (facts, group.shadow.is_some()))
+        })
+    });
+    estimates.collect()
+}

@@ -1,0 +1,126 @@
+//! Error responses in the format of RFC 9457.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use serde_json::{Value, json};
+use weir_control::change::ChangeError;
+use weir_document::{ObjectError, ObjectPath};
+
+const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
+
+/// Returns an error response without additional members.
+pub(super) fn problem(status: StatusCode, detail: &str) -> Response {
+    problem_with(status, detail, &[])
+}
+
+/// Returns the error response to a request that is malformed.
+pub(super) fn bad_request(detail: &str) -> Response {
+    problem(StatusCode::BAD_REQUEST, detail)
+}
+
+/// Returns an error response with additional members.
+pub(super) fn problem_with(
+    status: StatusCode,
+    detail: &str,
+    members: &[(&str, Value)],
+) -> Response {
+    let title = status.canonical_reason().unwrap_or("Error");
+    let mut body = json!({
+        "type": "about:blank",
+        "title": title,
+        "status": status.as_u16(),
+        "detail": detail,
+    });
+    for (key, value) in members {
+        body[key] = value.clone();
+    }
+    let mut answer = (status, format!("{body:#}\n")).into_response();
+    let headers = answer.headers_mut();
+    headers.insert(header::CONTENT_TYPE, CONTENT_TYPE);
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    answer
+}
+
+/// Responds to a path that does not exist.
+pub(super) async fn no_such_path() -> Response {
+    let detail = "no such path; /v1/openapi.json lists the existing ones";
+    problem(StatusCode::NOT_FOUND, detail)
+}
+
+/// Responds to a method that the path does not have; the router adds the `Allow` field.
+pub(super) async fn no_such_method() -> Response {
+    let detail = "the path does not support this method; Allow lists those it supports";
+    problem(StatusCode::METHOD_NOT_ALLOWED, detail)
+}
+
+/// Rewords a mistake for an operator who wants to remove an object. If another object refers to the
+/// removed one, the mistake becomes "uses PATH", with the advice to change that other object first.
+fn held(mistake: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
+    match (
+        &mistake.object,
+        removed.iter().find(|path| {
+            let name = path.name().map(|name| format!("{name:?}"));
+            name.is_some_and(|name| mistake.problem.ends_with(&name))
+        }),
+    ) {
+        (Some(holder), Some(path)) => ObjectError {
+            problem: format!("uses {path}"),
+            fix: format!("change or remove {holder} first"),
+            ..mistake.clone()
+        },
+        _ => mistake.clone(),
+    }
+}
+
+/// Reports invalid values, each mistake with its object and field.
+pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response {
+    let errors: Vec<Value> = mistakes
+        .iter()
+        .map(|mistake| {
+            json!({
+                "object": mistake.object.as_ref().map(ToString::to_string),
+                "field": mistake.field,
+                "problem": mistake.problem,
+                "fix": mistake.fix,
+            })
+        })
+        .collect();
+    let detail = match mistakes {
+        [only] => only.to_string(),
+        _ => format!("{} mistakes; nothing was changed", mistakes.len()),
+    };
+    problem_with(status, &detail, &[("errors", errors.into())])
+}
+
+/// Reports why a change was rejected. If the change only removes objects (`removed`), its mistakes
+/// are conflicts with the existing configuration; otherwise they are in the value that was sent.
+pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response {
+    let status = match refusal {
+        ChangeError::Invalid(mistakes) if !removed.is_empty() => {
+            let mistakes: Vec<_> = mistakes.iter().map(|it| held(it, removed)).collect();
+            return invalid(StatusCode::CONFLICT, &mistakes);
+        }
+        ChangeError::Invalid(mistakes) => {
+            return invalid(StatusCode::UNPROCESSABLE_ENTITY, mistakes);
+        }
+        ChangeError::Absent(_)
+        | ChangeError::NoBackend(_)
+        | ChangeError::NoHandover(_)
+        | ChangeError::NoMapEntry(..) => StatusCode::NOT_FOUND,
+        ChangeError::Conflict(_) | ChangeError::Machine(_) => StatusCode::CONFLICT,
+        ChangeError::Exists(_) | ChangeError::NotAt(_) => StatusCode::PRECONDITION_FAILED,
+        ChangeError::Busy
+        | ChangeError::Ending
+        | ChangeError::HandingOver
+        | ChangeError::Store(_)
+        | ChangeError::Stuck(_) => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let members = match refusal {
+        ChangeError::NotAt(epoch) => vec![("epoch", epoch.revision().into())],
+        _ => Vec::new(),
+    };
+    problem_with(status, &refusal.to_string(), &members)
+}

@@ -1,0 +1,155 @@
+//! Backends with their health and figures.
+
+use std::collections::HashSet;
+
+use weir_balance::table::{Backend, BackendState};
+use weir_base::id::BackendSlot;
+use weir_control::change::Snapshot;
+use weir_control::health::{HealthBrief, HealthHandle};
+use weir_control::table_metadata::TableMetadata;
+use weir_document::Family;
+use weir_planner::registry::BackendEntry;
+use weir_state as state;
+use weir_telemetry::quantiles::Buckets;
+
+use super::latency;
+
+/// Selects backends.
+#[derive(Debug, Default)]
+pub(crate) struct BackendFilter {
+    pub(crate) group: Option<String>,
+    pub(crate) id: Option<String>,
+    /// Only those that are down or ejected.
+    pub(crate) down: bool,
+    /// Slots of the backends whose latency histogram is returned.
+    pub(crate) latency: Vec<BackendSlot>,
+}
+
+impl BackendFilter {
+    fn has_name(&self, group: &str, id: &str) -> bool {
+        self.group.as_deref().is_none_or(|it| it == group)
+            && self.id.as_deref().is_none_or(|it| it == id)
+    }
+}
+
+/// Returns the selected backends: by group, in the order of the configuration, then removed ones
+/// that still have requests or were used lately.
+pub(crate) fn backends(
+    view: &TableMetadata,
+    snapshot: &Snapshot,
+    health: &HealthHandle,
+    filter: &BackendFilter,
+) -> Vec<state::Backend> {
+    let mut briefs = health.briefs();
+    let entries = view.backends();
+    let mut shown = Vec::new();
+    for group in view.table.whole_groups() {
+        if filter.group.as_deref().is_some_and(|it| it != &*group.name) {
+            continue;
+        }
+        let family = Family::Backends(group.name.clone());
+        let planned = group.backends.iter();
+        for backend in planned.filter(|backend| filter.has_name(&group.name, &backend.id)) {
+            let slot = backend.slot;
+            let Ok(at) = entries.binary_search_by_key(&slot, |entry| entry.slot) else {
+                continue;
+            };
+            let brief = briefs.remove(&slot).unwrap_or_default();
+            shown.push(state::Backend {
+                state: brief.operator.name().into(),
+                configured: snapshot.document.contains(&family.member(&backend.id)),
+                weight: backend.weight,
+                backup: backend.backup,
+                requests_max: backend.requests_max,
+                connections_max: backend.connections_max,
+                ..counted(&entries[at], brief, filter)
+            });
+        }
+        shown.extend(unresolved(snapshot, &family, &group.backends, filter));
+    }
+    let removed = entries
+        .iter()
+        .filter(|entry| !entry.live)
+        .filter(|entry| filter.has_name(&entry.group, &entry.id));
+    shown.extend(removed.map(|entry| state::Backend {
+        state: "removed".into(),
+        ..counted(entry, HealthBrief::default(), filter)
+    }));
+    shown.retain(|backend| !filter.down || backend.ejected || backend.status == "down");
+    shown
+}
+
+/// Returns the configured backends that are not in the table, because their names do not resolve.
+fn unresolved(
+    snapshot: &Snapshot,
+    family: &Family,
+    planned: &[Backend],
+    filter: &BackendFilter,
+) -> Vec<state::Backend> {
+    let planned: HashSet<&str> = planned.iter().map(|backend| &*backend.id).collect();
+    let mut shown = Vec::new();
+    for path in snapshot.document.members(family) {
+        let (Family::Backends(group), Some(id)) = (family, path.name()) else {
+            continue;
+        };
+        if planned.contains(&**id) || !filter.has_name(group, id) {
+            continue;
+        }
+        let value = snapshot.document.value(&path);
+        let address = value.and_then(|value| value.get("address")?.as_str());
+        let state = value.and_then(|value| value.get("state")?.as_str());
+        shown.push(state::Backend {
+            group: group.to_string(),
+            id: id.to_string(),
+            address: address.unwrap_or(id).to_owned(),
+            state: state.unwrap_or("ready").to_owned().into(),
+            configured: true,
+            status: "unknown".into(),
+            reason: "no address: its name does not resolve".to_owned(),
+            ..state::Backend::default()
+        });
+    }
+    shown
+}
+
+/// Returns the health and the figures of a backend.
+fn counted(entry: &BackendEntry, health: HealthBrief, filter: &BackendFilter) -> state::Backend {
+    let buckets = Buckets::of(entry.stats.iter().map(|worker| &worker.latency));
+    let micros = entry.stats.sum(|worker| worker.latency.sum_micros());
+    state::Backend {
+        status: health.status.into(),
+        source: health.source.map(Into::into),
+        reason: health.reason.into_owned(),
+        since_ms: health.since_ms,
+        ejected_until_ms: health.ejected_until_ms,
+        used_in_panic: health.used_in_panic,
+        response_ms: latency(&buckets, micros),
+        buckets: if filter.latency.contains(&entry.slot) {
+            buckets.flat()
+        } else {
+            Vec::new()
+        },
+        ..backend_counters(entry)
+    }
+}
+
+/// Returns a backend with its counters, but without configuration, health and response times.
+pub(crate) fn backend_counters(entry: &BackendEntry) -> state::Backend {
+    state::Backend {
+        group: entry.group.to_string(),
+        id: entry.id.to_string(),
+        address: entry.address.to_string(),
+        slot: Some(entry.slot.0),
+        ejected: entry.standing.word().is_ejected(),
+        in_flight: entry.load.in_flight(),
+        ..entry.stats.totals()
+    }
+}
+
+pub(crate) fn state_name(state: BackendState) -> &'static str {
+    match state {
+        BackendState::Drain => "drain",
+        BackendState::Maint => "maint",
+        BackendState::Ready => "ready",
+    }
+}

@@ -1,0 +1,230 @@
+//! `/v1/status`: this node, its listeners and groups, and the other nodes.
+
+mod backends;
+mod listeners;
+mod members;
+mod node;
+mod shards;
+mod sites;
+
+use std::time::SystemTime;
+
+pub(super) use backends::{BackendFilter, backend_counters, backends, state_name};
+pub(super) use listeners::listener_counters;
+pub(super) use shards::Shares;
+pub(super) use sites::SiteFilter;
+use weir_balance::table::Group;
+use weir_config::{AddressRefusal, PolicyKind};
+use weir_planner::compile::RefusedBackend;
+use weir_state as state;
+use weir_telemetry::quantiles::{Buckets, Quantiles};
+use weir_telemetry::totals::overload_totals;
+
+use super::ApiContext;
+use weir_control::access_log::{AccessLogOutput, LogTarget};
+use weir_control::health::HealthHandle;
+use weir_control::publisher::{LifecyclePhase, PublishProgress};
+use weir_control::table_metadata::TableMetadata;
+use weir_runtime::clock::unix_time;
+use weir_store::{Following, Reachability};
+
+/// Maximum number of health transitions returned: the latest ones of all backends together.
+const EVENTS_MAX: usize = 50;
+
+pub(super) fn phase_name(phase: LifecyclePhase) -> &'static str {
+    match phase {
+        LifecyclePhase::Draining => "draining",
+        LifecyclePhase::Serving => "serving",
+        LifecyclePhase::Starting => "starting",
+    }
+}
+
+/// Returns the response of `/v1/status`, with the selected backends and sites.
+pub(super) async fn status(
+    sources: &ApiContext,
+    filter: Option<&BackendFilter>,
+    site_filter: Option<&SiteFilter>,
+) -> state::Status {
+    let current = sources.node.view.load_full();
+    let view = current.as_deref();
+    let shards = match view {
+        Some(view) => sources.shares.of(&view.table).await,
+        None => Vec::new(),
+    };
+    let progress = sources.node.progress.borrow().clone();
+    let snapshot = sources.node.handle.snapshot();
+    let health = sources.node.handle.health();
+    let (sites, sites_found) = match (view, site_filter) {
+        (Some(view), Some(filter)) => sites::sites(view, filter, &sources.node.logs.site_directory),
+        _ => (Vec::new(), 0),
+    };
+    state::Status {
+        at_ms: millis_since_1970(),
+        node: node::this(sources, &progress),
+        epoch: epoch(sources, &progress),
+        workers: node::workers(sources, &progress, view),
+        store: sources
+            .node
+            .store
+            .following
+            .as_ref()
+            .map(|following| store(following, sources)),
+        cluster: members::all(sources),
+        system: sources.system(),
+        profile: super::profile::show(sources),
+        overload: overload_totals(&sources.node.workers),
+        access_log: sources
+            .node
+            .logs
+            .access_log
+            .as_ref()
+            .map(|log| access_log(log, sources)),
+        listeners: view.map(listeners::all).unwrap_or_default(),
+        shards,
+        groups: view.map(|view| groups(view, health)).unwrap_or_default(),
+        backends: match (view, filter) {
+            (Some(view), Some(filter)) => backends(view, &snapshot, health, filter),
+            _ => Vec::new(),
+        },
+        sites,
+        sites_found,
+        events: health.events(EVENTS_MAX),
+        backends_refused: view
+            .map(|view| view.refused.iter().map(refused_backend).collect())
+            .unwrap_or_default(),
+        policies: PolicyKind::ALL
+            .iter()
+            .map(|policy| policy.name().into())
+            .collect(),
+    }
+}
+
+fn epoch(sources: &ApiContext, progress: &PublishProgress) -> state::Epoch {
+    let snapshot = sources.node.handle.snapshot();
+    let lagging = progress.lagging_workers(progress.published);
+    let view = sources.node.view.load();
+    state::Epoch {
+        published: progress.published.revision(),
+        found: progress.published.found(),
+        stragglers: lagging.iter().map(|worker| worker.0).collect(),
+        revision: snapshot.revision.0,
+        hash: format!("{:016x}", snapshot.content_hash()),
+        backends_hash: view
+            .as_ref()
+            .map(|view| format!("{:016x}", view.backends_hash())),
+    }
+}
+
+/// Reports where the access log is, so that `weir ctl log` finds it.
+fn access_log(log: &AccessLogOutput, sources: &ApiContext) -> state::AccessLog {
+    let file = match &log.target {
+        LogTarget::File(path) if path.as_os_str() != "-" => std::path::absolute(path).ok(),
+        LogTarget::File(_) | LogTarget::Datagrams(..) => None,
+    };
+    let counts = sources.node.logs.stats.as_deref();
+    state::AccessLog {
+        to: log.target.to_string(),
+        file: file.map(|path| path.display().to_string()),
+        format: log.format.name().into(),
+        lines: counts.map_or(0, |counts| counts.lines.read()),
+        lost: counts.map_or(0, |counts| counts.lost.read()),
+    }
+}
+
+fn refused_backend(refused: &RefusedBackend) -> state::RefusedBackend {
+    state::RefusedBackend {
+        group: refused.group.to_string(),
+        backend: refused.backend.to_string(),
+        address: refused.address.to_string(),
+        interface: match refused.refusal {
+            AddressRefusal::Own(interface) => Some(interface.to_string()),
+            AddressRefusal::ForeignSocket => None,
+        },
+        problem: format!("{}; {}", refused.refusal, refused.refusal.fix()),
+    }
+}
+
+/// Reports the state of a shared store.
+fn store(following: &Following, sources: &ApiContext) -> state::Store {
+    let feed = following.feed.borrow();
+    let (sight, why) = match &feed.sight {
+        Reachability::Away(why) => ("away", Some(why)),
+        Reachability::Current => ("current", None),
+        Reachability::Untrusted(why) => ("untrusted", Some(why)),
+    };
+    state::Store {
+        sight: sight.into(),
+        why: why.map(ToString::to_string),
+        revision: feed.content.revision.0,
+        served: sources.node.handle.snapshot().revision.0,
+        age_seconds: following.stats.age(SystemTime::now()).as_secs_f64(),
+        unserved: following.unserved.load().as_ref().map(ToString::to_string),
+        full: following
+            .faults
+            .full
+            .load()
+            .as_ref()
+            .map(ToString::to_string),
+        copy_fault: following
+            .faults
+            .copy
+            .load()
+            .as_ref()
+            .map(ToString::to_string),
+    }
+}
+
+/// Returns the groups of the current table, then removed ones that still have backends.
+fn groups(view: &TableMetadata, health: &HealthHandle) -> Vec<state::Group> {
+    let planned = view.table.whole_groups();
+    let mut groups: Vec<_> = planned.map(|group| group_state(group, health)).collect();
+    for entry in view.backends().iter().filter(|entry| !entry.live) {
+        if groups.iter().all(|group| *group.name != *entry.group) {
+            groups.push(state::Group {
+                name: entry.group.to_string(),
+                ..state::Group::default()
+            });
+        }
+    }
+    groups
+}
+
+pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group {
+    state::Group {
+        name: group.name.to_string(),
+        policy: Some(group.policy.kind().name().into()),
+        panics: health.is_panicking(group.slot),
+        breaker: group.standing.breaker().name().into(),
+        waiting: group.queue.waiting(),
+    }
+}
+
+/// Returns the percentiles of a latency whose sum is `micros`.
+fn latency(buckets: &Buckets, micros: u64) -> state::Latency {
+    let Quantiles {
+        count,
+        p50,
+        p90,
+        p99,
+        p999,
+        max,
+        ..
+    } = buckets.quantiles();
+    state::Latency {
+        count,
+        mean: micros as f64 / count.max(1) as f64 / 1e3,
+        p50: millis(p50),
+        p90: millis(p90),
+        p99: millis(p99),
+        p999: millis(p999),
+        max: millis(max),
+    }
+}
+
+fn millis(micros: u64) -> f64 {
+    micros as f64 / 1e3
+}
+
+fn millis_since_1970() -> u64 {
+    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,83 @@
+//! This node, and the load of each of its workers.
+
+use std::time::{Duration, SystemTime};
+
+use weir_base::id::WorkerId;
+use weir_control::certificates::{days_left, expiry_warnings};
+use weir_control::process;
+use weir_control::publisher::PublishProgress;
+use weir_control::table_metadata::TableMetadata;
+use weir_link::control_side::WorkerState;
+use weir_runtime::clock::unix_time;
+use weir_state as state;
+use weir_tls::TlsFiles;
+
+use super::phase_name;
+use crate::{ApiContext, VERSION};
+
+/// Maximum number of unusable certificates that are listed.
+const TROUBLES_MAX: usize = 10;
+
+pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::Node {
+    let process = process::facts(sources.started);
+    let uptime = SystemTime::now().duration_since(sources.started);
+    let snapshot = sources.node.handle.snapshot();
+    let files = &snapshot.facts.resolved.tls.files;
+    let now = unix_time();
+    let control = &sources.node.control;
+    let days = files.certificates.sources().iter();
+    state::Node {
+        name: rustix::system::uname().nodename().to_string_lossy().into(),
+        version: VERSION.to_owned(),
+        pid: std::process::id(),
+        uptime_ms: uptime.map_or(0, |up| u64::try_from(up.as_millis()).unwrap_or(0)),
+        phase: phase_name(progress.phase).into(),
+        not_ready: sources.not_ready().map(Into::into),
+        config: sources.node.config_path.display().to_string(),
+        config_ignored: control.file_ignored.read() > 0,
+        reloads: control.reloads.read(),
+        reloads_refused: control.reload_failures.read(),
+        upgrades_failed: control.upgrade_failures.read(),
+        resolve_failures: control.resolve_failures.read(),
+        backends_file_failures: control.file_failures.read(),
+        certificate_troubles: certificate_troubles(files, now),
+        certificate_days_left: days
+            .filter_map(|it| Some(days_left(it.certificate.as_ref()?, now)))
+            .min(),
+        cpu_seconds: process.cpu_micros as f64 / 1e6,
+        resident_bytes: process.resident_bytes,
+        open_fds: process.open_fds,
+        max_fds: process.max_fds,
+    }
+}
+
+fn certificate_troubles(files: &TlsFiles, now: Duration) -> Vec<String> {
+    let sources = files.certificates.sources().iter();
+    let broken = sources.filter_map(|it| Some(format!("{}: {}", it.place, it.error.as_ref()?)));
+    broken
+        .take(TROUBLES_MAX)
+        .chain(expiry_warnings(files, now))
+        .collect()
+}
+
+pub(super) fn workers(
+    sources: &ApiContext,
+    progress: &PublishProgress,
+    view: Option<&TableMetadata>,
+) -> Vec<state::Worker> {
+    let listeners = view.map(TableMetadata::listeners).unwrap_or_default();
+    let workers = sources.node.workers.iter().zip(&progress.workers);
+    let states = (0..)
+        .map(WorkerId)
+        .zip(workers)
+        .map(|(id, (stats, now))| state::Worker {
+            state: match now.state {
+                WorkerState::Died => "died".into(),
+                WorkerState::Running => "running".into(),
+                WorkerState::Stopped { .. } => "stopped".into(),
+            },
+            tables_held: now.held.iter().map(ToString::to_string).collect(),
+            ..stats.totals(id, now.adopted, listeners.iter().map(|entry| &entry.stats))
+        });
+    states.collect()
+}

@@ -1,0 +1,57 @@
+//! Shard rules and the share of keys that each of their groups owns.
+//!
+//! Shares are computed as in a plan, from tens of thousands of keys. So they are computed once for
+//! each table, outside the control loop.
+
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use weir_balance::table::Table;
+use weir_base::epoch::Epoch;
+use weir_planner::compare::{KEYS_DEFAULT, shares};
+use weir_state::{OwnedKeys, Shard};
+
+/// The shares of one table, cached with its epoch.
+#[derive(Default)]
+pub(crate) struct Shares(Mutex<Option<(Epoch, Vec<Shard>)>>);
+
+impl Shares {
+    /// Returns the shares of `table`. Concurrent requests wait for the same result.
+    pub(super) async fn of(&self, table: &Arc<Table>) -> Vec<Shard> {
+        if table.shards.is_empty() {
+            return Vec::new();
+        }
+        let mut known = self.0.lock().await;
+        if let Some((epoch, shards)) = &*known
+            && *epoch == table.epoch
+        {
+            return shards.clone();
+        }
+        let current = Arc::clone(table);
+        let shards = spawn_blocking(move || measured(&current))
+            .await
+            .unwrap_or_default();
+        *known = Some((table.epoch, shards.clone()));
+        shards
+    }
+}
+
+fn measured(table: &Table) -> Vec<Shard> {
+    let rules = shares(table, KEYS_DEFAULT).into_iter();
+    rules
+        .map(|rule| Shard {
+            name: rule.name.to_string(),
+            function: rule.function_after.unwrap_or("").into(),
+            method: rule.method.name().into(),
+            groups: rule
+                .groups
+                .into_iter()
+                .map(|share| OwnedKeys {
+                    name: share.name,
+                    share: (share.after * 1e6).round() / 1e6,
+                })
+                .collect(),
+        })
+        .collect()
+}

@@ -1,0 +1,316 @@
+//! Tests of the pages over real sockets.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use weir_base::epoch::Epoch;
+use weir_base::id::WorkerId;
+use weir_base::limits::ADMIN_CONNECTIONS_MAX;
+use weir_control::admin_interface::{LogState, StoreState};
+use weir_control::certificates::CertificateReader;
+use weir_control::change::{Change, ChangeError, Snapshot};
+use weir_control::handle::Handle;
+use weir_control::health::HealthHandle;
+use weir_control::monitor::Monitor;
+use weir_control::publisher::PublishProgress;
+use weir_link::control_side::{WorkerProgress, WorkerState};
+use weir_store::{Following, StoreFeed};
+use weir_telemetry::stats::StoreStats;
+
+use super::sessions::Sessions;
+use super::streaming_body::PAGES_MAX;
+use super::*;
+
+struct Site {
+    address: SocketAddr,
+    progress: watch::Sender<PublishProgress>,
+    answering: interface::ActiveListener,
+    /// None once connections are no longer accepted.
+    going_on: Option<watch::Sender<()>>,
+    changes: tokio::sync::mpsc::Receiver<Change>,
+}
+
+async fn site() -> Site {
+    site_with(|_| {}).await
+}
+
+async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
+    let worker = WorkerProgress {
+        adopted: Epoch(0),
+        held: Vec::new(),
+        state: WorkerState::Running,
+    };
+    let progress = watch::Sender::new(PublishProgress {
+        phase: LifecyclePhase::Starting,
+        published: Epoch::of(1),
+        workers: vec![worker; 2],
+        predecessor: None,
+    });
+    let listener = listeners::tcp("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = listener.local_addr().unwrap();
+    let health = HealthHandle::new(&Arc::default());
+    let monitor = Monitor::new("one".into(), &vec![Arc::default(); 2], &health);
+    let (handle, changes) = {
+        Handle::new(
+            Snapshot::default(),
+            Arc::default(),
+            progress.subscribe(),
+            health,
+        )
+    };
+    let node = NodeState {
+        handle,
+        view: Arc::default(),
+        progress: progress.subscribe(),
+        workers: (0..2).map(|_| Arc::default()).collect(),
+        control: Arc::default(),
+        monitor,
+        store: StoreState::default(),
+        cluster: None,
+        logs: LogState {
+            stats: Some(Arc::default()),
+            ..LogState::default()
+        },
+        dump_requesters: Vec::new().into(),
+        config_path: "weir.toml".into(),
+        certificates: CertificateReader::default(),
+        reloads: Arc::default(),
+    };
+    let mut sources = ApiContext::new(node, BackendDetail::default());
+    change(&mut sources);
+    let access = Arc::new(Access {
+        token: None,
+        is_socket: true,
+        has_signed_heartbeats: false,
+        host_names: Vec::new(),
+        sessions: Sessions::default(),
+    });
+    let (going_on, open) = watch::channel(());
+    Site {
+        address,
+        progress,
+        answering: interface::serve(listener, router(Arc::new(sources), &access), open),
+        going_on: Some(going_on),
+        changes,
+    }
+}
+
+async fn fetch(site: &Site, path: &str) -> (u16, String, String) {
+    let stream = TcpStream::connect(site.address).await.unwrap();
+    fetch_on(stream, path).await
+}
+
+async fn fetch_on(mut stream: TcpStream, path: &str) -> (u16, String, String) {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    let reading = stream.read_to_string(&mut answer);
+    tokio::time::timeout(Duration::from_secs(10), reading)
+        .await
+        .unwrap()
+        .unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let status = head[9..12].parse().unwrap();
+    (status, head.to_owned(), body.to_owned())
+}
+
+#[tokio::test]
+async fn readiness_follows_the_phase_and_liveness_the_workers() {
+    let site = site().await;
+    for (phase, status, word) in [
+        (LifecyclePhase::Starting, 503, "starting\n"),
+        (LifecyclePhase::Serving, 200, "ready\n"),
+        (LifecyclePhase::Draining, 503, "draining\n"),
+    ] {
+        site.progress.send_modify(|progress| progress.phase = phase);
+        let (got, _, body) = fetch(&site, "/ready").await;
+        assert_eq!((got, &*body), (status, word));
+    }
+    assert_eq!(fetch(&site, "/live").await.0, 200);
+    site.progress
+        .send_modify(|progress| progress.workers[1].state = WorkerState::Died);
+    assert_eq!(fetch(&site, "/live").await.0, 503);
+    assert_eq!(fetch(&site, "/nothing").await.0, 404);
+}
+
+#[tokio::test]
+async fn node_with_a_store_older_than_ready_age_max_is_not_ready() {
+    let seconds = Duration::from_secs;
+    for (max, has_refused, status, word) in [
+        (None, false, 200, "ready\n"),
+        (Some(seconds(3600)), false, 200, "ready\n"),
+        (Some(seconds(5)), false, 503, "stale\n"),
+        (Some(seconds(5)), true, 200, "ready\n"),
+    ] {
+        let stats = Arc::new(StoreStats::default());
+        stats.verified(SystemTime::now() - seconds(60));
+        if has_refused {
+            stats.reached(SystemTime::now());
+        }
+        let (_, feed) = watch::channel(StoreFeed::default());
+        let site = site_with(|sources| {
+            sources.node.store.ready_age_max = max;
+            sources.node.store.following = Some(Following {
+                feed,
+                stats,
+                unserved: Arc::default(),
+                faults: Arc::default(),
+                served: Arc::default(),
+            });
+        })
+        .await;
+        let serving = |progress: &mut PublishProgress| progress.phase = LifecyclePhase::Serving;
+        site.progress.send_modify(serving);
+        let (got, _, body) = fetch(&site, "/ready").await;
+        assert_eq!((got, &*body), (status, word), "{max:?}");
+    }
+}
+
+#[tokio::test]
+async fn status_names_workers_with_an_older_epoch() {
+    let site = site().await;
+    site.progress.send_modify(|progress| {
+        progress.workers[0].adopted = Epoch::of(1);
+        progress.workers[0].held = vec![Epoch::of(1)];
+    });
+    let (status, head, body) = fetch(&site, "/v1/status").await;
+    assert_eq!(status, 200);
+    assert!(head.contains("application/json"));
+    let page: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert_eq!(page["epoch"]["published"], 1);
+    assert_eq!(page["epoch"]["stragglers"], serde_json::json!([1]));
+    assert_eq!(page["workers"][0]["tables_held"], serde_json::json!(["1"]));
+    assert_eq!(page["workers"][1]["state"], "running");
+    let stragglers = site.progress.borrow().lagging_workers(Epoch::of(1));
+    assert_eq!(stragglers, [WorkerId(1)]);
+}
+
+#[tokio::test]
+async fn metrics_and_status_are_there_before_the_first_plan() {
+    let site = site().await;
+    let (status, head, body) = fetch(&site, "/metrics").await;
+    assert_eq!(status, 200);
+    assert!(head.contains("text/plain; version=0.0.4"), "{head}");
+    assert!(body.contains("weir_worker_loop_iterations_total{worker=\"1\"} 0\n"));
+    let (status, _, body) = fetch(&site, "/v1/status").await;
+    assert_eq!(status, 200);
+    let page: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert_eq!(page["node"]["phase"], "starting");
+    assert_eq!(page["listeners"], serde_json::json!([]));
+}
+
+/// A supervisor asks every second, and waits no longer.
+#[tokio::test]
+async fn half_open_connections_delay_no_supervisor() {
+    let site = site().await;
+    for begun in ["", "GET /live HTTP/1.1\r\nHo"] {
+        let mut half_open = Vec::new();
+        for _ in 0..4 * ADMIN_CONNECTIONS_MAX {
+            let mut stream = TcpStream::connect(site.address).await.unwrap();
+            let _ = stream.write_all(begun.as_bytes()).await;
+            half_open.push(stream);
+        }
+        let answered = tokio::time::timeout(Duration::from_secs(1), fetch(&site, "/live")).await;
+        assert_eq!(answered.expect("an answer in time").0, 200);
+    }
+}
+
+#[tokio::test]
+async fn idle_connections_and_slow_bodies_give_way() {
+    let site = site().await;
+    let requests = [
+        "GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        "POST /v1/heartbeat HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+         Content-Length: 9\r\n\r\n{",
+    ];
+    let mut open = Vec::new();
+    for number in 0..2 * ADMIN_CONNECTIONS_MAX {
+        let mut stream = TcpStream::connect(site.address).await.unwrap();
+        let _ = stream.write_all(requests[number % 2].as_bytes()).await;
+        open.push(stream);
+    }
+    let answered = tokio::time::timeout(Duration::from_secs(1), fetch(&site, "/live")).await;
+    assert_eq!(answered.expect("an answer in time").0, 200);
+}
+
+#[tokio::test]
+async fn flood_of_requests_for_metrics_does_not_delay_others() {
+    let pages = Arc::<PageSlots>::default();
+    let rendering = Arc::clone(&pages.pages);
+    let _busy = rendering.acquire_many(PAGES_MAX as u32).await.unwrap();
+    let site = site_with(|sources| sources.pages = pages).await;
+    let mut flood = Vec::new();
+    for _ in 0..ADMIN_CONNECTIONS_MAX {
+        let mut stream = TcpStream::connect(site.address).await.unwrap();
+        let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        flood.push(stream);
+    }
+    assert_eq!(fetch(&site, "/live").await.0, 200);
+    assert_eq!(fetch(&site, "/metrics").await.0, 503);
+}
+
+/// Takes ten seconds, the time limit for a request head.
+#[tokio::test]
+async fn request_head_that_comes_byte_by_byte_ends_the_connection() {
+    let site = site().await;
+    let mut stream = TcpStream::connect(site.address).await.unwrap();
+    stream
+        .write_all(b"GET /live HTTP/1.1\r\nA: ")
+        .await
+        .unwrap();
+    let began = Instant::now();
+    while stream.write_all(b"a").await.is_ok() {
+        assert!(began.elapsed() < Duration::from_secs(30));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn who_came_before_the_end_is_answered_and_nobody_comes_after_it() {
+    let mut site = site().await;
+    let silent = TcpStream::connect(site.address).await.unwrap();
+    let closed = async {
+        // `silent` holds one permit.
+        while site.answering.free_places() != ADMIN_CONNECTIONS_MAX - 1 {
+            tokio::task::yield_now().await;
+        }
+        site.going_on = None;
+        while TcpStream::connect(site.address).await.is_ok() {
+            tokio::task::yield_now().await;
+        }
+    };
+    let closed = tokio::time::timeout(Duration::from_secs(10), closed).await;
+    assert!(closed.is_ok(), "not closed");
+    assert_eq!(fetch_on(silent, "/live").await.0, 200);
+    site.answering
+        .finish(Instant::now() + Duration::from_secs(10))
+        .await;
+    assert_eq!(site.answering.free_places(), ADMIN_CONNECTIONS_MAX);
+}
+
+#[tokio::test]
+async fn change_that_waits_when_another_process_takes_over_gets_503_with_retry_after() {
+    let mut site = site().await;
+    let mut stream = TcpStream::connect(site.address).await.unwrap();
+    let request = "PATCH /v1/groups/app HTTP/1.1\r\nHost: localhost\r\n\
+                   Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{}";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let change = site.changes.recv().await.unwrap();
+    site.going_on = None;
+    change.reply(Err(ChangeError::HandingOver));
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+    for part in [
+        "retry-after: 1\r\n",
+        "connection: close\r\n",
+        "another process is taking over; retry",
+    ] {
+        assert!(answer.contains(part), "{answer}");
+    }
+}

@@ -1,0 +1,47 @@
+//! `/v1/certificates`: the certificates of this node, and files that cannot be used.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use weir_base::date::time_text;
+use weir_control::certificates::days_left;
+use weir_runtime::clock::unix_time;
+use weir_state::{Certificate, Certificates};
+use weir_tls::{CertificateSource, KeyKind, hex};
+
+use super::pages;
+use crate::ApiContext;
+
+pub(super) async fn list(State(sources): State<Arc<ApiContext>>) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let certificates = snapshot.facts.resolved.tls.files.certificates.sources();
+    let now = unix_time();
+    let items = certificates.iter().map(|it| described(it, now)).collect();
+    pages::json(&Certificates { items })
+}
+
+fn described(source: &CertificateSource, now: Duration) -> Certificate {
+    let shown = Certificate {
+        file: source.place.to_string(),
+        error: source.error.as_ref().map(ToString::to_string),
+        ..Certificate::default()
+    };
+    let Some(certificate) = &source.certificate else {
+        return shown;
+    };
+    Certificate {
+        names: certificate.names.iter().map(ToString::to_string).collect(),
+        key: Some(match certificate.kind {
+            KeyKind::Ecdsa => "ecdsa".into(),
+            KeyKind::Rsa => "rsa".into(),
+        }),
+        issuer: Some(certificate.issuer.to_string()),
+        sha256: Some(hex(&certificate.fingerprint)),
+        not_before: Some(time_text(certificate.not_before)),
+        not_after: Some(time_text(certificate.not_after)),
+        days_left: Some(days_left(certificate, now)),
+        ..shown
+    }
+}

@@ -1,0 +1,93 @@
+//! `/v1/debug/connections`: the connections of each worker. Workers report them in their next
+//! housekeeping, at most a second later. A worker that does not report in time is listed with
+//! `"answered": false`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use weir_base::address::{UNIX, UNIX_CLIENT};
+use weir_control::table_metadata::TableMetadata;
+use weir_link::connection_dump::{ConnectionDump, ConnectionInfo};
+
+use crate::{ApiContext, answer};
+
+/// Time limit for the reports. A healthy worker checks once a second whether one is requested.
+const WITHIN: Duration = Duration::from_secs(5);
+
+/// Polling interval for reports.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+pub(super) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
+    let found = ask(&sources).await;
+    let view = sources.node.view.load();
+    let workers = found.iter().enumerate().map(|(worker, dump)| match dump {
+        None => json!({"worker": worker, "answered": false}),
+        Some(dump) => {
+            let rows = dump.rows.iter().map(|facts| row(facts, view.as_deref()));
+            json!({
+                "worker": worker,
+                "answered": true,
+                "total": dump.total,
+                "connections": rows.collect::<Vec<_>>(),
+            })
+        }
+    });
+    let page = json!({"workers": workers.collect::<Vec<_>>()});
+    answer(StatusCode::OK, "application/json", format!("{page:#}\n"))
+}
+
+/// Requests a report from every worker; concurrent requests wait for their turn.
+async fn ask(sources: &ApiContext) -> Vec<Option<ConnectionDump>> {
+    let mut dump_requesters = sources.node.dump_requesters.lock().await;
+    dump_requesters
+        .iter_mut()
+        .for_each(|requester| requester.ask());
+    let mut found: Vec<Option<ConnectionDump>> = dump_requesters.iter().map(|_| None).collect();
+    let deadline = Instant::now() + WITHIN;
+    while found.iter().any(Option::is_none) && Instant::now() < deadline {
+        for (place, requester) in found.iter_mut().zip(dump_requesters.iter_mut()) {
+            if place.is_none() {
+                *place = requester.answer();
+            }
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    found
+}
+
+fn row(facts: &ConnectionInfo, view: Option<&TableMetadata>) -> Value {
+    let listener = facts.listener.and_then(|slot| {
+        let listeners = view?.listeners();
+        let found = listeners.iter().find(|entry| entry.slot == slot);
+        found.map(|entry| &*entry.name)
+    });
+    let backend = facts.backend.and_then(|slot| {
+        let backends = view?.backends();
+        let at = backends.binary_search_by_key(&slot, |entry| entry.slot);
+        at.ok().map(|at| &backends[at])
+    });
+    json!({
+        "role": facts.role,
+        "state": facts.state,
+        "listener": listener,
+        "group": backend.map(|entry| &*entry.group),
+        "backend": backend.map(|entry| &*entry.id),
+        "address": facts.address.map(shown_address),
+        "requests": facts.requests,
+        "queued_bytes": facts.queued_bytes,
+    })
+}
+
+fn shown_address(address: SocketAddr) -> String {
+    if address == UNIX_CLIENT {
+        UNIX.to_owned()
+    } else {
+        address.to_string()
+    }
+}

@@ -1,0 +1,399 @@
+//! Shows how a request would be routed, and why, without sending it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::Value;
+use weir_balance::policy::{NoPick, PolicySettings};
+use weir_balance::shard::key::chance;
+use weir_balance::shard::{Reject, ShardDecision, ShardTarget};
+use weir_balance::table::{Group, Listener, Table};
+use weir_base::epoch::Epoch;
+use weir_config::PolicyKind;
+use weir_control::change::ChangeError;
+use weir_document::{ObjectError, ObjectPath};
+use weir_planner::explain::{
+    BackendChoice, Explanation, HypotheticalRequest, KeyLookup, RouteOutcome, ShardExplanation,
+    explain,
+};
+use weir_state as state;
+use weir_tls::ClientCertificate;
+
+use super::extract::JsonObject;
+use super::pages;
+use super::rpc::read;
+use crate::ApiContext;
+use crate::problem::{invalid, problem, refused};
+use crate::status::state_name;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Asks {
+    listener: Option<String>,
+    scheme: Option<Scheme>,
+    method: Option<String>,
+    host: Option<String>,
+    path: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, Texts>,
+    #[serde(default)]
+    cookies: BTreeMap<String, String>,
+    client: Option<IpAddr>,
+    body: Option<Value>,
+    sni: Option<String>,
+    subject: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    fn of(listener: &Listener) -> Scheme {
+        match listener.tls {
+            None => Scheme::Http,
+            Some(_) => Scheme::Https,
+        }
+    }
+}
+
+impl Asks {
+    /// Returns the port in the host, if there is one.
+    fn port(&self) -> Option<u16> {
+        let host = self.host.as_deref()?;
+        host.rsplit_once(':')?.1.parse().ok()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Texts {
+    Many(Vec<String>),
+    One(String),
+}
+
+pub(super) async fn run(
+    State(sources): State<Arc<ApiContext>>,
+    JsonObject(body): JsonObject,
+) -> Response {
+    let asks: Asks = match read(body) {
+        Ok(asks) => asks,
+        Err(refusal) => return *refusal,
+    };
+    // The present table may serve a later epoch than that for which it was made.
+    let epoch = sources.node.handle.snapshot().epoch;
+    let Some(view) = sources.node.view.load_full() else {
+        return problem(StatusCode::SERVICE_UNAVAILABLE, "no table published yet");
+    };
+    let table = &*view.table;
+    let listener = match listener_of(table, &asks) {
+        Ok(listener) => listener,
+        Err(ChangeError::Invalid(mistakes)) => {
+            return invalid(StatusCode::UNPROCESSABLE_ENTITY, &mistakes);
+        }
+        Err(refusal) => return refused(&refusal, &[]),
+    };
+    let unix = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
+    let sketch = sketch_of(asks, listener.tls.is_some(), now_micros);
+    let explanation = explain(table, listener, &sketch, now_micros);
+    pages::of_epoch(epoch, &shown(table, epoch, listener, &explanation))
+}
+
+/// Returns the listener with this name. Without a name, returns the only listener, or the only one
+/// with the port or for the scheme of the request.
+fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, ChangeError> {
+    let listeners = table.listeners.iter().flatten();
+    let Some(name) = asks.listener.as_deref() else {
+        let criteria: [&dyn Fn(&Listener) -> bool; 3] = [
+            &|_| true,
+            &|it| asks.port() == Some(it.address.port()),
+            &|it| asks.scheme == Some(Scheme::of(it)),
+        ];
+        for criterion in criteria {
+            // A listener has an entry for each of its addresses.
+            let fitting: BTreeMap<&str, _> = listeners
+                .clone()
+                .filter(|it| criterion(it))
+                .map(|it| (&*it.config.name, it))
+                .collect();
+            if let (1, Some((_, only))) = (fitting.len(), fitting.first_key_value()) {
+                return Ok(only);
+            }
+        }
+        let names: BTreeSet<&str> = listeners.map(|it| &*it.config.name).collect();
+        return Err(ChangeError::Invalid(vec![ObjectError {
+            object: None,
+            field: "listener".to_owned(),
+            problem: format!("there are {} listeners", names.len()),
+            fix: "name one of them, as with weir explain --listener NAME".to_owned(),
+        }]));
+    };
+    listeners
+        .map(|listener| &**listener)
+        .find(|listener| &*listener.config.name == name)
+        .ok_or_else(|| ChangeError::Absent(ObjectPath::Listener(name.into())))
+}
+
+fn sketch_of(asks: Asks, is_secure: bool, now_micros: u64) -> HypotheticalRequest {
+    let (mut fields, mut host) = (Vec::new(), asks.host);
+    for (name, values) in asks.headers {
+        match values {
+            // As with curl, a Host header replaces the host of the URL.
+            Texts::Many(mut values) if name.eq_ignore_ascii_case("host") => host = values.pop(),
+            Texts::One(value) if name.eq_ignore_ascii_case("host") => host = Some(value),
+            Texts::Many(values) => {
+                fields.extend(values.into_iter().map(|value| (name.clone(), value)));
+            }
+            Texts::One(value) => fields.push((name, value)),
+        }
+    }
+    if !asks.cookies.is_empty() {
+        let pairs = asks
+            .cookies
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"));
+        fields.push(("cookie".to_owned(), pairs.collect::<Vec<_>>().join("; ")));
+    }
+    HypotheticalRequest {
+        method: asks.method.unwrap_or_else(|| "GET".to_owned()),
+        host: host.unwrap_or_default(),
+        target: asks.path.unwrap_or_else(|| "/".to_owned()),
+        fields,
+        client: asks.client,
+        body: match asks.body {
+            None => Vec::new(),
+            Some(Value::String(text)) => text.into_bytes(),
+            Some(json) => json.to_string().into_bytes(),
+        },
+        server_name: asks.sni,
+        is_secure,
+        certificate: asks
+            .subject
+            .map(|subject| ClientCertificate::with_subject(&subject)),
+        chance: chance(now_micros, 0),
+    }
+}
+
+fn shown(
+    table: &Table,
+    epoch: Epoch,
+    listener: &Listener,
+    explanation: &Explanation,
+) -> state::Explanation {
+    let site = explanation.route.map(|at| listener.site(at).name());
+    let route = explanation.route.map(|at| &listener.route(at).name);
+    let access = &explanation.access;
+    let former = explanation.former.as_ref();
+    let changes = explanation.changes.iter();
+    state::Explanation {
+        epoch: epoch.revision(),
+        listener: listener.config.name.to_string(),
+        site: site.map(ToString::to_string),
+        route: route
+            .filter(|name| !name.is_empty())
+            .map(ToString::to_string),
+        denied_by: access.denied_by.as_ref().map(ToString::to_string),
+        depends_on_client: access
+            .depends_on_client
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        rate_limits: access.rate_limits.iter().map(ToString::to_string).collect(),
+        authentication: access.authentication.map(Into::into),
+        passes_cookies: access.passes_cookies,
+        shards: explanation
+            .rulings
+            .iter()
+            .map(|ruling| shard(table, ruling))
+            .collect(),
+        outcome: match explanation.outcome {
+            RouteOutcome::Ambiguous => "ambiguous".into(),
+            RouteOutcome::Denied => "denied".into(),
+            RouteOutcome::Group(_) => "group".into(),
+            RouteOutcome::Local => "local".into(),
+            RouteOutcome::Misdirected => "misdirected".into(),
+            RouteOutcome::NoRoute => "no_route".into(),
+            RouteOutcome::Rejected(_) => "rejected".into(),
+        },
+        former: former.map(|former| state::FormerOwner {
+            group: table.group(former.group).name.to_string(),
+            shard: table.shard(former.rule).name.to_string(),
+        }),
+        answer: explanation
+            .answer
+            .as_ref()
+            .map(|(status, location)| state::Answer {
+                status: *status,
+                location: location.clone(),
+            }),
+        changes: changes
+            .map(|changes| state::RuleLines {
+                by: changes.by.to_string(),
+                request: changes.request.clone(),
+                response: changes.response.clone(),
+            })
+            .collect(),
+        handling: explanation.handling.clone(),
+        choice: match (explanation.outcome, &explanation.choice) {
+            (RouteOutcome::Group(index), Some(choice)) => Some(chosen(table.group(index), choice)),
+            _ => None,
+        },
+    }
+}
+
+fn shard(table: &Table, ruling: &ShardExplanation) -> state::ShardStep {
+    let (found, key) = match &ruling.key {
+        KeyLookup::Compressed => ("compressed", None),
+        KeyLookup::Key(key) => ("key", Some(String::from_utf8_lossy(key).into_owned())),
+        KeyLookup::Malformed => ("malformed", None),
+        KeyLookup::Missing => ("missing", None),
+        KeyLookup::Oversized => ("oversized", None),
+    };
+    let step = state::ShardStep {
+        rule: ruling.rule.to_string(),
+        found: found.into(),
+        key,
+        hash: ruling.hash.map(hex),
+        ..state::ShardStep::default()
+    };
+    match ruling.decision {
+        ShardDecision::Reject(reject) => state::ShardStep {
+            rejected: Some(reject_name(reject).into()),
+            ..step
+        },
+        ShardDecision::To(ShardTarget::Group(to)) => state::ShardStep {
+            group: Some(table.group(to).name.to_string()),
+            ..step
+        },
+        ShardDecision::To(ShardTarget::Rule(to)) => state::ShardStep {
+            next: Some(table.shard(to).name.to_string()),
+            ..step
+        },
+        ShardDecision::Unread => state::ShardStep {
+            rejected: Some(reject_name(Reject::Missing).into()),
+            ..step
+        },
+    }
+}
+
+fn reject_name(reject: Reject) -> &'static str {
+    match reject {
+        Reject::Compressed => "compressed",
+        Reject::Malformed => "malformed",
+        Reject::Missing => "missing",
+        Reject::Oversized => "oversized",
+        Reject::Unplaced => "unplaced",
+    }
+}
+
+fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
+    let candidates = group
+        .backends
+        .iter()
+        .zip(&choice.candidates)
+        .map(|(backend, standing)| state::Candidate {
+            id: backend.id.to_string(),
+            address: backend.address.to_string(),
+            state: state_name(backend.standing.word().state()).into(),
+            weight: backend.weight,
+            in_flight: standing.in_flight,
+            estimate: standing.estimate.map(|estimate| state::Estimate {
+                latency_ms: rounded(estimate.latency_micros / 1000.0),
+                pace: rounded(estimate.pace),
+                score: rounded(estimate.score / 1000.0),
+            }),
+            requests_max: backend.requests_max,
+            connections_max: backend.connections_max,
+            can_be_chosen: standing.can.name().into(),
+        });
+    let preferred = choice
+        .preferred
+        .and_then(|at| group.backends.get(at.index()));
+    let pick = choice
+        .pick
+        .ok()
+        .and_then(|at| group.backends.get(at.index()));
+    state::Choice {
+        group: group.name.to_string(),
+        require: group.required.iter().map(ToString::to_string).collect(),
+        policy: group.policy.kind().name().into(),
+        panics: group.standing.is_panicking(),
+        hash: choice.hash.map(hex),
+        sticks_to: preferred.map(|backend| backend.id.to_string()),
+        candidates: candidates.collect(),
+        pick: pick.map(|backend| state::PickedBackend {
+            id: backend.id.to_string(),
+            address: backend.address.to_string(),
+        }),
+        why: why(group.policy.settings(), choice),
+    }
+}
+
+fn why(policy: &PolicySettings, choice: &BackendChoice) -> String {
+    match choice.pick {
+        Err(NoPick::Full) => return "all eligible backends are full".to_owned(),
+        Err(NoPick::Nobody) => return "no backend is eligible".to_owned(),
+        Ok(index) if choice.preferred == Some(index) => {
+            return "the client is sticky to this backend".to_owned();
+        }
+        Ok(_) if choice.sticks => {
+            let why = "the client's sticky backend cannot take the request; this is the next one \
+                       for its address";
+            return why.to_owned();
+        }
+        Ok(_) => {}
+    }
+    let turned_away = match choice.preferred {
+        Some(_) => "the client's sticky backend cannot take the request; ",
+        None => "",
+    };
+    format!("{turned_away}{}", why_of(policy, choice))
+}
+
+/// Explains the choice of a policy.
+fn why_of(policy: &PolicySettings, choice: &BackendChoice) -> String {
+    match policy.kind {
+        PolicyKind::Adaptive => format!(
+            "lowest score (requests in flight times expected latency) of {} backends drawn, or of \
+             all in a small group; equal ones take turns",
+            policy.adaptive.choices
+        ),
+        PolicyKind::LeastConnections => "fewest requests in flight for its weight".to_owned(),
+        PolicyKind::LeastRequest => format!(
+            "least loaded of {} drawn by weight; each worker draws its own",
+            policy.choices
+        ),
+        PolicyKind::Maglev | PolicyKind::Rendezvous | PolicyKind::RingHash => match choice.hash {
+            Some(_) => "first eligible backend for the hash".to_owned(),
+            None => "no hash key: first eligible backend for a random hash".to_owned(),
+        },
+        PolicyKind::PeakEwma => {
+            "shorter wait of two drawn by weight; each worker draws its own".to_owned()
+        }
+        PolicyKind::Random => "drawn by weight; each worker draws its own".to_owned(),
+        PolicyKind::RoundRobin => {
+            "next in the weighted rotation; each worker has its own rotation".to_owned()
+        }
+    }
+}
+
+/// Rounds to thousandths: more digits would be noise.
+fn rounded(value: f32) -> f64 {
+    (f64::from(value) * 1000.0).round() / 1000.0
+}
+
+fn hex(hash: u64) -> String {
+    format!("{hash:016x}")
+}

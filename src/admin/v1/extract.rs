@@ -1,0 +1,398 @@
+//! Extractors for API requests: the object in the path, the conditions of a change, whether to wait
+//! for it, and the body.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Bytes, HttpBody as _, to_bytes};
+use axum::extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::Value;
+use weir_base::epoch::Epoch;
+use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
+use weir_control::change::{AppliedChange, ChangeConditions, ChangeError};
+use weir_document::{
+    Family, ObjectPath, Operation, Section, SiblingPosition, is_name, keys_set_by,
+};
+
+use super::waiting::{self, Made};
+use crate::ApiContext;
+use crate::connection_limit::PeerWait;
+use crate::problem::{bad_request, problem, refused};
+
+/// Default timeout of `?wait=node` and `?wait=cluster`.
+pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(30);
+
+/// Longest timeout that can be requested.
+pub(crate) const WAIT_SECONDS_MAX: u64 = 300;
+
+/// Header field with the signature of a heartbeat.
+const SIGNATURE: HeaderName = HeaderName::from_static("weir-signature");
+
+/// The object that a path names.
+pub(super) struct ObjectPathParam(pub(super) ObjectPath);
+
+/// The collection that a path names.
+pub(super) struct CollectionPathParam(pub(super) Family);
+
+/// The conditions of a change, and whether to wait for it.
+pub(super) struct ChangeParams {
+    matching: Matching,
+    /// The workers to wait for, and the timeout.
+    wait: Option<(WaitFor, Duration)>,
+    /// Position of the object among its siblings.
+    pub(super) place: Option<SiblingPosition>,
+}
+
+/// The workers that must serve a change before the response is sent.
+#[derive(Clone, Copy, PartialEq)]
+enum WaitFor {
+    /// Every worker of every node.
+    Cluster,
+    /// Every worker of this node.
+    Node,
+}
+
+enum Matching {
+    /// Without a condition.
+    Unconditional,
+    /// The object must exist.
+    MustExist,
+    /// The configuration must be at one of these epochs. If the flag is true, the object must also
+    /// not exist.
+    Epochs(Vec<Epoch>, bool),
+    /// The object must not exist.
+    MustNotExist,
+}
+
+/// A body that is a JSON object.
+pub(super) struct JsonObject(pub(super) Section);
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Parameters {
+    wait: Option<String>,
+    timeout: Option<u64>,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for ObjectPathParam {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
+        let params = names(parts, state).await?;
+        let names: Vec<(&str, &str)> = params.iter().map(|(key, name)| (&**key, &**name)).collect();
+        let family = match names[..] {
+            [("group", group), ("backend", _)] => Family::Backends(group.into()),
+            [("group", _)] => Family::Groups,
+            [("site", site), ("route", _)] => Family::Routes(site.into()),
+            [("site", _)] => Family::Sites,
+            [("listener", _)] => Family::Listeners,
+            [("shard", _)] => Family::Shards,
+            [("certificate", _)] => Family::Certificates,
+            _ => Family::Settings,
+        };
+        let last = names.last().map_or("", |(_, name)| name);
+        Ok(ObjectPathParam(family.member(last)))
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for CollectionPathParam {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
+        let params = names(parts, state).await?;
+        let of = params.first().map_or("", |(_, value)| value);
+        Ok(CollectionPathParam(
+            match parts.uri.path().rsplit('/').next() {
+                Some("backends") => Family::Backends(of.into()),
+                Some("groups") => Family::Groups,
+                Some("routes") => Family::Routes(of.into()),
+                Some("shards") => Family::Shards,
+                Some("sites") => Family::Sites,
+                _ => Family::Listeners,
+            },
+        ))
+    }
+}
+
+/// Returns the names in a path, percent-decoded.
+async fn names<S: Send + Sync>(
+    parts: &mut Parts,
+    state: &S,
+) -> Result<Vec<(String, String)>, Response> {
+    let params = RawPathParams::from_request_parts(parts, state)
+        .await
+        .map_err(|_| problem(StatusCode::NOT_FOUND, "the path contains an invalid name"))?;
+    let params: Vec<_> = params
+        .iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect();
+    if params.iter().all(|(_, value)| is_name(value)) {
+        Ok(params)
+    } else {
+        Err(problem(
+            StatusCode::NOT_FOUND,
+            "the path contains an invalid name",
+        ))
+    }
+}
+
+impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
+    type Rejection = Response;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        sources: &Arc<ApiContext>,
+    ) -> Result<Self, Response> {
+        let Query(parameters) = Query::<Parameters>::try_from_uri(&parts.uri)
+            .map_err(|error| bad_request(&format!("query: {}", error.body_text())))?;
+        let seconds = parameters.timeout;
+        if seconds.is_some_and(|seconds| !(1..=WAIT_SECONDS_MAX).contains(&seconds)) {
+            return Err(bad_request(&format!(
+                "query: timeout: must be 1 to {WAIT_SECONDS_MAX} seconds"
+            )));
+        }
+        let whom = match parameters.wait.as_deref() {
+            None => None,
+            Some("cluster") if sources.node.cluster.is_some() => Some(WaitFor::Cluster),
+            Some("cluster") => {
+                return Err(bad_request(
+                    "query: wait: this node has no [cluster], so it cannot wait for others",
+                ));
+            }
+            Some("node") => Some(WaitFor::Node),
+            Some(_) => return Err(bad_request("query: wait: write \"node\" or \"cluster\"")),
+        };
+        let time = seconds.map_or(WAIT_DEFAULT, Duration::from_secs);
+        let place = match (parameters.before, parameters.after) {
+            (Some(_), Some(_)) => return Err(bad_request("query: use before or after, not both")),
+            (Some(name), None) => Some(SiblingPosition::Before(name.into())),
+            (None, Some(name)) => Some(SiblingPosition::After(name.into())),
+            (None, None) => None,
+        };
+        let matching = matching(&parts.headers).map_err(|detail| bad_request(&detail))?;
+        Ok(ChangeParams {
+            matching,
+            wait: whom.map(|whom| (whom, time)),
+            place,
+        })
+    }
+}
+
+fn matching(headers: &HeaderMap) -> Result<Matching, String> {
+    let if_match = all_values(headers, header::IF_MATCH);
+    match (if_match, all_values(headers, header::IF_NONE_MATCH)) {
+        (_, Some(value)) if value != b"*" => Err("If-None-Match accepts only *".into()),
+        (None, None) => Ok(Matching::Unconditional),
+        (None, Some(_)) => Ok(Matching::MustNotExist),
+        (Some(value), None) if value == b"*" => Ok(Matching::MustExist),
+        (Some(value), creates) => {
+            let text = String::from_utf8_lossy(&value);
+            let epochs: Option<Vec<Epoch>> = text.split(',').map(read_epoch).collect();
+            let matching = epochs.map(|epochs| Matching::Epochs(epochs, creates.is_some()));
+            matching
+                .ok_or_else(|| format!("If-Match: {text:?} is not a list of epochs such as \"12\""))
+        }
+    }
+}
+
+/// Returns the values of a list field, joined by commas.
+fn all_values(headers: &HeaderMap, name: HeaderName) -> Option<Vec<u8>> {
+    let fields = headers.get_all(name).iter();
+    let values: Vec<&[u8]> = fields.map(HeaderValue::as_bytes).collect();
+    (!values.is_empty()).then(|| values.join(&b","[..]))
+}
+
+/// Parses an epoch, quoted as in an `ETag` or plain.
+fn read_epoch(text: &str) -> Option<Epoch> {
+    let text = text.trim();
+    let inside = text
+        .strip_prefix('"')
+        .and_then(|text| text.strip_suffix('"'));
+    let digits = inside.unwrap_or(text);
+    let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    plain.then(|| digits.parse().ok().map(Epoch::of)).flatten()
+}
+
+impl ChangeParams {
+    /// Returns the conditions of a change to these objects.
+    pub(super) fn conditions(&self, paths: &[ObjectPath]) -> ChangeConditions {
+        let mut conditions = ChangeConditions::default();
+        match &self.matching {
+            Matching::Unconditional => {}
+            Matching::MustExist => conditions.present = paths.to_vec(),
+            Matching::Epochs(epochs, creates) => {
+                conditions.epochs = Some(epochs.clone());
+                if *creates {
+                    conditions.absent = paths.to_vec();
+                }
+            }
+            Matching::MustNotExist => conditions.absent = paths.to_vec(),
+        }
+        conditions
+    }
+
+    /// Makes a change, and waits for it if requested.
+    pub(super) async fn change(
+        &self,
+        sources: &Arc<ApiContext>,
+        ops: Vec<Operation>,
+        conditions: ChangeConditions,
+    ) -> Result<Made, Response> {
+        let removed = removed_by(&ops);
+        let set_keys = keys_set_by(&ops);
+        let done = sources.node.handle.change(ops, conditions).await;
+        let made = self.made(sources, done, &removed).await?;
+        Ok(Made { set_keys, ..made })
+    }
+
+    /// Waits for an applied change, if requested, and returns it. For a failed change, returns the
+    /// error response.
+    pub(super) async fn made(
+        &self,
+        sources: &Arc<ApiContext>,
+        done: Result<AppliedChange, ChangeError>,
+        removed: &[ObjectPath],
+    ) -> Result<Made, Response> {
+        // With `If-Match: *`, a missing object is a failed precondition.
+        let done = done.map_err(|refusal| match (&refusal, &self.matching) {
+            (ChangeError::Absent(path), Matching::MustExist) => problem(
+                StatusCode::PRECONDITION_FAILED,
+                &format!("{path} does not exist"),
+            ),
+            _ => refused(&refusal, removed),
+        })?;
+        let not_waited_for = match self.wait {
+            Some((whom, within)) => {
+                let everywhere = whom == WaitFor::Cluster;
+                waiting::adopted(sources, &done.after, everywhere, within).await?
+            }
+            None => Vec::new(),
+        };
+        Ok(Made {
+            done,
+            not_waited_for,
+            set_keys: Vec::new(),
+            this_node_only: sources.node.cluster.is_some()
+                && sources.node.store.following.is_none(),
+        })
+    }
+}
+
+/// Returns the objects that the operations remove, or none if any operation does something else.
+pub(super) fn removed_by(ops: &[Operation]) -> Vec<ObjectPath> {
+    let removed = ops.iter().map(|op| match op {
+        Operation::Delete { path } => Some(path.clone()),
+        _ => None,
+    });
+    removed.collect::<Option<_>>().unwrap_or_default()
+}
+
+/// A body that is a JSON object, or empty.
+pub(super) struct OptionalJsonObject(pub(super) Section);
+
+impl<S: Send + Sync> FromRequest<S> for OptionalJsonObject {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
+        if request.body().is_end_stream() {
+            return Ok(OptionalJsonObject(Section::new()));
+        }
+        let JsonObject(section) = JsonObject::from_request(request, state).await?;
+        Ok(OptionalJsonObject(section))
+    }
+}
+
+/// The body of a heartbeat as it was sent, with its signature if it has one.
+pub(super) struct Signed {
+    pub(super) bytes: Bytes,
+    pub(super) signature: Option<String>,
+}
+
+impl<S: Send + Sync> FromRequest<S> for Signed {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Response> {
+        let signature = request
+            .headers()
+            .get(SIGNATURE)
+            .and_then(|value| value.to_str().ok())
+            .map(str::to_owned);
+        let bytes = read_body(request, HEARTBEAT_BYTES_MAX).await?;
+        Ok(Signed { bytes, signature })
+    }
+}
+
+impl<S: Send + Sync> FromRequest<S> for JsonObject {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Response> {
+        let bytes = read_body(request, ADMIN_BODY_BYTES_MAX).await?;
+        JsonObject::parse(&bytes).map_err(|refusal| *refusal)
+    }
+}
+
+impl JsonObject {
+    /// Parses a body.
+    pub(super) fn parse(bytes: &[u8]) -> Result<JsonObject, Box<Response>> {
+        let detail = match serde_json::from_slice(bytes) {
+            Ok(Value::Object(section)) => return Ok(JsonObject(section)),
+            Ok(_) => "the body is not a JSON object".to_owned(),
+            Err(error) => format!("the body is not JSON: {error}"),
+        };
+        Err(Box::new(problem(StatusCode::BAD_REQUEST, &detail)))
+    }
+}
+
+/// Reads a JSON body. Until the body is complete, the connection counts as waiting for its peer.
+async fn read_body(request: Request, bytes_max: usize) -> Result<Bytes, Response> {
+    let content_type = request
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|field| field.to_str().ok())
+        .unwrap_or("");
+    let kind = content_type.split(';').next().unwrap_or("").trim();
+    if !matches!(
+        &*kind.to_ascii_lowercase(),
+        "application/json" | "application/merge-patch+json"
+    ) {
+        let detail = "send Content-Type: application/json";
+        return Err(problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+    }
+    let waits = request
+        .extensions()
+        .get::<PeerWait>()
+        .cloned()
+        .unwrap_or_default();
+    waits.begin();
+    let read = to_bytes(request.into_body(), bytes_max).await;
+    waits.end();
+    read.map_err(|_| {
+        let detail = format!("the body is incomplete or larger than {bytes_max} bytes");
+        problem(StatusCode::PAYLOAD_TOO_LARGE, &detail)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn epochs_are_read_quoted_and_plain() {
+        for (text, epoch) in [
+            ("\"12\"", Some(12)),
+            (" 7 ", Some(7)),
+            ("W/\"12\"", None),
+            ("\"\"", None),
+            ("+1", None),
+            ("\"12", None),
+        ] {
+            assert_eq!(read_epoch(text), epoch.map(Epoch::of), "{text}");
+        }
+    }
+}

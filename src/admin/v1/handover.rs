@@ -1,0 +1,97 @@
+//! `/v1/shards/NAME/handover`: shows the progress of a handover, and aborts it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+use weir_balance::table::Table;
+use weir_base::date::time_text;
+use weir_control::change::ChangeError;
+use weir_document::{HANDOVER_KEY, Operation};
+use weir_planner::compare::handed_over;
+use weir_runtime::clock::unix_time;
+use weir_state::{Handover, HandoverWindow};
+
+use super::ApiContext;
+use super::extract::{ChangeParams, ObjectPathParam};
+use super::objects::changed;
+use super::pages;
+use super::plan::{moved_keys, share};
+use crate::problem::{problem, refused};
+
+/// Number of keys that are sampled for a shard rule that hashes keys.
+const KEYS: u32 = 4096;
+
+pub(super) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let Some(value) = snapshot.document.value(&path) else {
+        return refused(&ChangeError::Absent(path), &[]);
+    };
+    let view = sources.node.view.load_full();
+    let (Some(section), Some(view), Some(name)) = (value.get(HANDOVER_KEY), view, path.name())
+    else {
+        return problem(StatusCode::NOT_FOUND, &format!("{path} has no handover"));
+    };
+    let (table, rule) = (Arc::clone(&view.table), Arc::clone(name));
+    let progress = spawn_blocking(move || progress(&table, &rule, unix_time()));
+    match progress.await {
+        Ok(Some(progress)) => {
+            let body = Handover {
+                epoch: snapshot.epoch.revision(),
+                window: handover_window(section),
+                ..progress
+            };
+            pages::json(&body)
+        }
+        _ => problem(StatusCode::NOT_FOUND, &format!("{path} has no handover")),
+    }
+}
+
+/// Returns the time window in the section of a handover.
+pub(super) fn handover_window(section: &Value) -> HandoverWindow {
+    HandoverWindow {
+        window: text_at(section, "window"),
+        since: text_at(section, "since"),
+    }
+}
+
+fn text_at(section: &Value, key: &str) -> Option<String> {
+    Some(section.get(key)?.as_str()?.to_owned())
+}
+
+/// Aborts a handover: keys belong to their former groups again.
+pub(super) async fn abort(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+) -> Response {
+    let op = Operation::AbortHandover { path: path.clone() };
+    changed(&sources, &params, path, op).await
+}
+
+/// Returns the progress of a rule's handover on this node.
+fn progress(table: &Table, name: &str, now: Duration) -> Option<Handover> {
+    let rule = table.shards.iter().find(|rule| *rule.name == *name)?;
+    let handover = rule.handover.as_ref()?;
+    let change = handed_over(table, rule, KEYS)?;
+    let left = handover.until.saturating_sub(now);
+    Some(Handover {
+        shard: name.to_owned(),
+        open: !left.is_zero(),
+        until: time_text(handover.until),
+        left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+        keys_moved: change.moved,
+        requests_moved: handover.stats.sum(|worker| worker.moved.read()),
+        requests_to_former: handover.stats.sum(|worker| worker.former.read()),
+        groups: change.groups.iter().map(share).collect(),
+        moves: change.moves.iter().map(moved_keys).collect(),
+        ..Handover::default()
+    })
+}

@@ -1,0 +1,203 @@
+//! The health of backends: their status with its reasons, and the heartbeats they send.
+
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, FromRequestParts, Path, Query, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::json;
+use weir_base::id::BackendSlot;
+use weir_control::change::ChangeError;
+use weir_control::health::Heartbeat;
+use weir_document::ObjectPath;
+use weir_health::heartbeat::HeartbeatRejection;
+use weir_runtime::clock::unix_time;
+use weir_state::{Backend, BackendDetails, Backends};
+
+use super::extract::{JsonObject, Signed};
+use super::objects::tagged;
+use super::pages;
+use super::rpc::read;
+use crate::problem::{bad_request, problem, problem_with, refused};
+use crate::status::{BackendFilter, SiteFilter, backends};
+use crate::{ApiContext, ClientAddress};
+
+/// Maximum number of backends whose latency histograms can be requested at once.
+const LATENCIES_MAX: usize = 200;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Parameters {
+    backends: Option<String>,
+    group: Option<String>,
+    down: Option<String>,
+    latency: Option<String>,
+    sites: Option<String>,
+    site: Option<String>,
+}
+
+/// The backends that a query selects.
+pub(super) struct BackendParams {
+    /// Whether a page that shows more than backends contains them.
+    pub(super) is_listed: bool,
+    pub(super) filter: BackendFilter,
+    /// The sites that this page contains, too.
+    pub(super) sites: Option<SiteFilter>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for BackendParams {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        let Query(params) = Query::<Parameters>::try_from_uri(&parts.uri)
+            .map_err(|error| bad_request(&error.body_text()))?;
+        let latency = slots(params.latency.as_deref().unwrap_or_default())
+            .filter(|slots| slots.len() <= LATENCIES_MAX)
+            .ok_or_else(|| {
+                bad_request(&format!(
+                    "latency: at most {LATENCIES_MAX} backend slots, separated by commas"
+                ))
+            })?;
+        let (Some(is_listed), Some(down)) = (flag(params.backends), flag(params.down)) else {
+            return Err(bad_request("a flag is true or false"));
+        };
+        Ok(BackendParams {
+            is_listed,
+            filter: BackendFilter {
+                group: params.group,
+                id: None,
+                down,
+                latency,
+            },
+            sites: (params.site.map(SiteFilter::Named))
+                .or_else(|| params.sites.map(SiteFilter::Containing)),
+        })
+    }
+}
+
+fn flag(text: Option<String>) -> Option<bool> {
+    match text.as_deref() {
+        None | Some("false") => Some(false),
+        Some("" | "true") => Some(true),
+        Some(_) => None,
+    }
+}
+
+fn slots(text: &str) -> Option<Vec<BackendSlot>> {
+    let words = text.split(',').filter(|word| !word.is_empty());
+    words
+        .map(|word| word.parse().ok().map(BackendSlot))
+        .collect()
+}
+
+pub(super) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    BackendParams { filter, .. }: BackendParams,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let path = filter
+        .group
+        .as_deref()
+        .map(|it| ObjectPath::Group(it.into()));
+    if let Some(path) = path.filter(|path| !snapshot.document.contains(path)) {
+        return refused(&ChangeError::Absent(path), &[]);
+    }
+    pages::json(&Backends {
+        at_ms: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),
+        items: selected(&sources, &filter),
+    })
+}
+
+pub(super) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    Path(id): Path<String>,
+    BackendParams { filter, .. }: BackendParams,
+) -> Response {
+    let filter = BackendFilter {
+        id: Some(id),
+        ..filter
+    };
+    let health = sources.node.handle.health();
+    let details = selected(&sources, &filter)
+        .into_iter()
+        .filter_map(|backend| {
+            let details = health.details(BackendSlot(backend.slot?))?;
+            Some(BackendDetails { backend, ..details })
+        });
+    let items: Vec<BackendDetails> = details.collect();
+    if items.is_empty() {
+        let detail = format!(
+            "no backend with the id {:?} is in use",
+            filter.id.unwrap_or_default()
+        );
+        return problem(StatusCode::NOT_FOUND, &detail);
+    }
+    pages::json(&json!({"items": items}))
+}
+
+fn selected(sources: &ApiContext, filter: &BackendFilter) -> Vec<Backend> {
+    let (view, snapshot) = (sources.node.view.load(), sources.node.handle.snapshot());
+    let health = sources.node.handle.health();
+    let view = view.as_ref();
+    view.map_or_else(Vec::new, |view| backends(view, &snapshot, health, filter))
+}
+
+pub(super) async fn heartbeat(
+    State(sources): State<Arc<ApiContext>>,
+    ConnectInfo(ClientAddress(sender)): ConnectInfo<ClientAddress>,
+    signed: Result<Signed, Response>,
+) -> Response {
+    let health = sources.node.handle.health();
+    let (claim, signed) = match signed {
+        Ok(signed) => {
+            let claim = JsonObject::parse(&signed.bytes)
+                .and_then(|JsonObject(body)| read::<Heartbeat>(body));
+            (claim, Some(signed))
+        }
+        Err(refusal) => (Err(Box::new(refusal)), None),
+    };
+    let claim = match claim {
+        Ok(claim) => claim,
+        Err(refusal) => {
+            health.count_rejection(HeartbeatRejection::Malformed);
+            return *refusal;
+        }
+    };
+    let authentic = signed.map_or(Ok(()), |signed| {
+        let result = health.authenticate(&claim, &signed.bytes, signed.signature.as_deref());
+        result.inspect_err(|rejection| health.count_rejection(*rejection))
+    });
+    match authentic.and_then(|()| health.accept_heartbeat(&claim, sender)) {
+        Ok(believed) => {
+            let body = json!({"backends": believed.backends, "discounted": believed.discounted});
+            tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
+        }
+        Err(rejection) => {
+            let status = match rejection {
+                HeartbeatRejection::Unauthorized => StatusCode::FORBIDDEN,
+                HeartbeatRejection::Unknown => StatusCode::NOT_FOUND,
+                HeartbeatRejection::Future
+                | HeartbeatRejection::Impossible
+                | HeartbeatRejection::Malformed => StatusCode::UNPROCESSABLE_ENTITY,
+                _ => StatusCode::CONFLICT,
+            };
+            let detail = format!("heartbeat rejected: {}", rejection.name());
+            problem_with(status, &detail, &[("reason", rejection.name().into())])
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_numbers_between_commas() {
+        assert_eq!(slots(""), Some(Vec::new()));
+        assert_eq!(slots("3,0"), Some(vec![BackendSlot(3), BackendSlot(0)]));
+        assert_eq!(slots("3,x"), None);
+        assert_eq!(slots("-1"), None);
+    }
+}

@@ -1,0 +1,202 @@
+//! Handlers for all kinds of objects: list, read, write, merge and remove.
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use serde::Serialize;
+use serde_json::{Value, json};
+use weir_base::epoch::Epoch;
+use weir_control::change::{ChangeError, Snapshot};
+use weir_document::{ObjectPath, Operation, Whole};
+use weir_health::status::OperatorState;
+use weir_runtime::yield_cpu::YieldingWriter;
+
+use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathParam};
+use crate::problem::{problem, refused};
+use crate::{ApiContext, answer};
+
+pub(super) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    CollectionPathParam(family): CollectionPathParam,
+    headers: HeaderMap,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let parent = family.parent();
+    if let Some(parent) = parent.filter(|parent| !snapshot.document.contains(parent)) {
+        return refused(&ChangeError::Absent(parent), &[]);
+    }
+    if let Some(same) = not_modified(&headers, snapshot.epoch) {
+        return same;
+    }
+    let members = snapshot.document.members(&family);
+    let items: Vec<ShownObject<'_>> = members.iter().map(|path| shown(&snapshot, path)).collect();
+    tagged(StatusCode::OK, snapshot.epoch, &Items { items })
+}
+
+pub(super) async fn read(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    headers: HeaderMap,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    if !snapshot.document.contains(&path) {
+        return refused(&ChangeError::Absent(path), &[]);
+    }
+    if let Some(same) = not_modified(&headers, snapshot.epoch) {
+        return same;
+    }
+    tagged(StatusCode::OK, snapshot.epoch, &shown(&snapshot, &path))
+}
+
+pub(super) async fn write(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    asked: ChangeParams,
+    JsonObject(value): JsonObject,
+) -> Response {
+    let place = asked.place.clone();
+    let op = Operation::Put {
+        path: path.clone(),
+        value,
+        place,
+    };
+    changed(&sources, &asked, path, op).await
+}
+
+pub(super) async fn merge(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    asked: ChangeParams,
+    JsonObject(value): JsonObject,
+) -> Response {
+    let op = Operation::Patch {
+        path: path.clone(),
+        value,
+    };
+    changed(&sources, &asked, path, op).await
+}
+
+pub(super) async fn remove(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    asked: ChangeParams,
+) -> Response {
+    let conditions = asked.conditions(std::slice::from_ref(&path));
+    let op = Operation::Delete { path: path.clone() };
+    match asked.change(&sources, vec![op], conditions).await {
+        Ok(made) => made.answer(StatusCode::OK, &json!({"path": path.to_string()})),
+        Err(refusal) => refusal,
+    }
+}
+
+/// Applies one operation to an object and responds with its new value.
+pub(super) async fn changed(
+    sources: &Arc<ApiContext>,
+    asked: &ChangeParams,
+    path: ObjectPath,
+    op: Operation,
+) -> Response {
+    let conditions = asked.conditions(std::slice::from_ref(&path));
+    match asked.change(sources, vec![op], conditions).await {
+        Ok(made) => {
+            let status = if made.done.before.contains(&path) {
+                StatusCode::OK
+            } else {
+                StatusCode::CREATED
+            };
+            let shown = ShownObject {
+                node_state: node_state(sources, &path),
+                ..shown(&made.done.after, &path)
+            };
+            made.answer(status, &shown)
+        }
+        Err(refusal) => refusal,
+    }
+}
+
+/// An object as the API returns it.
+#[derive(Serialize)]
+pub(super) struct ShownObject<'s> {
+    path: String,
+    value: Option<Whole<'s>>,
+    /// The addresses of a listener on this node, if they differ from those in the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_address: Option<&'s Value>,
+    /// The state that a backend has on this node only. Shown only in the response to a change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_state: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+struct Items<'s> {
+    items: Vec<ShownObject<'s>>,
+}
+
+pub(super) fn shown<'s>(snapshot: &'s Snapshot, path: &'s ObjectPath) -> ShownObject<'s> {
+    ShownObject {
+        path: path.to_string(),
+        value: snapshot.document.whole(path),
+        node_address: node_address(snapshot, path),
+        node_state: None,
+    }
+}
+
+fn node_state(sources: &ApiContext, path: &ObjectPath) -> Option<&'static str> {
+    let ObjectPath::Backend { group, id } = path else {
+        return None;
+    };
+    let state = sources.node.handle.health().node_state(group, id);
+    (state != OperatorState::Ready).then(|| state.name())
+}
+
+fn node_address<'s>(snapshot: &'s Snapshot, path: &ObjectPath) -> Option<&'s Value> {
+    let ObjectPath::Listener(name) = path else {
+        return None;
+    };
+    let mut addresses = snapshot.process.get("listen")?.as_array()?.iter();
+    let own = addresses.find(|own| own["listener"].as_str() == Some(&**name))?;
+    own.get("address")
+}
+
+#[derive(Serialize)]
+struct Tagged<'b, B> {
+    epoch: u64,
+    #[serde(flatten)]
+    body: &'b B,
+}
+
+/// Returns a response with its epoch, in the body and as `ETag`. The body is written in small
+/// steps, so that workers get the CPU in between.
+pub(super) fn tagged(status: StatusCode, epoch: Epoch, body: &impl Serialize) -> Response {
+    let body = Tagged {
+        epoch: epoch.revision(),
+        body,
+    };
+    let mut text = YieldingWriter::default();
+    let written = serde_json::to_writer_pretty(&mut text, &body).map_err(io::Error::from);
+    if let Err(error) = written.and_then(|()| text.write_all(b"\n")) {
+        let detail = format!("cannot encode the response: {error}");
+        return problem(StatusCode::INTERNAL_SERVER_ERROR, &detail);
+    }
+    let mut answer = answer(status, "application/json", text.into_text());
+    answer.headers_mut().insert(header::ETAG, tag(epoch));
+    answer
+}
+
+pub(super) fn tag(epoch: Epoch) -> HeaderValue {
+    let tag = HeaderValue::from_str(&format!("\"{}\"", epoch.revision()));
+    tag.unwrap_or(HeaderValue::from_static("\"\""))
+}
+
+/// Returns 304 if the client already has this epoch.
+fn not_modified(headers: &HeaderMap, epoch: Epoch) -> Option<Response> {
+    let tag = tag(epoch);
+    let has = headers
+        .get_all(header::IF_NONE_MATCH)
+        .iter()
+        .any(|value| value == tag);
+    has.then(|| (StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response())
+}

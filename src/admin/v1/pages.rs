@@ -1,0 +1,84 @@
+//! Pages that are read as a whole: the status of the node, the configuration as a file, and the
+//! description of the API.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use weir_base::epoch::Epoch;
+use weir_document::{to_toml, without_secrets};
+
+use super::health::BackendParams;
+use super::objects::tag;
+use crate::problem::problem;
+use crate::{ApiContext, answer, status};
+
+/// The description of every endpoint; a test compares it with the table of endpoints. Most schemas
+/// of responses are missing: `described` adds them.
+const OPENAPI: &str = include_str!("openapi.json");
+
+pub(super) async fn status(
+    State(sources): State<Arc<ApiContext>>,
+    params: BackendParams,
+) -> Response {
+    let backends = params.is_listed.then_some(&params.filter);
+    json(&status::status(&sources, backends, params.sites.as_ref()).await)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Wanted {
+    #[serde(default)]
+    secrets: bool,
+}
+
+/// Returns the configuration as a file, with secrets if requested.
+pub(super) async fn export(
+    State(sources): State<Arc<ApiContext>>,
+    wanted: Result<Query<Wanted>, QueryRejection>,
+) -> Response {
+    let wanted = match wanted {
+        Ok(Query(wanted)) => wanted,
+        Err(error) => return problem(StatusCode::BAD_REQUEST, &error.body_text()),
+    };
+    let snapshot = sources.node.handle.snapshot();
+    let text = if wanted.secrets {
+        to_toml(&snapshot.process, &snapshot.document)
+    } else {
+        let process = without_secrets(&snapshot.process);
+        to_toml(&process, &snapshot.document.without_secrets())
+    };
+    answer(StatusCode::OK, "application/toml", text)
+}
+
+/// Returns the description of the API. The schemas of responses that show the state of a node are
+/// those of the types that make them.
+pub(super) async fn openapi() -> Response {
+    static TEXT: LazyLock<String> = LazyLock::new(|| described().to_string());
+    answer(StatusCode::OK, "application/json", TEXT.clone())
+}
+
+pub(super) fn described() -> Value {
+    let mut description: Value = serde_json::from_str(OPENAPI).unwrap_or_default();
+    for (name, schema) in weir_state::schemas() {
+        description["components"]["schemas"][name] = schema.to_value();
+    }
+    description
+}
+
+/// Returns a response with a body that was made from the configuration of an epoch.
+pub(super) fn of_epoch(epoch: Epoch, body: &impl Serialize) -> Response {
+    let mut response = json(body);
+    response.headers_mut().insert(header::ETAG, tag(epoch));
+    response
+}
+
+/// Returns a response with a body that is no object of the configuration.
+pub(super) fn json(body: &impl Serialize) -> Response {
+    let text = serde_json::to_string(body).unwrap_or_default();
+    answer(StatusCode::OK, "application/json", text + "\n")
+}

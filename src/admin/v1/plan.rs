@@ -1,0 +1,278 @@
+//! Shows what a transaction would change, without applying it: which keys move, and which groups
+//! would have no available backend.
+//!
+//! A transaction that would be rejected gets the same error here. The tables before and after are
+//! compared outside the control loop, for one request at a time; other requests wait.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use weir_control::change::{ChangeError, Snapshot};
+use weir_document::{
+    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, changed_keys, validate,
+};
+use weir_planner::compare::{
+    self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
+    SamplingMethod,
+};
+use weir_planner::dry_run;
+use weir_runtime::clock::unix_time;
+use weir_state::{
+    GroupPlan, MovedKeys, ObjectChange, Plan, RoutePlan, ShardPlan, Share, Sides, Target, Unserved,
+};
+
+use super::extract::{ChangeParams, JsonObject, removed_by};
+use super::handover::handover_window;
+use super::{pages, transaction};
+use crate::ApiContext;
+use crate::problem::{invalid, problem, refused};
+
+/// Maximum number of keys that can be requested.
+const KEYS_MAX: u32 = 1 << 20;
+
+static PLACES: Semaphore = Semaphore::const_new(1);
+
+pub(super) async fn run(
+    State(sources): State<Arc<ApiContext>>,
+    params: ChangeParams,
+    JsonObject(mut body): JsonObject,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let read = keys_of(&mut body).and_then(|keys| {
+        let prunes = is_reload(&mut body)? && !snapshot.process.contains_key("store");
+        Ok((keys, prunes, transaction::read(body)?))
+    });
+    let (keys, prunes, mut ops) = match read {
+        Ok(read) => read,
+        Err(mistake) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]),
+    };
+    for op in &mut ops {
+        if let Operation::Merge { prune, .. } = op {
+            *prune |= prunes;
+        }
+    }
+    // Without a store, a reload keeps the states that operators have given to backends.
+    let reloaded = match &ops[..] {
+        [Operation::Merge { file, .. }] if prunes => {
+            Some(snapshot.document.reloaded(&snapshot.file, file))
+        }
+        _ => None,
+    };
+    let removed = removed_by(&ops);
+    let conditions = params.conditions(&transaction::paths(&ops));
+    let Ok(_place) = PLACES.acquire().await else {
+        return problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down");
+    };
+    let document = match conditions.check(&snapshot, &snapshot.document) {
+        Ok(()) => match reloaded {
+            Some(document) => Ok(document),
+            None => {
+                let changed = snapshot.document.changed(&ops, unix_time());
+                changed.map_err(ChangeError::from)
+            }
+        },
+        Err(refusal) => Err(refusal),
+    };
+    let document = match document {
+        Ok(document) => document,
+        Err(refusal) => return refused(&refusal, &removed),
+    };
+    let epoch = snapshot.epoch;
+    let kept = kept(&ops, &document);
+    let tried = spawn_blocking(move || tried(&snapshot, &document, keys)).await;
+    match tried {
+        Ok(Ok(plan)) => {
+            let plan = Plan {
+                epoch: epoch.revision(),
+                kept,
+                ..plan
+            };
+            pages::of_epoch(epoch, &plan)
+        }
+        Ok(Err(mistakes)) => refused(&ChangeError::Invalid(mistakes), &removed),
+        Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
+    }
+}
+
+/// Removes the field `keys` from a body and returns its value, or the default if it is missing.
+fn keys_of(body: &mut Section) -> Result<u32, ObjectError> {
+    let Some(keys) = body.remove("keys") else {
+        return Ok(KEYS_DEFAULT);
+    };
+    let number = keys
+        .as_u64()
+        .and_then(|keys| u32::try_from(keys).ok())
+        .filter(|keys| (1..=KEYS_MAX).contains(keys));
+    number.ok_or_else(|| ObjectError {
+        object: None,
+        field: "keys".to_owned(),
+        problem: format!("is {keys}"),
+        fix: format!("write 1 to {KEYS_MAX}, or omit it for {KEYS_DEFAULT}"),
+    })
+}
+
+/// Removes the field `reload` from a body and returns its value.
+fn is_reload(body: &mut Section) -> Result<bool, ObjectError> {
+    match body.remove("reload") {
+        None => Ok(false),
+        Some(Value::Bool(reload)) => Ok(reload),
+        Some(other) => Err(ObjectError {
+            object: None,
+            field: "reload".to_owned(),
+            problem: format!("is {other}"),
+            fix: "write true or false".to_owned(),
+        }),
+    }
+}
+
+/// Returns the objects that are kept although the merged files do not contain them.
+fn kept(ops: &[Operation], after: &Document) -> Vec<String> {
+    let kept = ops.iter().flat_map(|op| match op {
+        Operation::Merge { file, prune: false } => after.missing_in(&file.document),
+        _ => Vec::new(),
+    });
+    kept.map(|path| path.to_string()).collect()
+}
+
+fn tried(snapshot: &Snapshot, document: &Document, keys: u32) -> Result<Plan, Vec<ObjectError>> {
+    let before = validate(&snapshot.process, &snapshot.document)?;
+    let after = validate(&snapshot.process, document)?;
+    let trial = dry_run::run(&before, &after, &snapshot.facts, keys);
+    let Comparison {
+        routes,
+        shards,
+        groups,
+        unserved,
+    } = &trial.comparison;
+    Ok(Plan {
+        changes: changes(&snapshot.document, document),
+        routes: routes.iter().map(route).collect(),
+        shards: shards
+            .iter()
+            .map(|change| shard(change, document))
+            .collect(),
+        groups: groups.iter().map(group).collect(),
+        unserved: unserved.iter().map(unserved_group).collect(),
+        opens: trial.opens,
+        closes: trial.closes,
+        unknown_names: trial.unknown_names,
+        warnings: trial.warnings.iter().map(ToString::to_string).collect(),
+        ..Plan::default()
+    })
+}
+
+fn changes<'d>(before: &'d Document, after: &'d Document) -> Vec<ObjectChange> {
+    let changes = after.changed_paths(before).map(|path| {
+        let (change, keys) = match (before.value(path), after.value(path)) {
+            (_, None) => ("removed", Vec::new()),
+            (None, _) => ("added", Vec::new()),
+            (Some(old), Some(new)) => match changed_keys(old, new).collect::<Vec<_>>() {
+                keys if keys.is_empty() => ("moved", keys),
+                keys => ("changed", keys),
+            },
+        };
+        ObjectChange {
+            path: path.to_string(),
+            change: change.into(),
+            keys: keys.into_iter().map(ToString::to_string).collect(),
+        }
+    });
+    changes.collect()
+}
+
+fn route(change: &RouteChange) -> RoutePlan {
+    RoutePlan {
+        owner: change.owner.to_string(),
+        route: change.route.as_ref().map(ToString::to_string),
+        before: change.before.as_ref().map(target),
+        after: change.after.as_ref().map(target),
+    }
+}
+
+fn target(target: &RouteTarget) -> Target {
+    match target {
+        RouteTarget::Group { name, required } => Target::Group {
+            group: name.to_string(),
+            require: texts(required),
+        },
+        RouteTarget::Local => Target::Local { local: true },
+        RouteTarget::Shard(name) => Target::Shard {
+            shard: name.to_string(),
+        },
+    }
+}
+
+fn texts(names: &[Arc<str>]) -> Vec<String> {
+    names.iter().map(ToString::to_string).collect()
+}
+
+fn shard(change: &RuleChange, after: &Document) -> ShardPlan {
+    let path = ObjectPath::Shard(Arc::clone(&change.name));
+    let handover = after.value(&path).and_then(|it| it.get(HANDOVER_KEY));
+    ShardPlan {
+        name: change.name.to_string(),
+        function: sides(change.function_before, change.function_after),
+        method: change.method.name().into(),
+        keys: match change.method {
+            SamplingMethod::Sampled(keys) => Some(keys),
+            _ => None,
+        },
+        key_changes: change.has_other_key,
+        moved: change.moved.map(rounded),
+        groups: change.groups.iter().map(share).collect(),
+        moves: change.moves.iter().map(moved_keys).collect(),
+        handover: handover.filter(|it| it.is_object()).map(handover_window),
+    }
+}
+
+fn group(change: &GroupChange) -> GroupPlan {
+    GroupPlan {
+        name: change.name.to_string(),
+        require: texts(&change.required),
+        policy: sides(change.policy_before, change.policy_after),
+        moved: change.moved.map(rounded),
+        backends: change.backends.iter().map(share).collect(),
+    }
+}
+
+fn sides(before: Option<&'static str>, after: Option<&'static str>) -> Sides {
+    Sides {
+        before: before.map(Into::into),
+        after: after.map(Into::into),
+    }
+}
+
+pub(super) fn moved_keys(moved: &compare::MovedKeys) -> MovedKeys {
+    MovedKeys {
+        keys: moved.keys.clone(),
+        before: moved.before.as_ref().map(ToString::to_string),
+        after: moved.after.as_ref().map(ToString::to_string),
+    }
+}
+
+pub(super) fn share(share: &compare::Share) -> Share {
+    Share {
+        name: share.name.clone(),
+        before: rounded(share.before),
+        after: rounded(share.after),
+    }
+}
+
+fn unserved_group(unserved: &compare::Unserved) -> Unserved {
+    Unserved {
+        group: unserved.group.to_string(),
+        require: texts(&unserved.required),
+        reached_by: unserved.reached_by.clone(),
+        new: unserved.is_new,
+    }
+}
+
+/// Rounds to six digits, which is more accurate than the sample.
+fn rounded(share: f64) -> f64 {
+    (share * 1e6).round() / 1e6
+}

@@ -1,0 +1,95 @@
+//! `/v1/reload`: reads the configuration file again, as SIGHUP does, and responds with the result.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use weir_config::ConfigErrors;
+use weir_control::certificates::{CertificateReader, directory_warnings};
+use weir_control::{config_file, named_files};
+use weir_runtime::files::{READ_WITHIN, within};
+use weir_state::Reload;
+
+use super::extract::WAIT_DEFAULT;
+use super::pages;
+use crate::ApiContext;
+use crate::problem::{problem, problem_with};
+
+pub(super) async fn run(State(sources): State<Arc<ApiContext>>) -> Response {
+    // The file is validated here first, because the control loop only logs its mistakes, and the
+    // response must contain them.
+    let path = sources.node.config_path.clone();
+    let certificates = sources.node.certificates.clone();
+    let mut warnings = match spawn_blocking(move || warnings_of(&path, certificates)).await {
+        Ok(Ok(warnings)) => warnings,
+        Ok(Err(errors)) => return mistakes(&errors),
+        Err(_) => Vec::new(),
+    };
+    match timeout(WAIT_DEFAULT, sources.node.reloads.request()).await {
+        Ok(Ok(more)) => {
+            warnings.extend(more);
+            pages::json(&Reload {
+                epoch: sources.node.handle.snapshot().epoch.revision(),
+                path: sources.node.config_path.display().to_string(),
+                ignored: sources.node.control.file_ignored.read() > 0,
+                warnings,
+            })
+        }
+        Ok(Err(why)) => problem(StatusCode::CONFLICT, &format!("not reloaded: {why}")),
+        Err(_) => problem(StatusCode::GATEWAY_TIMEOUT, "the reload has not finished"),
+    }
+}
+
+fn mistakes(errors: &ConfigErrors) -> Response {
+    let each: Vec<Value> = errors
+        .errors
+        .iter()
+        .map(|problem| {
+            let (file, line, column) = (&problem.file, problem.line, problem.column);
+            json!({
+                "object": null,
+                "field": format!("{file}:{line}:{column}: {}", problem.key),
+                "problem": problem.what,
+                "fix": problem.fix,
+            })
+        })
+        .collect();
+    let detail = match &errors.errors[..] {
+        [only] => only.to_string(),
+        all => {
+            let count = all.len() + errors.more;
+            format!("{count} mistakes; nothing was changed")
+        }
+    };
+    problem_with(
+        StatusCode::UNPROCESSABLE_ENTITY,
+        &detail,
+        &[("errors", each.into())],
+    )
+}
+
+/// Returns everything that is wrong with the files that the configuration names.
+fn warnings_of(path: &Path, certificates: CertificateReader) -> Result<Vec<String>, ConfigErrors> {
+    let (_, config) = config_file::read(path)?;
+    let mut warnings: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
+    // A file that was damaged after weir read it does not prevent a reload, but would prevent the
+    // next start.
+    let mut mistakes = certificates.present_mistakes(&config);
+    let others = within(READ_WITHIN, move || {
+        let mut warnings = certificates.present_mistakes_in_directory(&config);
+        warnings.extend(directory_warnings(&config));
+        (named_files::mistakes_of_others(&config), warnings)
+    });
+    let (others, in_directory) =
+        others.unwrap_or_else(|error| (vec![error.to_string()], Vec::new()));
+    mistakes.extend(others);
+    let mistakes = mistakes.iter();
+    warnings.extend(mistakes.map(|it| format!("{it}; weir could not start with it")));
+    warnings.extend(in_directory);
+    Ok(warnings)
+}

@@ -1,0 +1,254 @@
+//! The calls `add_server`, `remove_server`, `health_check_passed`, `health_check_failed` and
+//! `get_next_server`.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use weir_control::change::{AppliedChange, ChangeError};
+use weir_control::servers::NoServer;
+use weir_document::{ObjectError, ObjectPath, Section};
+
+use super::extract::{ChangeParams, JsonObject, OptionalJsonObject};
+use super::objects::{shown, tagged};
+use crate::ApiContext;
+use crate::problem::{invalid, problem};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Added {
+    group: Option<String>,
+    server_id: String,
+    address: String,
+    #[serde(default = "one")]
+    weight: u16,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Named {
+    group: Option<String>,
+    server_id: String,
+}
+
+/// The arguments of `get_next_server`: all are optional if there is only one group.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Next {
+    group: Option<String>,
+    key: Option<String>,
+}
+
+fn one() -> u16 {
+    1
+}
+
+pub(super) async fn add_server(
+    State(sources): State<Arc<ApiContext>>,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Response {
+    let Added {
+        group,
+        server_id,
+        address,
+        weight,
+    } = match read(body) {
+        Ok(added) => added,
+        Err(refusal) => return *refusal,
+    };
+    let handle = &sources.node.handle;
+    let path = match handle.server_path(group.as_deref(), &server_id).await {
+        Ok(path) => path,
+        Err(refusal) => return respond(&sources, &params, None, Err(refusal)).await,
+    };
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    let added = handle
+        .add_server_at(&path, &address, weight, conditions)
+        .await;
+    if let Err(ChangeError::Exists(path)) = &added {
+        let detail = format!("{path} already exists with a different address or weight");
+        return problem(StatusCode::CONFLICT, &detail);
+    }
+    respond(&sources, &params, Some(&path), added).await
+}
+
+pub(super) async fn remove_server(
+    State(sources): State<Arc<ApiContext>>,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Response {
+    let named: Named = match read(body) {
+        Ok(named) => named,
+        Err(refusal) => return *refusal,
+    };
+    let path = sources
+        .node
+        .handle
+        .find_server(named.group.as_deref(), &named.server_id)
+        .await;
+    let removed = match path {
+        Ok(path) => {
+            let conditions = params.conditions(std::slice::from_ref(&path));
+            sources
+                .node
+                .handle
+                .remove_server_at(&path, conditions)
+                .await
+        }
+        Err(refusal) => Err(refusal),
+    };
+    respond(&sources, &params, None, removed).await
+}
+
+pub(super) async fn health_check_passed(
+    State(sources): State<Arc<ApiContext>>,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Response {
+    verdict(&sources, &params, body, true).await
+}
+
+pub(super) async fn health_check_failed(
+    State(sources): State<Arc<ApiContext>>,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Response {
+    verdict(&sources, &params, body, false).await
+}
+
+async fn verdict(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    body: Section,
+    passed: bool,
+) -> Response {
+    let named: Named = match read(body) {
+        Ok(named) => named,
+        Err(refusal) => return *refusal,
+    };
+    let path = sources
+        .node
+        .handle
+        .find_server(named.group.as_deref(), &named.server_id)
+        .await;
+    let (path, judged) = match path {
+        Ok(path) => {
+            let conditions = params.conditions(std::slice::from_ref(&path));
+            let judged = sources
+                .node
+                .handle
+                .judge_server_at(&path, passed, conditions)
+                .await;
+            (Some(path), judged)
+        }
+        Err(refusal) => (None, Err(refusal)),
+    };
+    match params.made(sources, judged, &[]).await {
+        Ok(mut made) => {
+            // Nodes without a common store send these results to each other.
+            made.this_node_only = false;
+            let body = path.as_ref().map(|path| shown(&made.done.after, path));
+            made.answer(StatusCode::OK, &body)
+        }
+        Err(refusal) => refusal,
+    }
+}
+
+/// Responds to GET, which has the arguments in the query.
+pub(super) async fn next_server_by_query(
+    State(sources): State<Arc<ApiContext>>,
+    next: Result<Query<Next>, QueryRejection>,
+) -> Response {
+    match next {
+        Ok(Query(next)) => chosen(&sources, &next),
+        Err(error) => problem(StatusCode::BAD_REQUEST, &error.body_text()),
+    }
+}
+
+/// Responds to POST, with or without a body.
+pub(super) async fn next_server(
+    State(sources): State<Arc<ApiContext>>,
+    OptionalJsonObject(body): OptionalJsonObject,
+) -> Response {
+    match read(body) {
+        Ok(next) => chosen(&sources, &next),
+        Err(refusal) => *refusal,
+    }
+}
+
+fn chosen(sources: &ApiContext, next: &Next) -> Response {
+    let key = next.key.as_deref().map(str::as_bytes);
+    match sources
+        .node
+        .handle
+        .get_next_server(next.group.as_deref(), key)
+    {
+        Ok(server) => {
+            let body = json!({
+                "server_id": &*server.server_id,
+                "address": server.address.to_string(),
+                "group": &*server.group,
+            });
+            tagged(StatusCode::OK, server.epoch, &body)
+        }
+        Err(NoServer::Nobody(group)) => {
+            let detail = format!("no server of group {group} is available");
+            problem(StatusCode::CONFLICT, &detail)
+        }
+        Err(NoServer::Refused(refusal)) => crate::problem::refused(&refusal, &[]),
+    }
+}
+
+pub(super) fn read<T: DeserializeOwned>(body: Section) -> Result<T, Box<Response>> {
+    serde_json::from_value(Value::Object(body)).map_err(|error| {
+        let text = error.to_string();
+        // serde puts the name of an unknown or missing key in backquotes.
+        let named = text.starts_with("unknown field") || text.starts_with("missing field");
+        let field = text
+            .split('`')
+            .nth(1)
+            .filter(|_| named)
+            .unwrap_or("")
+            .to_owned();
+        let mistake = ObjectError {
+            object: None,
+            field,
+            problem: text,
+            fix: "see /v1/openapi.json".to_owned(),
+        };
+        Box::new(invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]))
+    })
+}
+
+async fn respond(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    path: Option<&ObjectPath>,
+    done: Result<AppliedChange, ChangeError>,
+) -> Response {
+    // A removal that makes other objects invalid conflicts with the existing configuration.
+    let done = match done {
+        Err(ChangeError::Invalid(mistakes)) if path.is_none() && in_objects(&mistakes) => {
+            return invalid(StatusCode::CONFLICT, &mistakes);
+        }
+        done => done,
+    };
+    match params.made(sources, done, &[]).await {
+        Ok(made) => {
+            let body = path.map(|path| shown(&made.done.after, path));
+            made.answer(StatusCode::OK, &body)
+        }
+        Err(refusal) => refusal,
+    }
+}
+
+/// Reports whether the mistakes are in objects, and not in the request.
+fn in_objects(mistakes: &[ObjectError]) -> bool {
+    mistakes.iter().all(|mistake| mistake.object.is_some())
+}

@@ -1,0 +1,157 @@
+//! Changes of several objects: all operations are applied or none, in one epoch.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use weir_document::{
+    Family, ObjectError, ObjectPath, Operation, Section, SiblingPosition, split_json,
+};
+
+use super::extract::{ChangeParams, JsonObject};
+use crate::ApiContext;
+use crate::problem::invalid;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Transaction {
+    operations: Vec<OperationBody>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "lowercase", tag = "op")]
+enum OperationBody {
+    Delete {
+        path: String,
+    },
+    /// Merges a configuration file.
+    Merge {
+        value: Value,
+        #[serde(default)]
+        prune: bool,
+    },
+    Patch {
+        path: String,
+        value: Section,
+    },
+    Put {
+        path: String,
+        value: Section,
+        before: Option<String>,
+        after: Option<String>,
+    },
+}
+
+pub(super) async fn run(
+    State(sources): State<Arc<ApiContext>>,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Response {
+    let ops = match read(body) {
+        Ok(ops) => ops,
+        Err(mistake) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]),
+    };
+    let paths = paths(&ops);
+    let conditions = params.conditions(&paths);
+    match params.change(&sources, ops, conditions).await {
+        Ok(made) => {
+            let paths: Vec<String> = paths.iter().map(ToString::to_string).collect();
+            made.answer(StatusCode::OK, &json!({"paths": paths}))
+        }
+        Err(refusal) => refusal,
+    }
+}
+
+/// Returns the objects that the operations change.
+pub(super) fn paths(ops: &[Operation]) -> Vec<ObjectPath> {
+    ops.iter().map(|op| op.path().clone()).collect()
+}
+
+pub(super) fn read(body: Section) -> Result<Vec<Operation>, ObjectError> {
+    let transaction: Transaction = serde_json::from_value(Value::Object(body))
+        .map_err(|error| mistake("operations", error.to_string()))?;
+    if transaction.operations.is_empty() {
+        return Err(mistake("operations", "is empty".to_owned()));
+    }
+    let operations = transaction.operations.into_iter().zip(1..);
+    operations
+        .map(|(operation, number)| read_operation(operation, number))
+        .collect()
+}
+
+/// Returns the shard rule and the key if a path names an entry of a map: `shards/NAME/map/KEY`.
+fn map_entry(path: &str) -> Option<(ObjectPath, String)> {
+    let (rule, key) = path.strip_prefix("shards/")?.split_once("/map/")?;
+    Some((Family::Shards.member(rule), key.to_owned()))
+}
+
+/// Reads the operation with this number in the list.
+fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, ObjectError> {
+    let field = format!("operations[#{number}]");
+    let entry = match &operation {
+        OperationBody::Delete { path } => map_entry(path).map(|entry| (entry, None)),
+        OperationBody::Put { path, value, .. } => {
+            map_entry(path).map(|entry| (entry, Some(value.clone())))
+        }
+        _ => None,
+    };
+    if let Some(((path, key), destination)) = entry {
+        return Ok(Operation::SetMapEntry {
+            path,
+            key,
+            destination,
+        });
+    }
+    Ok(match operation {
+        OperationBody::Delete { path } => Operation::Delete {
+            path: read_path(&path, &field)?,
+        },
+        OperationBody::Merge { value, prune } => Operation::Merge {
+            file: split_json(&value)
+                .map_err(|problem| mistake(&format!("{field}.value"), problem))?,
+            prune,
+        },
+        OperationBody::Patch { path, value } => Operation::Patch {
+            path: read_path(&path, &field)?,
+            value,
+        },
+        OperationBody::Put {
+            path,
+            value,
+            before,
+            after,
+        } => Operation::Put {
+            path: read_path(&path, &field)?,
+            value,
+            place: match (before, after) {
+                (Some(_), Some(_)) => {
+                    let problem = "cannot be combined with after".to_owned();
+                    return Err(mistake(&format!("{field}.before"), problem));
+                }
+                (Some(name), None) => Some(SiblingPosition::Before(name.into())),
+                (None, Some(name)) => Some(SiblingPosition::After(name.into())),
+                (None, None) => None,
+            },
+        },
+    })
+}
+
+fn read_path(path: &str, operation: &str) -> Result<ObjectPath, ObjectError> {
+    path.parse()
+        .map_err(|error| mistake(&format!("{operation}.path"), format!("{path:?} is {error}")))
+}
+
+fn mistake(field: &str, problem: String) -> ObjectError {
+    ObjectError {
+        object: None,
+        field: field.to_owned(),
+        problem,
+        fix:
+            "write {\"operations\": [{\"op\": \"put\", \"path\": \"groups/app\", \"value\": {}}]} \
+              with op put, patch, delete or merge"
+                .to_owned(),
+    }
+}

@@ -1,0 +1,114 @@
+//! What the control thread and the admin interface know of each other.
+//!
+//! The control thread opens and closes the interface, because an upgrade hands its sockets over
+//! together with the others, and closes it between two steps that only that thread knows.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::{Mutex, watch};
+use weir_config::Admin;
+use weir_document::Vault;
+use weir_link::connection_dump::DumpRequester;
+use weir_store::{Following, Store};
+use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
+
+use crate::access_log::AccessLogOutput;
+use crate::certificates::CertificateReader;
+use crate::cluster::ClusterHandle;
+use crate::handle::Handle;
+use crate::monitor::Monitor;
+use crate::publisher::PublishProgress;
+use crate::reload::ReloadRequests;
+use crate::table_metadata::TableMetadata;
+
+/// Opens the sockets of the admin interface, reusing those that were handed over. No request is
+/// answered yet. An error names the address, socket or token that is not available.
+pub type OpenAdmin =
+    Box<dyn FnOnce(&Admin, NodeState, AdminSockets) -> io::Result<Box<dyn AdminInterface>>>;
+
+/// An admin interface whose sockets are open.
+pub trait AdminInterface {
+    /// Returns the configured TCP address, if there is one.
+    fn address(&self) -> Option<SocketAddr>;
+
+    /// Returns a URL that logs a browser in to the dashboard once.
+    fn login_link(&self) -> Option<String>;
+
+    /// Duplicates the sockets.
+    ///
+    /// # Errors
+    /// If no file descriptors are left.
+    fn duplicates(&self) -> io::Result<AdminSockets>;
+
+    /// Starts answering requests, in tasks.
+    fn answer(&mut self);
+
+    /// Closes the sockets. An open connection gets one more response and is then closed, so that
+    /// its client reconnects to the process that has the sockets now.
+    fn close(&mut self);
+
+    /// Waits for connections to end, at most `within`, because some may stay idle.
+    fn finish(&self, within: Duration) -> Pin<Box<dyn Future<Output = ()> + '_>>;
+}
+
+/// Listening sockets received from another process, or to be passed to one.
+#[derive(Debug, Default)]
+pub struct AdminSockets {
+    /// Sockets of the admin address and of the separate address for health and metrics.
+    pub tcp: Vec<(SocketAddr, OwnedFd)>,
+    pub unix: Option<(PathBuf, OwnedFd)>,
+}
+
+/// The parts of a running node that the admin interface shows and changes.
+pub struct NodeState {
+    /// Reads and changes the configuration in effect.
+    pub handle: Handle,
+    /// Metadata of the current routing table.
+    pub view: Arc<ArcSwapOption<TableMetadata>>,
+    /// Which epoch each worker has adopted.
+    pub progress: watch::Receiver<PublishProgress>,
+    /// Counters of each worker.
+    pub workers: Vec<Arc<WorkerStats>>,
+    /// Counters of the control thread.
+    pub control: Arc<ControlStats>,
+    /// State and history of nodes and backends.
+    pub monitor: Monitor,
+    pub store: StoreState,
+    /// State of the other nodes, in a cluster.
+    pub cluster: Option<ClusterHandle>,
+    pub logs: LogState,
+    /// Requesters of connection dumps, one for each worker.
+    pub dump_requesters: Mutex<Vec<DumpRequester>>,
+    pub config_path: PathBuf,
+    pub certificates: CertificateReader,
+    pub reloads: Arc<ReloadRequests>,
+}
+
+#[derive(Default)]
+pub struct StoreState {
+    /// State of the shared store, if there is one.
+    pub following: Option<Following>,
+    /// The shared store itself.
+    pub shared: Option<Weak<dyn Store>>,
+    /// The keys that encrypt secrets in the store.
+    pub vault: Vault,
+    /// Maximum age of the last contact with the store; if it is older, the node is not ready.
+    pub ready_age_max: Option<Duration>,
+}
+
+#[derive(Default)]
+pub struct LogState {
+    /// Counters of the log thread.
+    pub stats: Option<Arc<LogStats>>,
+    /// The access log, if there is one.
+    pub access_log: Option<AccessLogOutput>,
+    /// The directory of the access logs of sites.
+    pub site_directory: PathBuf,
+}

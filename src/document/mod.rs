@@ -1,0 +1,374 @@
+//! The configuration as objects: one for each named section, each with an opaque JSON value in the
+//! shape of its section in the file.
+//!
+//! A document is immutable. A change makes a new one that shares all unchanged objects, so the cost
+//! of copies and comparisons depends on the size of the change, not of the document. The content of
+//! an object is not interpreted here: [`validate()`] passes the objects to `config`, so that there
+//! is one set of rules for files and for the API.
+//!
+//! The members of a list of named sections (routes of a site, backends of a group) are objects
+//! of their own, so that one backend can change without rewriting its group. A section that is read
+//! or written as a whole contains them, as in the file.
+
+mod acme_records;
+mod apply;
+mod difference;
+mod drains;
+mod file_places;
+mod handover;
+mod map_entries;
+mod merge;
+mod path;
+mod render;
+mod secrets;
+mod split;
+mod stored_maps;
+#[cfg(test)]
+mod tests;
+mod validate;
+mod whole;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde_json::{Map, Value};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use self::file_places::FilePlaces;
+use self::stored_maps::ChangedRules;
+
+pub use acme_records::{AcmeRecords, automatic_certificate};
+pub use apply::{Operation, OperationError, SiblingPosition};
+pub use difference::changed_keys;
+pub use drains::{DRAIN_KEYS, drain_value};
+pub use file_places::{SetKey, keys_set_by};
+pub use handover::HANDOVER_KEY;
+pub use merge::BackendStates;
+pub use path::{Family, InvalidPath, ObjectPath, is_name};
+pub use render::to_toml;
+pub use secrets::{NotOpened, Vault, without_secrets};
+pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
+pub use validate::{ObjectError, validate, validate_change};
+pub use whole::Whole;
+
+/// The value of one object.
+pub type Section = Map<String, Value>;
+
+/// The key that takes a backend out of rotation when its health was reported as failed. It is not
+/// part of the file: the routing table treats the backend as in maintenance, and exported files
+/// omit the key.
+pub const HEALTH_KEY: &str = "health";
+
+/// The key of the settings that holds the hash seed of every placement. The seed is created with a
+/// store and never changes, because with another seed nearly every request key would be placed
+/// elsewhere.
+pub(crate) const SEED_KEY: &str = "hash_seed";
+
+/// The record with the hashes of applied files.
+const APPLIED_KEY: &str = "applied";
+
+/// Maximum number of applied files that are remembered.
+const APPLIED_MAX: usize = 16;
+
+/// The keys of a file that hold lists of objects, each with the family of these objects.
+const LISTS: [(&str, Family); 5] = [
+    ("certificate", Family::Certificates),
+    ("shard", Family::Shards),
+    ("listener", Family::Listeners),
+    ("site", Family::Sites),
+    ("group", Family::Groups),
+];
+
+/// An object: its position among its siblings, and its value, which contains neither its name nor
+/// the objects in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    order: u32,
+    value: Section,
+}
+
+/// All objects of a configuration.
+#[derive(Clone, Debug, Default)]
+pub struct Document {
+    entries: OrdMap<ObjectPath, Arc<Entry>>,
+    /// The position numbers for new last members of the families without a parent, which may have
+    /// many members. None of them has this number or a larger one.
+    next_orders: BTreeMap<Family, u32>,
+    /// The hashes of the files that were applied last, newest first. They show whether a file was
+    /// changed since.
+    applied: Arc<[u64]>,
+    /// The lines of the keys, if the document is a file.
+    places: FilePlaces,
+}
+
+/// Documents are equal if their objects are.
+impl PartialEq for Document {
+    fn eq(&self, other: &Document) -> bool {
+        self.entries == other.entries
+    }
+}
+
+/// A record that is not an object, or has no parent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CorruptRecord {
+    pub key: String,
+}
+
+impl std::fmt::Display for CorruptRecord {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "record {:?} is not a configuration object", self.key)
+    }
+}
+
+impl std::error::Error for CorruptRecord {}
+
+impl Document {
+    /// Returns the document that a store holds as paths and records.
+    ///
+    /// # Errors
+    /// If a record was not written by [`Document::records_since`], or has a key of the process.
+    pub fn from_records<'r>(
+        records: impl IntoIterator<Item = (&'r str, &'r [u8])>,
+    ) -> Result<Document, CorruptRecord> {
+        let records = records.into_iter();
+        Document::default().with_records(records.map(|(key, record)| (key, Some(record))))
+    }
+
+    /// Returns the document after these writes.
+    ///
+    /// # Errors
+    /// As for [`Document::from_records`].
+    pub fn with_records<'r>(
+        &self,
+        writes: impl IntoIterator<Item = (&'r str, Option<&'r [u8]>)>,
+    ) -> Result<Document, CorruptRecord> {
+        let mut document = self.clone();
+        let mut rules = ChangedRules::default();
+        let mut written = Vec::new();
+        for (key, record) in writes {
+            if key == APPLIED_KEY {
+                // Each hash has at most 20 digits.
+                let record = record.filter(|it| it.len() <= 22 * APPLIED_MAX);
+                let hashes = record.and_then(|it| serde_json::from_slice::<Vec<u64>>(it).ok());
+                document.applied = hashes.unwrap_or_default().into();
+                continue;
+            }
+            if rules.write(key, record, &document.entries)? {
+                continue;
+            }
+            let corrupt = || CorruptRecord { key: key.into() };
+            let path: ObjectPath = key.parse().map_err(|_| corrupt())?;
+            match record {
+                Some(record) => {
+                    let entry = Entry::read(record).ok_or_else(corrupt)?;
+                    document.insert(path.clone(), Arc::new(entry));
+                }
+                None => {
+                    document.entries.remove(&path);
+                }
+            }
+            written.push(path);
+        }
+        rules.finish(&mut document)?;
+        // Whoever can write to a shared store must not configure the process of a node.
+        let settings = document.value(&ObjectPath::Settings);
+        let mut keys = settings.into_iter().flat_map(Section::keys);
+        if keys.any(|key| PROCESS_KEYS.contains(&key.as_str())) {
+            return Err(CorruptRecord {
+                key: ObjectPath::Settings.to_string(),
+            });
+        }
+        let mut orphans = written.iter().filter_map(|path| document.orphan_of(path));
+        match orphans.next() {
+            Some(path) => Err(CorruptRecord {
+                key: path.to_string(),
+            }),
+            None => Ok(document),
+        }
+    }
+
+    /// Returns the object at `path` if its parent is missing, or one that lacks this object as its
+    /// parent.
+    fn orphan_of<'p>(&'p self, path: &'p ObjectPath) -> Option<&'p ObjectPath> {
+        if self.entries.contains_key(path) {
+            let parent = path.parent();
+            let is_orphan = parent.is_some_and(|parent| !self.entries.contains_key(&parent));
+            is_orphan.then_some(path)
+        } else {
+            let (_, parts) = parts_of(path)?;
+            self.entries_of(&parts).next().map(|(part, _)| part)
+        }
+    }
+
+    /// Returns the writes that turn `before` in a store into this document: key and record, or
+    /// `None` for a removed object.
+    #[must_use]
+    pub fn records_since(&self, before: &Document) -> Vec<(String, Option<Vec<u8>>)> {
+        let differences = self.differences_from(before);
+        let writes = differences.flat_map(|(path, before, now)| {
+            stored_maps::writes(path, before.map(|it| &**it), now.map(|it| &**it))
+        });
+        writes.chain(self.applied_since(before)).collect()
+    }
+
+    /// Returns the write that updates the applied files, if they differ.
+    fn applied_since(&self, before: &Document) -> Option<(String, Option<Vec<u8>>)> {
+        let record = || serde_json::json!(*self.applied).to_string().into_bytes();
+        let differs = self.applied != before.applied;
+        differs.then(|| (APPLIED_KEY.to_owned(), Some(record())))
+    }
+
+    /// Returns the document with this file noted as applied.
+    #[must_use]
+    pub fn with_applied(mut self, file: &Document) -> Document {
+        let hash = file.content_hash();
+        if !self.applied.contains(&hash) {
+            let all = [hash].into_iter().chain(self.applied.iter().copied());
+            self.applied = all.take(APPLIED_MAX).collect();
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Reports whether the object exists; the settings and the defaults of sites always do.
+    #[must_use]
+    pub fn contains(&self, path: &ObjectPath) -> bool {
+        *path == ObjectPath::Settings || path.is_site_defaults() || self.entries.contains_key(path)
+    }
+
+    /// Returns the members of a family in order.
+    #[must_use]
+    pub fn members(&self, family: &Family) -> Vec<ObjectPath> {
+        let members = self.sorted(family).into_iter();
+        members.map(|(path, _)| path.clone()).collect()
+    }
+
+    fn sorted(&self, family: &Family) -> Vec<(&ObjectPath, &Entry)> {
+        let mut members: Vec<_> = self.entries_of(family).collect();
+        members.sort_unstable_by_key(|(path, entry)| (entry.order, *path));
+        members
+    }
+
+    /// Returns the value of an object, without the objects in it.
+    #[must_use]
+    pub fn value(&self, path: &ObjectPath) -> Option<&Section> {
+        self.entries.get(path).map(|entry| &entry.value)
+    }
+
+    /// Returns a hash that is equal only for documents with the same content: the sum of the xxh3
+    /// of every path with its record.
+    #[must_use]
+    pub fn content_hash(&self) -> u64 {
+        self.content_hash_since(&Document::default(), 0)
+    }
+
+    /// Returns the same as [`Document::content_hash`], from the hash of an earlier document and the
+    /// objects that differ.
+    #[must_use]
+    pub fn content_hash_since(&self, before: &Document, hash_before: u64) -> u64 {
+        let differences = self.differences_from(before);
+        differences.fold(hash_before, |sum, (path, old, now)| {
+            let [old, now] = [old, now].map(|entry| entry.map_or(0, |entry| entry.hash(path)));
+            sum.wrapping_sub(old).wrapping_add(now)
+        })
+    }
+
+    /// Returns the seed of every placement, if there is one.
+    #[must_use]
+    pub(crate) fn hash_seed(&self) -> Option<&Value> {
+        self.value(&ObjectPath::Settings)?.get(SEED_KEY)
+    }
+
+    /// Returns the document with this seed, unless it already has one.
+    #[must_use]
+    pub fn or_hash_seed(mut self, seed: Value) -> Document {
+        if self.hash_seed().is_none() {
+            let settings = self.entries.entry(ObjectPath::Settings);
+            let settings = settings.or_insert_with(|| Arc::new(Entry::empty()));
+            Arc::make_mut(settings).value.insert(SEED_KEY.into(), seed);
+        }
+        self
+    }
+
+    /// Adds these entries, or replaces those with the same path.
+    fn insert_entries(&mut self, entries: Vec<(ObjectPath, Arc<Entry>)>) {
+        for (path, entry) in entries {
+            self.insert(path, entry);
+        }
+    }
+
+    fn insert(&mut self, path: ObjectPath, entry: Arc<Entry>) {
+        if path.parent().is_none() {
+            let next = self.next_orders.entry(path.family()).or_default();
+            *next = entry.order.saturating_add(1).max(*next);
+        }
+        self.entries.insert(path, entry);
+    }
+
+    /// Returns the position number for a new last member of a family.
+    fn next_order(&self, family: &Family) -> u32 {
+        self.next_orders.get(family).copied().unwrap_or_else(|| {
+            let orders = self.entries_of(family).map(|(_, entry)| entry.order);
+            orders.max().map_or(0, |last| last.saturating_add(1))
+        })
+    }
+
+    fn entries_of<'d>(
+        &'d self,
+        family: &Family,
+    ) -> impl Iterator<Item = (&'d ObjectPath, &'d Entry)> {
+        let family = family.clone();
+        let start = family.member("");
+        self.entries
+            .range(start..)
+            .take_while(move |(path, _)| path.family() == family)
+            .map(|(path, entry)| (path, &**entry))
+    }
+}
+
+impl Entry {
+    fn empty() -> Entry {
+        Entry {
+            order: 0,
+            value: Section::new(),
+        }
+    }
+
+    /// Returns the record for a store. Keys are sorted, so equal entries have equal records.
+    fn record(&self) -> Vec<u8> {
+        let record = serde_json::json!({"order": self.order, "value": self.value});
+        record.to_string().into_bytes()
+    }
+
+    fn hash(&self, path: &ObjectPath) -> u64 {
+        xxh3_64_with_seed(&self.record(), xxh3_64(path.to_string().as_bytes()))
+    }
+
+    fn read(record: &[u8]) -> Option<Entry> {
+        let mut record: Section = serde_json::from_slice(record).ok()?;
+        let order = u32::try_from(record.get("order")?.as_u64()?).ok()?;
+        match record.remove("value")? {
+            Value::Object(value) => Some(Entry { order, value }),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the key under which a section lists the objects in it, and the family of those objects.
+fn parts_of(path: &ObjectPath) -> Option<(&'static str, Family)> {
+    match path {
+        ObjectPath::Group(name) => Some(("backend", Family::Backends(Arc::clone(name)))),
+        ObjectPath::Site(name) => Some(("route", Family::Routes(Arc::clone(name)))),
+        ObjectPath::Backend { .. }
+        | ObjectPath::Certificate(_)
+        | ObjectPath::Listener(_)
+        | ObjectPath::Route { .. }
+        | ObjectPath::Settings
+        | ObjectPath::Shard(_) => None,
+    }
+}

@@ -1,0 +1,427 @@
+//! Secrets of a configuration: hidden in output, sealed (encrypted) in a store.
+//!
+//! In output, every secret is replaced by the text [`HIDDEN`], which is not allowed as a secret. An
+//! object that is written back with this text keeps its secret, so that an export can be edited and
+//! applied; if it has no secret to keep, `config` rejects the text.
+//!
+//! In a store, secrets are sealed with keys that all nodes of a cluster have. A sealed secret can
+//! be opened only at its own place in the document. Without such keys, secrets are stored as plain
+//! text.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
+use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use serde_json::Value;
+use weir_config::{HIDDEN, credential, is_secret};
+
+use super::{Document, Entry, ObjectPath, Section, stored_maps};
+
+/// Prefix of a sealed secret, followed by base64 of nonce and ciphertext.
+const SEALED: &str = "sealed:1:";
+
+const NONCE_BYTES: usize = 24;
+
+/// The keys that seal secrets for a store and open them; without keys, secrets stay as they are.
+#[derive(Clone, Default)]
+pub struct Vault {
+    /// The first cipher seals, all of them open.
+    ciphers: Vec<XChaCha20Poly1305>,
+}
+
+/// The error for a sealed secret that none of the node's keys can decrypt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NotOpened {
+    /// The path of the object, followed by the keys that lead to the secret in it.
+    place: String,
+}
+
+impl std::fmt::Display for NotOpened {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let place = &self.place;
+        write!(
+            f,
+            "{place} is encrypted with a key that is not in cluster.key_file"
+        )
+    }
+}
+
+impl std::error::Error for NotOpened {}
+
+impl Vault {
+    #[must_use]
+    pub fn new(keys: &[[u8; 32]]) -> Vault {
+        let ciphers = keys.iter().map(|key| XChaCha20Poly1305::new(key.into()));
+        Vault {
+            ciphers: ciphers.collect(),
+        }
+    }
+
+    fn seal(&self, place: &str, text: &str, nonce: [u8; NONCE_BYTES]) -> Option<String> {
+        let sealed = self
+            .ciphers
+            .first()?
+            .encrypt(
+                &XNonce::from(nonce),
+                Payload {
+                    msg: text.as_bytes(),
+                    aad: place.as_bytes(),
+                },
+            )
+            .expect("a secret is shorter than the cipher's limit");
+        let whole = [&nonce[..], &sealed].concat();
+        Some(format!("{SEALED}{}", STANDARD.encode(whole)))
+    }
+
+    fn open(&self, place: &str, text: &str) -> Option<String> {
+        let whole = STANDARD.decode(text.strip_prefix(SEALED)?).ok()?;
+        let (nonce, sealed) = whole.split_first_chunk::<NONCE_BYTES>()?;
+        let opened = self.ciphers.iter().find_map(|cipher| {
+            let payload = Payload {
+                msg: sealed,
+                aad: place.as_bytes(),
+            };
+            cipher.decrypt(&XNonce::from(*nonce), payload).ok()
+        });
+        String::from_utf8(opened?).ok()
+    }
+}
+
+/// Keys whose values are headers, which may hold credentials.
+const HEADER_KEYS: [&str; 3] = ["add_header", "header", "set_header"];
+
+impl Document {
+    /// Returns the document with every secret hidden.
+    #[must_use]
+    pub fn without_secrets(&self) -> Document {
+        self.with_each_secret(|_, _| Some(HIDDEN.to_owned()))
+    }
+
+    /// Returns the same writes as [`Document::records_since`], with secrets sealed. `nonce` must
+    /// return a new value each time.
+    #[must_use]
+    pub fn sealed_records_since(
+        &self,
+        before: &Document,
+        vault: &Vault,
+        mut nonce: impl FnMut() -> [u8; NONCE_BYTES],
+    ) -> Vec<(String, Option<Vec<u8>>)> {
+        let writes = self.differences_from(before).flat_map(|(path, old, now)| {
+            let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
+            let sealed = now.and_then(|entry| entry.with_secrets(path, seal));
+            let now = sealed.as_ref().or(now.map(|it| &**it));
+            stored_maps::writes(path, old.map(|it| &**it), now)
+        });
+        writes.chain(self.applied_since(before)).collect()
+    }
+
+    /// Returns the document with its sealed secrets opened.
+    ///
+    /// # Errors
+    /// If a sealed secret cannot be opened with any key.
+    pub fn opened(self, vault: &Vault) -> Result<Document, NotOpened> {
+        self.opened_since(&Document::default(), vault)
+    }
+
+    /// Does the same as [`Document::opened`] for the objects that differ from `before`.
+    ///
+    /// # Errors
+    /// As for [`Document::opened`].
+    pub fn opened_since(mut self, before: &Document, vault: &Vault) -> Result<Document, NotOpened> {
+        let mut closed = None;
+        let open = &mut |place: &str, text: &str| {
+            let is_sealed = text.starts_with(SEALED);
+            let opened = is_sealed.then(|| vault.open(place, text)).flatten();
+            if is_sealed && opened.is_none() {
+                closed.get_or_insert_with(|| place.to_owned());
+            }
+            opened
+        };
+        let opened = self.differences_from(before).filter_map(|(path, _, now)| {
+            Some((path.clone(), Arc::new(now?.with_secrets(path, open)?)))
+        });
+        self.insert_entries(opened.collect());
+        match closed {
+            Some(place) => Err(NotOpened { place }),
+            None => Ok(self),
+        }
+    }
+
+    /// Returns the document with hidden secrets replaced by those of `before`.
+    pub(super) fn with_secrets_of(mut self, before: &Document) -> Document {
+        let mut found = Vec::new();
+        for (path, old, now) in self.differences_from(before) {
+            let (Some(old), Some(now)) = (old, now) else {
+                continue;
+            };
+            let reveal = &mut |place: &str, text: &str| {
+                let inside = place.strip_prefix(&*path.to_string())?;
+                (text == HIDDEN)
+                    .then(|| text_at(&old.value, inside))
+                    .flatten()
+            };
+            if let Some(entry) = now.with_secrets(path, reveal) {
+                found.push((path.clone(), Arc::new(entry)));
+            }
+        }
+        self.insert_entries(found);
+        self
+    }
+
+    fn with_each_secret(&self, mut change: impl FnMut(&str, &str) -> Option<String>) -> Document {
+        let mut document = self.clone();
+        let changed = self.entries.iter().filter_map(|(path, entry)| {
+            let entry = entry.with_secrets(path, &mut change)?;
+            Some((path.clone(), Arc::new(entry)))
+        });
+        document.insert_entries(changed.collect());
+        document
+    }
+}
+
+impl Entry {
+    /// Returns the entry with its secrets changed, or `None` if nothing changes.
+    fn with_secrets(
+        &self,
+        path: &ObjectPath,
+        change: &mut dyn FnMut(&str, &str) -> Option<String>,
+    ) -> Option<Entry> {
+        let has_some = self
+            .value
+            .iter()
+            .any(|(key, value)| value.is_object() || is_secret(key));
+        let changed = has_some.then(|| changed(&self.value, &path.to_string(), change));
+        Some(Entry {
+            order: self.order,
+            value: changed.flatten()?,
+        })
+    }
+}
+
+/// Returns a section of a process or an object with every secret hidden.
+#[must_use]
+pub fn without_secrets(section: &Section) -> Section {
+    let hidden = changed(section, "", &mut |_, _| Some(HIDDEN.to_owned()));
+    hidden.unwrap_or_else(|| section.clone())
+}
+
+/// Returns the value of this key with its secrets hidden, or `None` if it has no secrets.
+pub(super) fn hidden(key: &str, value: &Value) -> Option<Value> {
+    match value {
+        Value::String(_) if is_secret(key) => Some(HIDDEN.into()),
+        Value::Object(section) => {
+            changed(section, "", &mut |_, _| Some(HIDDEN.to_owned())).map(Value::Object)
+        }
+        _ => None,
+    }
+}
+
+/// Returns a section with its secrets changed, or `None` if nothing changes. `change` gets the
+/// place and the text of each secret. The place is the path of the object, followed by the keys
+/// that lead to the secret in it.
+fn changed(
+    section: &Section,
+    place: &str,
+    change: &mut dyn FnMut(&str, &str) -> Option<String>,
+) -> Option<Section> {
+    let mut result = None;
+    for (key, value) in section {
+        let new = match value {
+            Value::String(text) if is_secret(key) => {
+                change(&format!("{place}/{key}"), text).map(Value::String)
+            }
+            Value::Object(inner) => {
+                changed(inner, &format!("{place}/{key}"), change).map(Value::Object)
+            }
+            _ if HEADER_KEYS.contains(&&**key) => {
+                changed_headers(value, &format!("{place}/{key}"), change)
+            }
+            Value::Array(tables) => changed_tables(tables, &format!("{place}/{key}"), change),
+            _ => None,
+        };
+        if let Some(new) = new {
+            let result = result.get_or_insert_with(|| section.clone());
+            result.insert(key.clone(), new);
+        }
+    }
+    result
+}
+
+/// Does the same as `changed` for a list of sections. The place of a section ends with its
+/// position.
+fn changed_tables(
+    tables: &[Value],
+    place: &str,
+    change: &mut dyn FnMut(&str, &str) -> Option<String>,
+) -> Option<Value> {
+    let mut result = None;
+    for (number, table) in tables.iter().enumerate() {
+        let inner = table.as_object();
+        if let Some(new) = inner.and_then(|it| changed(it, &format!("{place}/{number}"), change)) {
+            result.get_or_insert_with(|| tables.to_vec())[number] = Value::Object(new);
+        }
+    }
+    result.map(Value::Array)
+}
+
+/// Does the same as `changed` for a header or a list of headers. The place of a credential ends
+/// with the name of its header and the number of earlier credentials with that name.
+fn changed_headers(
+    headers: &Value,
+    place: &str,
+    change: &mut dyn FnMut(&str, &str) -> Option<String>,
+) -> Option<Value> {
+    let mut names = Vec::new();
+    let mut change_line = |line: &Value| {
+        let (name, secret) = credential(line.as_str()?)?;
+        let number = names.iter().filter(|before| *before == name).count();
+        names.push(name.to_owned());
+        let new = change(&format!("{place}/{name}/{number}"), secret)?;
+        Some(Value::String(format!("{name}: {new}")))
+    };
+    let Value::Array(lines) = headers else {
+        return change_line(headers);
+    };
+    let changed: Vec<_> = lines.iter().map(&mut change_line).collect();
+    let has_changed = changed.iter().any(Option::is_some);
+    let lines = changed
+        .into_iter()
+        .zip(lines)
+        .map(|(new, line)| new.unwrap_or_else(|| line.clone()));
+    has_changed.then(|| lines.collect())
+}
+
+/// Returns the secret at a place such as `/sticky/secret` in a section.
+fn text_at(section: &Section, place: &str) -> Option<String> {
+    let mut found = None;
+    changed(section, "", &mut |at, text| {
+        if at == place {
+            found = Some(text.to_owned());
+        }
+        None
+    });
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Operation, split, to_toml, validate};
+    use super::*;
+
+    const SECRET: &str = "a-secret-of-the-group";
+
+    const FILE: &str = "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"web\"\n\
+        address = \"127.0.0.1:1\"\n\
+                        [[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:9\"]\n\
+                        [group.sticky]\ncookie = \"weir\"\nsecret = \"a-secret-of-the-group\"\n";
+
+    fn document() -> Document {
+        split(FILE).unwrap().document
+    }
+
+    fn stored(records: &[(String, Option<Vec<u8>>)]) -> Document {
+        let records = records.iter();
+        let records = records.filter_map(|(key, record)| Some((&**key, record.as_deref()?)));
+        Document::from_records(records).unwrap()
+    }
+
+    #[test]
+    fn what_is_shown_has_no_secret_and_what_is_written_back_keeps_it() {
+        let document = document();
+        let shown = to_toml(&Section::new(), &document.without_secrets());
+        assert!(!shown.contains(SECRET) && shown.contains(HIDDEN), "{shown}");
+        let path: ObjectPath = "groups/app".parse().unwrap();
+        let whole = serde_json::to_value(document.whole(&path)).unwrap();
+        assert_eq!(whole["sticky"]["secret"], HIDDEN);
+        let Value::Object(mut value) = whole else {
+            panic!("an object");
+        };
+        value.insert("retries".into(), 7.into());
+        let (place, path) = (None, path.clone());
+        let back = document
+            .apply(&[Operation::Put { path, value, place }])
+            .unwrap();
+        assert!(to_toml(&Section::new(), &back).contains(SECRET));
+    }
+
+    #[test]
+    fn secrets_in_a_dialogue_are_hidden_and_sealed() {
+        let file = format!(
+            "{FILE}[group.check]\ndialogue = [{{ send = \"AUTH \", secret = \"password\" }}, \
+             {{ send = \"\\r\\n\", expect = \"OK\" }}]\n"
+        );
+        let document = split(&file).unwrap().document;
+        let shown = to_toml(&Section::new(), &document.without_secrets());
+        assert!(
+            shown.contains("AUTH ") && !shown.contains("password"),
+            "{shown}"
+        );
+        let vault = Vault::new(&[[7; 32]]);
+        let records = document.sealed_records_since(&Document::default(), &vault, || [1; 24]);
+        let sealed = stored(&records);
+        assert!(!to_toml(&Section::new(), &sealed).contains("password"));
+        assert!(sealed.opened(&vault).unwrap() == document);
+    }
+
+    #[test]
+    fn credentials_in_header_rules_are_secrets() {
+        let file = format!(
+            "{FILE}[group.request]\nset_header = [\"X-A: shown\", \"Authorization: Bearer one\"]\n\
+             add_header = [\"X-Api-Key: two\", \"X-Api-Key: three\"]\n"
+        );
+        let document = split(&file).unwrap().document;
+        let shown = document.without_secrets();
+        let text = to_toml(&Section::new(), &shown);
+        assert!(text.contains("X-A: shown"), "{text}");
+        assert!(text.contains("Authorization: (hidden)"), "{text}");
+        for secret in ["one", "two", "three"] {
+            assert!(!text.contains(secret), "{text}");
+        }
+        assert_eq!(shown.with_secrets_of(&document), document);
+        let vault = Vault::new(&[[1; 32]]);
+        let nonce = || [7; NONCE_BYTES];
+        let records = document.sealed_records_since(&Document::default(), &vault, nonce);
+        assert!(!format!("{:?}", stored(&records)).contains("Bearer"));
+        assert_eq!(stored(&records).opened(&vault), Ok(document));
+    }
+
+    #[test]
+    fn a_hidden_secret_that_stands_for_none_is_refused() {
+        let shown = document().without_secrets();
+        let empty = Document::default().with_secrets_of(&Document::default());
+        let mistakes = validate(&Section::new(), &shown.with_secrets_of(&empty)).unwrap_err();
+        assert!(mistakes[0].problem.contains("is hidden"), "{mistakes:?}");
+    }
+
+    #[test]
+    fn a_store_has_secrets_sealed_for_their_place() {
+        let document = document();
+        let (old, new) = (Vault::new(&[[1; 32]]), Vault::new(&[[2; 32], [1; 32]]));
+        let nonce = || [7; NONCE_BYTES];
+        let records = document.sealed_records_since(&Document::default(), &old, nonce);
+        let text = format!("{:?}", stored(&records));
+        assert!(!text.contains(SECRET), "{text}");
+        for vault in [&old, &new] {
+            assert_eq!(stored(&records).opened(vault), Ok(document.clone()));
+        }
+        for vault in [Vault::default(), Vault::new(&[[2; 32]])] {
+            let told = stored(&records).opened(&vault).unwrap_err().to_string();
+            assert!(
+                told.starts_with("groups/app/sticky/secret is encrypted"),
+                "{told}"
+            );
+        }
+        // A sealed secret cannot be opened in another group.
+        let moved = records.into_iter().map(|(key, record)| {
+            let key = key.replace("groups/app", "groups/other");
+            (key, record)
+        });
+        assert!(stored(&moved.collect::<Vec<_>>()).opened(&old).is_err());
+        // Without keys, secrets are stored as plain text.
+        let plain = document.sealed_records_since(&Document::default(), &Vault::default(), nonce);
+        assert_eq!(plain, document.records_since(&Document::default()));
+        assert_eq!(stored(&plain).opened(&old), Ok(document));
+    }
+}

@@ -1,0 +1,371 @@
+//! Tests that a change is validated with the same result as the whole document, that all objects
+//! which it does not touch are shared, and that its cost does not depend on their number.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use serde_json::{Value, json};
+use weir_config::Config;
+
+use super::{delete, patch, put, section};
+use crate::{Operation, Section, split, validate, validate_change};
+
+const FILE: &str = r#"
+[[listener]]
+name = "web"
+address = "127.0.0.1:8080"
+[[listener]]
+name = "secure"
+address = "127.0.0.1:8443"
+tls = {}
+[[listener]]
+name = "db"
+protocol = "tcp"
+address = "127.0.0.1:5432"
+group = "g0"
+[[certificate]]
+name = "own"
+cert_file = "/etc/own.pem"
+[[certificate]]
+name = "other"
+cert_file = "/etc/other.pem"
+[[shard]]
+name = "by-host"
+key = { host = true }
+hash = { groups = [{ group = "g0" }, { group = "g1" }] }
+[[shard]]
+name = "by-address"
+key = { client_address = true }
+map = [{ key = "a", group = "g1" }]
+missing = { group = "g0" }
+[[site]]
+name = "s0"
+hosts = "a.example"
+shard = "by-host"
+[[group]]
+name = "g0"
+backends = ["127.0.0.1:9001", "127.0.0.1:9002"]
+[[group]]
+name = "g1"
+backends = ["127.0.0.1:9001"]
+"#;
+
+/// A key with one of a few values, valid and invalid ones, or without any.
+fn key(name: &'static str, values: Value) -> impl Strategy<Value = Section> {
+    let Value::Array(values) = values else {
+        panic!("{values} is no list");
+    };
+    let values = values.into_iter().map(|value| match value {
+        Value::Null => Section::new(),
+        value => Section::from_iter([(name.to_owned(), value)]),
+    });
+    select(values.collect::<Vec<_>>())
+}
+
+fn joined(sections: impl IntoIterator<Item = Section>) -> Value {
+    Value::Object(sections.into_iter().flatten().collect())
+}
+
+fn action() -> impl Strategy<Value = Section> {
+    select(vec![
+        json!({"group": "g0"}),
+        json!({"group": "g1"}),
+        json!({"group": "g2"}),
+        json!({"group": "g3"}),
+        json!({"shard": "by-host"}),
+        json!({"shard": "by-address"}),
+        json!({"return": {"status": 404}}),
+        json!({}),
+    ])
+    .prop_map(section)
+}
+
+/// Rarely a rate limit, in a zone whose other limits may have another rate.
+fn rate_limit() -> impl Strategy<Value = Section> {
+    let limits = [5, 6].map(|requests| json!({"zone": "z", "requests": requests}));
+    let values = std::iter::repeat_n(Value::Null, 12).chain(limits);
+    key("rate_limit", values.collect())
+}
+
+fn route() -> impl Strategy<Value = Value> {
+    let keys = (
+        action(),
+        key("path_prefix", json!(["/a/", "/a/b/", "/", null])),
+        key("path_regex", json!([null, null, null, "^/x", "("])),
+        key("require", json!([null, null, null, null, null, "gpu"])),
+        key("sni", json!([null, null, null, null, "a.example"])),
+        rate_limit(),
+    );
+    keys.prop_map(|(a, b, c, d, e, f)| joined([a, b, c, d, e, f]))
+}
+
+fn site() -> impl Strategy<Value = Value> {
+    let hosts = json!([
+        "a.example",
+        "b.example",
+        ["b.example", "c.example"],
+        "d.example",
+        "e.example",
+        "f.example",
+        "*.a.example",
+        null
+    ]);
+    let listeners = json!([
+        null,
+        null,
+        null,
+        null,
+        null,
+        "web",
+        "web",
+        "secure",
+        "secure",
+        "db",
+        ["web", "db"],
+        "none"
+    ]);
+    let keys = (
+        action(),
+        key("hosts", hosts),
+        key("listeners", listeners),
+        key(
+            "certificate",
+            json!([null, null, null, null, "own", "own", "other", "none", false]),
+        ),
+        key("tls", json!([null, null, null, null, null, "passthrough"])),
+        key(
+            "timeouts",
+            json!([null, null, null, null, null, {"body": "9s"}, {"idle": "9s"}]),
+        ),
+        key(
+            "mirror",
+            json!([null, null, null, null, null, false, {"group": "g2"}, {"group": "g3"}]),
+        ),
+        prop::collection::vec(route(), 0..3),
+    );
+    keys.prop_map(|(a, b, c, d, e, f, g, routes)| {
+        let routes = Section::from_iter([("route".to_owned(), routes.into())]);
+        joined([a, b, c, d, e, f, g, routes])
+    })
+}
+
+fn backend() -> impl Strategy<Value = Value> {
+    let addresses = json!([
+        "127.0.0.1:9001",
+        "127.0.0.1:9002",
+        "127.0.0.1:9003",
+        "127.0.0.1:9901"
+    ]);
+    let keys = (
+        key("address", addresses),
+        key("weight", json!([null, 0, 5, 60_000, 70_000])),
+        key("state", json!([null, null, "maint", "drain"])),
+        key("labels", json!([null, null, null, ["gpu"]])),
+    );
+    keys.prop_map(|(a, b, c, d)| joined([a, b, c, d]))
+}
+
+fn group() -> impl Strategy<Value = Value> {
+    let keys = (
+        key(
+            "policy",
+            json!([null, "maglev", "ring_hash", "adaptive", "none"]),
+        ),
+        key("retries", json!([null, 1, 99])),
+        prop::collection::vec(backend(), 0..4),
+    );
+    keys.prop_map(|(a, b, backends)| {
+        joined([
+            a,
+            b,
+            Section::from_iter([("backend".to_owned(), backends.into())]),
+        ])
+    })
+}
+
+fn shard() -> impl Strategy<Value = Value> {
+    select(vec![
+        json!({"map": [{"key": "b", "group": "g1"}]}),
+        json!({"map": [{"key": "b", "group": "g2"}]}),
+        json!({"map": [{"key": "b", "shard": "by-host"}]}),
+        json!({"require": ["gpu"]}),
+        json!({"require": null}),
+        json!({"key": {"client_address": true}}),
+        json!({"key": {"sni": true}}),
+        json!({"handover": "10m"}),
+    ])
+}
+
+fn certificate() -> impl Strategy<Value = Value> {
+    select(vec![
+        json!({"cert_file": "/etc/new.pem"}),
+        json!({"names": ["a.example"]}),
+        json!({"names": ["a.example"], "automatic": true}),
+        json!({"names": ["*.example"]}),
+        json!({"key_file": "/etc/new.key"}),
+    ])
+}
+
+fn operation() -> impl Strategy<Value = Operation> {
+    let at = |kind: &'static str, count: usize| {
+        (0..count).prop_map(move |number| format!("{kind}{number}"))
+    };
+    let backends = || {
+        let id = select(vec!["127.0.0.1:9001", "127.0.0.1:9002", "b"]);
+        (at("groups/g", 4), id).prop_map(|(group, id)| format!("{group}/backends/{id}"))
+    };
+    let routes = || {
+        let name = select(vec!["route-1", "route-2", "r"]);
+        (at("sites/s", 5), name).prop_map(|(site, name)| format!("{site}/routes/{name}"))
+    };
+    let removed = prop_oneof![at("sites/s", 5), at("groups/g", 4), backends(), routes()];
+    let settings = json!([{"overload": {"requests_max": 9}}, {"site_defaults": {}}]);
+    let defaults = select(vec![
+        json!({}),
+        json!({"deny": "10.0.0.1"}),
+        json!({"route": []}),
+    ]);
+    let defaults_route = json!({"path_prefix": "/", "return": {"status": 503}});
+    prop_oneof![
+        4 => (at("sites/s", 5), site()).prop_map(|(at, value)| put(&at, value)),
+        2 => (at("sites/s", 5), site()).prop_map(|(at, value)| patch(&at, value)),
+        2 => (routes(), route()).prop_map(|(at, value)| put(&at, value)),
+        2 => (at("groups/g", 4), group()).prop_map(|(at, value)| put(&at, value)),
+        4 => (backends(), backend()).prop_map(|(at, value)| put(&at, value)),
+        4 => (backends(), backend()).prop_map(|(at, value)| patch(&at, value)),
+        1 => shard().prop_map(|value| patch("shards/by-address", value)),
+        1 => shard().prop_map(|value| patch("shards/by-host", value)),
+        1 => certificate().prop_map(|value| put("certificates/own", value)),
+        1 => certificate().prop_map(|value| put("certificates/new", value)),
+        1 => Just(delete("certificates/new")),
+        3 => removed.prop_map(|at| delete(&at)),
+        1 => key("overload", settings).prop_map(|value| patch("settings", joined([value]))),
+        1 => defaults.prop_map(|value| patch("sites/site_defaults", value)),
+        1 => Just(put("sites/site_defaults/routes/all", defaults_route)),
+    ]
+}
+
+fn warnings(config: &Config) -> BTreeSet<String> {
+    config.warnings.iter().map(ToString::to_string).collect()
+}
+
+proptest! {
+    #[test]
+    fn changes_are_validated_like_the_whole_document(
+        changes in prop::collection::vec(prop::collection::vec(operation(), 1..3), 1..40),
+    ) {
+        let process = section(json!({"admin": {"address": "127.0.0.1:9901"}}));
+        let mut document = split(FILE).unwrap().document;
+        let mut config = validate(&process, &document).unwrap();
+        for ops in changes {
+            let Ok(next) = document.changed(&ops, Duration::ZERO) else {
+                continue;
+            };
+            let expected = validate(&process, &next);
+            let found = validate_change(&process, (&document, &config), &next);
+            prop_assert_eq!(&found, &expected, "{:?}", ops);
+            if let (Ok(found), Ok(expected)) = (found, expected) {
+                prop_assert_eq!(warnings(&found), warnings(&expected), "{:?}", ops);
+                (document, config) = (next, found);
+            }
+        }
+    }
+}
+
+/// Returns the names of the sites and groups that `after` does not share with `before`.
+fn read_again<'c>(before: &Config, after: &'c Config) -> Vec<&'c str> {
+    let is_new_site = |site: &&Arc<_>| !before.sites.iter().any(|it| Arc::ptr_eq(it, site));
+    let is_new_group = |group: &&Arc<_>| !before.groups.iter().any(|it| Arc::ptr_eq(it, group));
+    let sites = after.sites.iter().filter(is_new_site);
+    let groups = after.groups.iter().filter(is_new_group);
+    let sites = sites.map(|site| &*site.name);
+    sites.chain(groups.map(|group| &*group.name)).collect()
+}
+
+#[test]
+fn changes_of_sites_and_groups_read_nothing_else() {
+    let process = Section::new();
+    let mut document = split(FILE).unwrap().document;
+    let mut config = validate(&process, &document).unwrap();
+    let new_site = json!({"hosts": "new.example", "group": "g1"});
+    let backend = json!({"address": "127.0.0.1:9003"});
+    for (op, expected) in [
+        (put("sites/new", new_site), vec!["new"]),
+        (
+            put("sites/new/routes/r", json!({"path": "/r", "group": "g0"})),
+            vec!["new"],
+        ),
+        (
+            patch("sites/new", json!({"hosts": "other.example"})),
+            vec!["new"],
+        ),
+        (delete("sites/new/routes/r"), vec!["new"]),
+        (delete("sites/new"), vec![]),
+        (put("groups/g0/backends/b", backend), vec!["g0"]),
+        (
+            patch("groups/g0/backends/b", json!({"weight": 5})),
+            vec!["g0"],
+        ),
+        (delete("groups/g0/backends/b"), vec!["g0"]),
+        (patch("groups/g0", json!({"policy": "maglev"})), vec!["g0"]),
+        (
+            put("groups/new", json!({"backends": "127.0.0.1:9001"})),
+            vec!["new"],
+        ),
+        (
+            put(
+                "sites/newer",
+                json!({"hosts": "new.example", "group": "new"}),
+            ),
+            vec!["newer"],
+        ),
+        (patch("sites/newer", json!({"group": "g1"})), vec!["newer"]),
+        (delete("groups/new"), vec![]),
+        (
+            patch(
+                "settings",
+                json!({"tls": {"certificate_directory": "/etc/certs"}}),
+            ),
+            vec![],
+        ),
+    ] {
+        let next = document
+            .changed(std::slice::from_ref(&op), Duration::ZERO)
+            .unwrap();
+        let after = validate_change(&process, (&document, &config), &next).unwrap();
+        assert_eq!(read_again(&config, &after), expected, "{op:?}");
+        (document, config) = (next, after);
+    }
+}
+
+#[test]
+fn change_among_many_sites_takes_a_small_part_of_the_time_to_validate_all() {
+    let process = Section::new();
+    let mut file = FILE.to_owned();
+    for number in 0..5000 {
+        file += &format!(
+            "[[site]]\nhosts = \"h{number}.example\"\ngroup = \"h{number}\"\n\
+             [[group]]\nname = \"h{number}\"\nbackends = [\"127.0.0.1:9001\"]\n"
+        );
+    }
+    let document = split(&file).unwrap().document;
+    let start = Instant::now();
+    let config = validate(&process, &document).unwrap();
+    let all = start.elapsed();
+    let ops = [
+        put("sites/new", json!({"hosts": "new.example", "group": "g1"})),
+        put("groups/h7/backends/b", json!({"address": "127.0.0.1:9003"})),
+    ];
+    let times = (0..50).map(|_| {
+        let start = Instant::now();
+        let next = document.changed(&ops, Duration::ZERO).unwrap();
+        assert_eq!(next.records_since(&document).len(), 2);
+        let _config = validate_change(&process, (&document, &config), &next).unwrap();
+        start.elapsed()
+    });
+    let one = times.min().unwrap();
+    assert!(one < all / 20, "{one:?} for a change, {all:?} for all");
+}

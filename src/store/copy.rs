@@ -1,0 +1,152 @@
+//! A node's local copy of a remote store, from which it starts while that store is unavailable.
+//!
+//! The copy is an embedded store, so it can be exported like one. It is open only while it is read
+//! or written, so that the next process of the node can open it.
+
+use std::path::Path;
+
+use super::embedded::CopyOrigin;
+use super::{Content, Embedded, StoreError};
+
+/// The content of a local copy.
+#[derive(Debug)]
+pub(super) struct Copied {
+    pub(super) origin: CopyOrigin,
+    /// The newest content of the remote store.
+    pub(super) content: Content,
+    /// The last state of the store that the node has served.
+    pub(super) served: Option<Content>,
+}
+
+/// Reads the copy in a file, if the file exists. Blocks.
+///
+/// # Errors
+/// If the file exists, but cannot be read or is not a copy.
+pub(super) fn read(path: &Path) -> Result<Option<Copied>, StoreError> {
+    if !path.exists() {
+        return Ok(None);
+    }
+    read_existing(path)
+        .map_err(|error| StoreError::Failed(format!("the copy {}: {error}", path.display())))
+}
+
+fn read_existing(path: &Path) -> Result<Option<Copied>, StoreError> {
+    let embedded = Embedded::open(path)?;
+    let content = embedded.read_all()?;
+    match embedded.origin()? {
+        Some(origin) => Ok(Some(Copied {
+            origin,
+            served: embedded.served(&content)?,
+            content,
+        })),
+        None if content.records.is_empty() => Ok(None),
+        None => Err(StoreError::Failed(
+            "this is an independent store, not a copy; use another file".to_owned(),
+        )),
+    }
+}
+
+/// Writes the copy. `written` is the state that this process has copied last. Blocks.
+///
+/// # Errors
+/// If the file cannot be opened or written.
+pub(super) fn write(
+    path: &Path,
+    origin: CopyOrigin,
+    content: &Content,
+    served: Option<&Content>,
+    written: Option<&Content>,
+) -> Result<(), StoreError> {
+    Embedded::open(path)?.replace_all(origin, content, served, written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Revision, Store as _};
+
+    #[tokio::test]
+    async fn a_copy_is_replaced_whole_but_not_by_an_older_state_of_its_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("copy.redb");
+        assert!(read(&path).unwrap().is_none());
+        // Only at the second write is the first state still in the file.
+        let (mut first, mut newest, mut served) = (None, None, None);
+        for (store, revision, keys) in [
+            (7, 5, &["a", "b"][..]),
+            (7, 9, &["b", "c"]),
+            (7, 8, &["a"]),
+            (6, 3, &[]),
+        ] {
+            let records = keys
+                .iter()
+                .map(|key| ((*key).to_owned(), vec![revision as u8]));
+            let content = Content {
+                revision: Revision(revision),
+                records: records.collect(),
+            };
+            let origin = CopyOrigin {
+                store,
+                verified_unix_millis: 100 + revision,
+            };
+            let before = newest.clone().map(|(_, content)| content);
+            write(&path, origin, &content, before.as_ref(), first.as_ref()).unwrap();
+            first.get_or_insert_with(|| content.clone());
+            if revision != 8 {
+                newest = Some((origin, content));
+                served = before;
+            }
+            let copied = read(&path).unwrap().unwrap();
+            let read = (copied.origin, copied.content);
+            assert_eq!(
+                (Some(read), copied.served),
+                (newest.clone(), served.clone())
+            );
+        }
+    }
+
+    #[test]
+    fn a_copy_that_another_process_has_open_for_a_moment_is_read_and_written() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("copy.redb");
+        let content = Content {
+            revision: Revision(1),
+            ..Content::default()
+        };
+        let origin = CopyOrigin {
+            store: 7,
+            verified_unix_millis: 1,
+        };
+        write(&path, origin, &content, None, None).unwrap();
+        std::thread::scope(|scope| {
+            for _ in 0..2 {
+                let open = Embedded::open(&path).unwrap();
+                scope.spawn(move || {
+                    std::thread::sleep(std::time::Duration::from_millis(50));
+                    drop(open);
+                });
+                assert!(read(&path).unwrap().is_some());
+            }
+            let open = Embedded::open(&path).unwrap();
+            scope.spawn(move || {
+                std::thread::sleep(std::time::Duration::from_millis(50));
+                drop(open);
+            });
+            write(&path, origin, &content, None, None).unwrap();
+        });
+    }
+
+    #[tokio::test]
+    async fn a_store_of_its_own_is_no_copy_and_is_left_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("store.redb");
+        let own = Embedded::open(&path).unwrap();
+        let writes = vec![("a".to_owned(), Some(b"1".to_vec()))];
+        own.commit(Revision(0), writes).await.unwrap();
+        let before = own.load().await.unwrap();
+        drop(own);
+        let told = read(&path).unwrap_err().to_string();
+        assert!(told.contains("not a copy"), "{told}");
+        assert_eq!(Embedded::open(&path).unwrap().read_all(), Ok(before));
+    }
+}

@@ -1,0 +1,330 @@
+//! The store of a single node: one file, in the format of redb.
+//!
+//! redb keeps two copies of the root and switches between them by one checksummed write after
+//! everything else is on the disk, so a kill leaves the old state or the new one. Commits wait for
+//! the disk (`Durability::Immediate`), on a blocking thread. Only one process can have the file
+//! open, and only its owner can read it, because a configuration may contain secrets.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use redb::backends::FileBackend;
+use redb::{
+    Database, DatabaseError, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase,
+    ReadableTable, TableDefinition,
+};
+use rustix::fs::OFlags;
+use weir_runtime::files::open_own;
+
+use super::{Content, Revision, Store, StoreError, StoreFuture, Write, other_format};
+
+/// The store that an embedded store is a copy of.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct CopyOrigin {
+    /// The id of the remote store.
+    pub(super) store: u64,
+    /// Time when the copy was last verified to be up to date, in milliseconds since 1970.
+    pub(super) verified_unix_millis: u64,
+}
+
+/// The format of the file.
+const FORMAT: u32 = 2;
+
+/// Records by key.
+const OBJECTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("objects");
+
+/// In a copy of a remote store: the writes that turn the copied records into the last state that
+/// this node served. `None` removes a record.
+const SERVED: TableDefinition<'_, &str, Option<&[u8]>> = TableDefinition::new("served");
+
+/// Numbers about the store itself.
+const NUMBERS: TableDefinition<'_, &str, u64> = TableDefinition::new("numbers");
+
+/// Key of the revision.
+const REVISION: &str = "revision";
+
+/// Key of the version of this layout.
+const LAYOUT: &str = "layout";
+
+/// Key of the id of the store that this is a copy of.
+const ORIGIN: &str = "origin";
+
+/// Key of the time when the copy was last verified to be up to date, in ms since 1970.
+const VERIFIED: &str = "verified";
+/// Key of the revision of the last served state.
+const SERVED_REVISION: &str = "served";
+
+/// Maximum time to wait for a file that another process has open. A process opens the copy of a
+/// remote store only to read or write it.
+const FREE_WITHIN: Duration = Duration::from_millis(800);
+
+/// Interval between two attempts to open the file.
+const TRY_EVERY: Duration = Duration::from_millis(2);
+
+/// A store in a file.
+#[derive(Clone)]
+pub struct Embedded {
+    database: Arc<Database>,
+}
+
+impl Embedded {
+    /// Opens the store in a file, which is created if it does not exist. Blocks.
+    ///
+    /// # Errors
+    /// If the file cannot be opened or created, is not a store, or another process keeps it open.
+    pub fn open(path: &Path) -> Result<Embedded, StoreError> {
+        let deadline = Instant::now() + FREE_WITHIN;
+        loop {
+            match Embedded::try_open(path) {
+                Err(StoreError::Busy) if Instant::now() < deadline => sleep(TRY_EVERY),
+                opened => return opened,
+            }
+        }
+    }
+
+    fn try_open(path: &Path) -> Result<Embedded, StoreError> {
+        let file = open_own(path, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
+        let backend = FileBackend::new(file).map_err(not_opened)?;
+        let database = Database::builder()
+            .create_with_backend(backend)
+            .map_err(not_opened)?;
+        // A new file is durable only once its directory is synced.
+        if let Some(folder) = path.parent() {
+            let folder = if folder.as_os_str().is_empty() {
+                Path::new(".")
+            } else {
+                folder
+            };
+            File::open(folder)
+                .and_then(|folder| folder.sync_all())
+                .map_err(failed)?;
+        }
+        let store = Embedded {
+            database: Arc::new(database),
+        };
+        store.revision()?;
+        Ok(store)
+    }
+
+    /// Returns the revision; `None` if nothing was ever written.
+    fn revision(&self) -> Result<Option<Revision>, StoreError> {
+        revision(&self.database.begin_read().map_err(failed)?)
+    }
+
+    /// Reads the whole content, on this thread.
+    pub fn read_all(&self) -> Result<Content, StoreError> {
+        let reading = self.database.begin_read().map_err(failed)?;
+        let Some(revision) = revision(&reading)? else {
+            return Ok(Content::default());
+        };
+        let mut content = Content {
+            revision,
+            ..Content::default()
+        };
+        let objects = reading.open_table(OBJECTS).map_err(failed)?;
+        for record in objects.iter().map_err(failed)? {
+            let (key, record) = record.map_err(failed)?;
+            content
+                .records
+                .insert(key.value().to_owned(), record.value().to_owned());
+        }
+        Ok(content)
+    }
+
+    fn write_all(&self, expected: Revision, writes: &[Write]) -> Result<Revision, StoreError> {
+        let mut writing = self.database.begin_write().map_err(failed)?;
+        writing
+            .set_durability(Durability::Immediate)
+            .map_err(failed)?;
+        let next = {
+            let mut numbers = writing.open_table(NUMBERS).map_err(failed)?;
+            let now = Revision(
+                numbers
+                    .get(REVISION)
+                    .map_err(failed)?
+                    .map_or(0, |number| number.value()),
+            );
+            if now != expected {
+                // Dropping the transaction rolls it back.
+                return Err(StoreError::Conflict { now });
+            }
+            let next = Revision::read(now.0 + 1)?;
+            numbers.insert(LAYOUT, u64::from(FORMAT)).map_err(failed)?;
+            numbers.insert(REVISION, next.0).map_err(failed)?;
+            let mut objects = writing.open_table(OBJECTS).map_err(failed)?;
+            for (key, record) in writes {
+                match record {
+                    Some(record) => objects.insert(&**key, &**record).map_err(failed)?,
+                    None => objects.remove(&**key).map_err(failed)?,
+                };
+            }
+            Revision(now.0 + 1)
+        };
+        writing.commit().map_err(failed)?;
+        Ok(next)
+    }
+
+    /// Makes this store a copy of another, and records the last served state. A newer copy of the
+    /// same store is not overwritten, because in an upgrade both processes write the copy, and one
+    /// of them may be behind. `written` is the state that this process has copied last; if the file
+    /// still has it, the file is not read.
+    pub(super) fn replace_all(
+        &self,
+        origin: CopyOrigin,
+        content: &Content,
+        served: Option<&Content>,
+        written: Option<&Content>,
+    ) -> Result<(), StoreError> {
+        let is_same_store = self.origin()?.is_some_and(|it| it.store == origin.store);
+        let copied = self.revision()?.filter(|_| is_same_store);
+        if copied > Some(content.revision) {
+            return Ok(());
+        }
+        let before = match written.filter(|written| Some(written.revision) == copied) {
+            Some(written) => written.clone(),
+            None => self.read_all()?,
+        };
+        let mut writing = self.database.begin_write().map_err(failed)?;
+        writing
+            .set_durability(Durability::Immediate)
+            .map_err(failed)?;
+        {
+            let mut numbers = writing.open_table(NUMBERS).map_err(failed)?;
+            for (key, number) in [
+                (LAYOUT, FORMAT.into()),
+                (REVISION, content.revision.0),
+                (ORIGIN, origin.store),
+                (VERIFIED, origin.verified_unix_millis),
+                (
+                    SERVED_REVISION,
+                    served.map_or(0, |served| served.revision.0),
+                ),
+            ] {
+                numbers.insert(key, number).map_err(failed)?;
+            }
+            let mut objects = writing.open_table(OBJECTS).map_err(failed)?;
+            for (key, record) in content.writes_since(&before) {
+                match record {
+                    Some(record) => objects.insert(&*key, &*record).map_err(failed)?,
+                    None => objects.remove(&*key).map_err(failed)?,
+                };
+            }
+            let mut back = writing.open_table(SERVED).map_err(failed)?;
+            back.retain(|_, _| false).map_err(failed)?;
+            let writes = served.map(|served| served.writes_since(content));
+            for (key, record) in writes.unwrap_or_default() {
+                back.insert(&*key, record.as_deref()).map_err(failed)?;
+            }
+        }
+        writing.commit().map_err(failed)
+    }
+
+    /// Returns the last served state from a copy that holds `content`.
+    pub(super) fn served(&self, content: &Content) -> Result<Option<Content>, StoreError> {
+        let reading = self.database.begin_read().map_err(failed)?;
+        let Some(numbers) = StoreNumbers::read(&reading)? else {
+            return Ok(None);
+        };
+        let Some(revision) = numbers.get(SERVED_REVISION)?.filter(|it| *it > 0) else {
+            return Ok(None);
+        };
+        let mut served = Content {
+            revision: Revision::read(revision)?,
+            records: content.records.clone(),
+        };
+        let back = reading.open_table(SERVED).map_err(failed)?;
+        for write in back.iter().map_err(failed)? {
+            let (key, record) = write.map_err(failed)?;
+            match record.value() {
+                Some(record) => served
+                    .records
+                    .insert(key.value().to_owned(), record.to_owned()),
+                None => served.records.remove(key.value()),
+            };
+        }
+        Ok(Some(served))
+    }
+
+    /// Returns the origin if this store is a copy.
+    pub(super) fn origin(&self) -> Result<Option<CopyOrigin>, StoreError> {
+        let reading = self.database.begin_read().map_err(failed)?;
+        let Some(numbers) = StoreNumbers::read(&reading)? else {
+            return Ok(None);
+        };
+        let verified_unix_millis = numbers.get(VERIFIED)?.unwrap_or_default();
+        Ok(numbers.get(ORIGIN)?.map(|store| CopyOrigin {
+            store,
+            verified_unix_millis,
+        }))
+    }
+
+    fn on_a_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Embedded) -> Result<T, StoreError> + Send + 'static,
+    ) -> StoreFuture<T> {
+        let store = self.clone();
+        Box::pin(async move {
+            let done = tokio::task::spawn_blocking(move || work(&store)).await;
+            done.map_err(failed).and_then(|answer| answer)
+        })
+    }
+}
+
+impl Store for Embedded {
+    fn load(&self) -> StoreFuture<Content> {
+        self.on_a_thread(Embedded::read_all)
+    }
+
+    fn commit(&self, expected: Revision, writes: Vec<Write>) -> StoreFuture<Revision> {
+        self.on_a_thread(move |store| store.write_all(expected, &writes))
+    }
+}
+
+/// The numbers about a store, as of one transaction.
+struct StoreNumbers(ReadOnlyTable<&'static str, u64>);
+
+impl StoreNumbers {
+    /// Returns `None` if the store was never written.
+    fn read(reading: &ReadTransaction) -> Result<Option<StoreNumbers>, StoreError> {
+        match reading.open_table(NUMBERS) {
+            Ok(table) => Ok(Some(StoreNumbers(table))),
+            Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
+            Err(error) => Err(failed(error)),
+        }
+    }
+
+    fn get(&self, key: &str) -> Result<Option<u64>, StoreError> {
+        let number = self.0.get(key).map_err(failed)?;
+        Ok(number.map(|number| number.value()))
+    }
+}
+
+/// Returns the revision of a store, or none if it was never written.
+fn revision(reading: &ReadTransaction) -> Result<Option<Revision>, StoreError> {
+    let Some(numbers) = StoreNumbers::read(reading)? else {
+        return Ok(None);
+    };
+    match numbers.get(LAYOUT)? {
+        Some(format) if format == u64::from(FORMAT) => {
+            numbers.get(REVISION)?.map(Revision::read).transpose()
+        }
+        other => {
+            let found = other.map_or_else(|| "none".to_owned(), |format| format.to_string());
+            Err(other_format(&found, FORMAT))
+        }
+    }
+}
+
+fn not_opened(error: DatabaseError) -> StoreError {
+    match error {
+        DatabaseError::DatabaseAlreadyOpen => StoreError::Busy,
+        other => failed(other),
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> StoreError {
+    StoreError::Failed(error.to_string())
+}

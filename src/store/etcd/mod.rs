@@ -1,0 +1,582 @@
+//! The store of a cluster: etcd, which all of its nodes read and write.
+//!
+//! `layout` defines the keys, `reading` reads them, `members` chooses the member of etcd, and
+//! `head_watch` follows the changes of other nodes. A commit is one transaction that compares
+//! etcd's revision of the head: the first node wins, and the others read the new state and evaluate
+//! their changes again. If the response to a commit is lost, the same transaction is sent again. If
+//! the first one had arrived, the comparison now fails, and the token in the stored change shows
+//! that it is this node's change. So the outcome is unknown only while no member responds at all;
+//! `head_watch` learns it later.
+//!
+//! After a start or an outage, a node waits for a moment before its first commit, and without a
+//! local copy before it adopts a state: etcd may be back with an old one, and the nodes that know a
+//! newer one need time to say so (`restoring`).
+//!
+//! Each node limits the rate of its writes, but not of its reads, because etcd writes nothing to
+//! its log for a read.
+
+mod client;
+mod codec;
+mod head_watch;
+mod kept;
+mod layout;
+mod member_status;
+mod members;
+mod messages;
+mod rate_limit;
+mod reading;
+mod registration;
+mod restoring;
+mod signature;
+pub mod simulated;
+mod transaction;
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::{Notify, watch};
+use weir_config::StoreConfig;
+use weir_telemetry::stats::StoreStats;
+
+use self::kept::Kept;
+use self::layout::{
+    Base, CHANGE_BYTES, ChangeRecord, ContentParts, Head, KeyLayout, PART_BYTES, Writes,
+};
+use self::members::{EtcdError, EtcdMembers};
+use self::messages::{RangeResponse, TxnResponse};
+use self::rate_limit::RateLimit;
+use self::reading::{ReadError, SeenState};
+use self::registration::NodeRegistration;
+pub use self::signature::SigningKeys;
+use self::transaction::PreparedCommit;
+use super::copy::Copied;
+use super::{
+    Content, Following, Reachability, Registered, RegisteredNodes, Registration, Revision, Store,
+    StoreError, StoreFaults, StoreFeed, StoreFuture, Write, copy,
+};
+
+/// Maximum number of times that a commit is sent to each member while no response arrives.
+const SENDS_MAX: usize = 3;
+
+/// Time for which a node must have been able to read etcd, without finding it emptied, before it
+/// relies on its state. Meanwhile every node that follows the store marks its revision, if etcd
+/// lacks it. On a busy machine with two cores, the mark was in etcd 17 ms (at most 59 ms) after the
+/// node had noticed the loss, and 60 ms (252 ms) with 330 other writes a second. When etcd had
+/// restarted without its data, it was there 627 ms after the first response at most.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+/// Interval at which a node without a copy reads etcd meanwhile, so that it notices an outage.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// A store in etcd; clones share it.
+#[derive(Clone)]
+pub struct Etcd {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    members: EtcdMembers,
+    keys: KeyLayout,
+    signing: SigningKeys,
+    settings: StoreConfig,
+    seen: Mutex<SeenState>,
+    /// The state of the node's local copy.
+    kept: tokio::sync::Mutex<Kept>,
+    /// The last state that the node has served.
+    served: Arc<ArcSwapOption<Content>>,
+    feed: watch::Sender<StoreFeed>,
+    pace: Mutex<RateLimit>,
+    /// Time at which this node last marked the revision that it knows (`restoring`).
+    marked: Mutex<Option<Instant>>,
+    /// `None` if the last read has failed.
+    steady: Mutex<Option<SteadyStore>>,
+    faults: Arc<StoreFaults>,
+    /// Makes `head_watch` read immediately.
+    wanted: Notify,
+    stats: Arc<StoreStats>,
+}
+
+/// The time since which every read has succeeded, and the store has not been emptied.
+#[derive(Clone, Copy)]
+struct SteadyStore {
+    since: Instant,
+    is_empty: bool,
+}
+
+impl Etcd {
+    /// Creates a store with these settings, whose content is signed with `signing`. Nothing is sent
+    /// yet. The age of its data is counted from now on.
+    #[must_use]
+    pub fn new(settings: &StoreConfig, signing: SigningKeys) -> Etcd {
+        let stats = StoreStats::default();
+        stats.verified(SystemTime::now());
+        Etcd {
+            shared: Arc::new(Shared {
+                members: EtcdMembers::new(settings.clone()),
+                keys: KeyLayout(settings.prefix.clone()),
+                signing,
+                settings: settings.clone(),
+                seen: Mutex::default(),
+                kept: tokio::sync::Mutex::default(),
+                served: Arc::default(),
+                feed: watch::Sender::new(StoreFeed::default()),
+                pace: Mutex::new(RateLimit::new(Instant::now())),
+                marked: Mutex::default(),
+                steady: Mutex::default(),
+                faults: Arc::default(),
+                wanted: Notify::new(),
+                stats: Arc::new(stats),
+            }),
+        }
+    }
+
+    /// Returns the states that a node can start with, newest first: that of etcd, then those of the
+    /// local copy, in case the newest cannot be served or etcd is unavailable. The state of etcd is
+    /// used only if it is not older than the copy.
+    ///
+    /// # Errors
+    /// If etcd cannot be read and there is no local copy, or the copy cannot be read.
+    pub async fn begin(&self) -> Result<Vec<Content>, StoreError> {
+        let path = self.shared.settings.path.clone();
+        let copied = tokio::task::spawn_blocking(move || copy::read(&path))
+            .await
+            .map_err(|error| StoreError::Failed(error.to_string()))??;
+        let mut earlier = Vec::new();
+        // Without a copy, this node would follow any state.
+        if copied.is_none() {
+            self.shared.look_until_settled().await?;
+        }
+        if let Some(copied) = copied {
+            let Copied {
+                origin,
+                content,
+                served,
+            } = copied;
+            let known = Arc::new(content.clone());
+            *self.shared.kept.lock().await = Kept {
+                content: Arc::clone(&known),
+                served: served.as_ref().map(|served| served.revision),
+                verified_unix_millis: origin.verified_unix_millis,
+                logged: None,
+            };
+            // A copy that an older version of weir has written does not contain this time.
+            if origin.verified_unix_millis > 0 {
+                let verified = &self.shared.stats.verified_unix_millis;
+                verified.set(origin.verified_unix_millis);
+            }
+            let seen = SeenState {
+                store: origin.store,
+                hash: layout::hashed(&known).await?,
+                content: Arc::clone(&known),
+                ..SeenState::default()
+            };
+            self.shared.feed.send_modify(|feed| {
+                feed.content = known;
+                feed.store = origin.store;
+            });
+            *self.shared.lock() = seen;
+            self.shared.served.store(served.clone().map(Arc::new));
+            earlier.extend([content].into_iter().chain(served));
+        }
+        let result = self.shared.refresh().await;
+        let content = Arc::clone(&self.shared.lock().content);
+        match result {
+            Ok(()) => {}
+            Err(error) if content.revision == Revision(0) => return Err(error.into_error()),
+            Err(error) => {
+                let error = error.into_error();
+                let revision = content.revision;
+                tracing::warn!(
+                    %revision,
+                    %error,
+                    "cannot use the store, starting from this node's copy"
+                );
+            }
+        }
+        earlier.insert(0, Content::clone(&content));
+        earlier.dedup_by_key(|content| content.revision);
+        Ok(earlier)
+    }
+
+    /// Drops the connection, because it belongs to a tokio runtime that is about to end.
+    pub fn disconnect(&self) {
+        self.shared.members.disconnect();
+    }
+}
+
+impl Store for Etcd {
+    fn load(&self) -> StoreFuture<Content> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            shared.refresh().await.map_err(ReadError::into_error)?;
+            let content = Arc::clone(&shared.lock().content);
+            Ok(Content::clone(&content))
+        })
+    }
+
+    fn commit(&self, expected: Revision, writes: Vec<Write>) -> StoreFuture<Revision> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move { shared.commit(expected, writes).await })
+    }
+
+    fn newest(&self) -> StoreFuture<Revision> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            shared.refresh().await.map_err(ReadError::into_error)?;
+            Ok(shared.lock().content.revision)
+        })
+    }
+
+    fn restore(&self, judged: Revision, records: Vec<Write>) -> StoreFuture<Revision> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move { shared.restore(judged, &records).await })
+    }
+
+    fn follow(&self) -> Option<Following> {
+        let following = Following {
+            feed: self.shared.feed.subscribe(),
+            stats: Arc::clone(&self.shared.stats),
+            unserved: Arc::default(),
+            faults: Arc::clone(&self.shared.faults),
+            served: Arc::clone(&self.shared.served),
+        };
+        tokio::spawn(head_watch::run(Arc::downgrade(&self.shared)));
+        tokio::spawn(member_status::run(Arc::downgrade(&self.shared)));
+        Some(following)
+    }
+
+    fn meet(&self, me: Registered, wanted: Arc<Notify>) -> Option<Registration> {
+        let (tell, others) = watch::channel(RegisteredNodes::default());
+        let meeting = NodeRegistration {
+            shared: Arc::downgrade(&self.shared),
+            me,
+            tell,
+            wanted,
+            warned: None,
+        };
+        let task = tokio::spawn(meeting.run());
+        Some(Registration { others, task })
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> std::sync::MutexGuard<'_, SeenState> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn pace(&self) -> std::sync::MutexGuard<'_, RateLimit> {
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads new changes and publishes them to followers.
+    async fn refresh(&self) -> Result<(), ReadError> {
+        let known = self.lock().clone();
+        self.stats.reads.inc();
+        let read = reading::newest(self, &known).await;
+        self.note_read(match &read {
+            Ok(seen) => Some(seen.store == 0),
+            Err(ReadError::Emptied(_)) => Some(true),
+            Err(ReadError::Untrusted(_)) => Some(false),
+            Err(ReadError::Failed(_)) => None,
+        });
+        match read {
+            Ok(seen) => {
+                self.take(seen).await;
+                Ok(())
+            }
+            Err(unread) => {
+                self.stats.read_failures.inc();
+                self.publish_reachability(unread.clone().sight());
+                if !matches!(unread, ReadError::Failed(_)) {
+                    self.stats.reached(SystemTime::now());
+                    self.mark_known().await;
+                }
+                Err(unread)
+            }
+        }
+    }
+
+    /// Records whether a read has found the store empty; `None` if it has failed.
+    fn note_read(&self, found_empty: Option<bool>) {
+        let mut steady = self.steady.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = steady.filter(|before| before.is_empty || found_empty != Some(true));
+        *steady = found_empty.map(|is_empty| SteadyStore {
+            since: before.map_or_else(Instant::now, |before| before.since),
+            is_empty,
+        });
+    }
+
+    /// Returns how long this node must wait before it relies on the state of etcd.
+    fn unsettled(&self) -> Duration {
+        let steady = *self.steady.lock().unwrap_or_else(PoisonError::into_inner);
+        let passed = steady.map_or(Duration::ZERO, |steady| steady.since.elapsed());
+        SETTLED_AFTER.saturating_sub(passed)
+    }
+
+    /// Reads etcd until it has been the same for [`SETTLED_AFTER`].
+    async fn look_until_settled(&self) -> Result<(), StoreError> {
+        loop {
+            let head = self.read_head().await?;
+            self.note_read(Some(head.kvs.is_empty()));
+            let left = self.unsettled();
+            if left.is_zero() {
+                return Ok(());
+            }
+            tokio::time::sleep(left.min(LOOK_EVERY)).await;
+        }
+    }
+
+    /// Reads the key `head`.
+    async fn read_head(&self) -> Result<RangeResponse, StoreError> {
+        let head = self.members.ask_all(|mut client| {
+            let key = self.keys.head();
+            async move { client.get(key, None).await }
+        });
+        head.await.map_err(|error| StoreError::Failed(error.text()))
+    }
+
+    /// Adopts a state that was read or committed, unless it is older than the known one.
+    async fn take(&self, seen: SeenState) {
+        {
+            let mut known = self.lock();
+            if seen.content.revision >= known.content.revision {
+                *known = seen;
+            }
+        }
+        self.stats.verified(SystemTime::now());
+        self.tell(Some(Reachability::Current)).await;
+    }
+
+    /// Publishes the known state, and the reachability of the store if that has changed.
+    async fn tell(&self, sight: Option<Reachability>) {
+        let (content, _) = self.keep().await;
+        let store = self.lock().store;
+        self.feed.send_if_modified(|feed| {
+            let newer = feed.content.revision < content.revision;
+            let sight = sight.unwrap_or_else(|| feed.sight.clone());
+            let changed = newer || feed.sight != sight;
+            feed.sight = sight;
+            feed.store = store;
+            if newer {
+                feed.content = content;
+            }
+            changed
+        });
+    }
+
+    /// Publishes the reachability of the store if it has changed.
+    fn publish_reachability(&self, sight: Reachability) {
+        self.feed.send_if_modified(|feed| {
+            let changed = feed.sight != sight;
+            feed.sight = sight;
+            changed
+        });
+    }
+
+    async fn commit(
+        self: Arc<Self>,
+        expected: Revision,
+        writes: Vec<Write>,
+    ) -> Result<Revision, StoreError> {
+        // A state from the local copy must be refreshed first, which fails while etcd is
+        // unavailable.
+        if self.lock().head_at.is_none() {
+            self.refresh().await.map_err(ReadError::into_error)?;
+        }
+        tokio::time::sleep(self.unsettled()).await;
+        // If another node commits meanwhile, this node keeps its turn for the next attempt.
+        let turn = self.pace().next_turn(Instant::now());
+        if !turn.is_zero() {
+            tokio::time::sleep(turn).await;
+        }
+        let known = self.lock().clone();
+        if known.content.revision != expected {
+            self.stats.conflicts.inc();
+            // Publish the known state now if that has not happened yet, because the caller
+            // continues from it.
+            self.tell(None).await;
+            return Err(StoreError::Conflict {
+                now: known.content.revision,
+            });
+        }
+        self.pace().wait_for_one(Instant::now());
+        self.stats.writes.inc();
+        let sent = self.send(&known, &writes, false).await;
+        match &sent {
+            Ok(_) => {}
+            Err(StoreError::Conflict { .. }) => self.stats.conflicts.inc(),
+            Err(_) => self.stats.write_failures.inc(),
+        }
+        sent
+    }
+
+    /// Commits the revision after `known`, or finds out which commit was first. `is_anew` writes a
+    /// new base, so that the former content of the store no longer counts.
+    async fn send(
+        &self,
+        known: &SeenState,
+        writes: &[Write],
+        is_anew: bool,
+    ) -> Result<Revision, StoreError> {
+        if known.is_signed && self.signing.is_empty() {
+            // The nodes with a key would reject the revision, and all changes after it.
+            return Err(StoreError::Failed(
+                "the nodes of this store sign it, and this node has no cluster.key_file; add the \
+                 [cluster] section of the other nodes to its file"
+                    .to_owned(),
+            ));
+        }
+        let made = self.make(known, writes, is_anew).await?;
+        let txn = made.txn(self, known.head_at.unwrap_or_default())?;
+        let mut last = String::new();
+        let deadline = self.members.deadline();
+        for _ in 0..SENDS_MAX * self.members.count() {
+            if Instant::now() >= deadline {
+                break;
+            }
+            let txn = txn.clone();
+            let asked = self
+                .members
+                .ask_until(deadline, async |mut client| client.txn(txn).await);
+            match asked.await {
+                Ok(answer) if answer.succeeded => {
+                    self.note_full(false);
+                    let at = answer.header.map(|header| header.revision);
+                    return Ok(self.adopt_committed(&made, at).await);
+                }
+                Ok(answer) => return self.lost(&made, &answer).await,
+                Err(EtcdError::Full(why)) => {
+                    self.note_full(true);
+                    return Err(StoreError::Failed(why));
+                }
+                Err(EtcdError::Refused(why)) => return Err(StoreError::Failed(why)),
+                Err(EtcdError::Away(why)) => last = why,
+            }
+        }
+        self.publish_reachability(Reachability::Away(last.clone()));
+        Err(StoreError::Failed(format!(
+            "{last}; whether the change was stored is unknown until the store responds"
+        )))
+    }
+
+    /// Records whether etcd refuses all changes because its database has reached its quota.
+    fn note_full(&self, is_full: bool) {
+        let before = &self.faults.full;
+        if is_full == before.load().is_some() {
+            return;
+        }
+        before.store(is_full.then(|| Arc::new(members::FULL.to_owned())));
+        if is_full {
+            tracing::error!("etcd refuses all changes: {}", members::FULL)
+        } else {
+            tracing::info!("etcd accepts changes again")
+        }
+    }
+
+    /// Adopts the state after a successful commit, and returns its revision.
+    async fn adopt_committed(&self, made: &PreparedCommit, head_at: Option<i64>) -> Revision {
+        let seen = SeenState {
+            store: made.head.store,
+            content: Arc::clone(&made.content),
+            hash: made.head.hash.clone(),
+            head_at,
+            base: made.head.base.clone(),
+            is_signed: !self.signing.is_empty(),
+        };
+        self.take(seen).await;
+        self.wanted.notify_one();
+        made.content.revision
+    }
+
+    /// Handles a failed comparison: either this commit had already arrived, or another node was
+    /// first.
+    async fn lost(
+        &self,
+        made: &PreparedCommit,
+        answer: &TxnResponse,
+    ) -> Result<Revision, StoreError> {
+        let changes = answer.responses.iter().flat_map(|response| &response.get);
+        let ours = changes.flat_map(|get| &get.kvs).any(|change| {
+            let change = ChangeRecord::read(&change.value, &self.signing);
+            change.is_ok_and(|change| change.token == made.change.token)
+        });
+        // After a conflict the caller continues from the present state.
+        let refreshed = self.refresh().await;
+        if ours {
+            return Ok(made.content.revision);
+        }
+        refreshed.map_err(ReadError::into_error)?;
+        let now = self.lock().content.revision;
+        Err(StoreError::Conflict { now })
+    }
+
+    /// Prepares a commit, and writes the parts that it needs.
+    async fn make(
+        &self,
+        known: &SeenState,
+        writes: &[Write],
+        is_anew: bool,
+    ) -> Result<PreparedCommit, StoreError> {
+        let token = RandomState::new().hash_one(0);
+        let expected = known.content.revision;
+        let revision = Revision::read(expected.0 + 1)?;
+        let place = format!("{:020}-{token:016x}", expected.0);
+        let texts = layout::texts(writes)?;
+        let encoded = layout::encoded(&texts)?;
+        let mut content = Arc::clone(&known.content);
+        layout::apply(&mut content, revision, texts.clone());
+        layout::check_size(&content)?;
+        let writes = if encoded.len() <= CHANGE_BYTES {
+            Writes::Writes(texts)
+        } else {
+            Writes::Parts(self.put_parts(format!("{place}-change"), &encoded).await?)
+        };
+        let mut base = known.base.clone();
+        let based_on = base.as_ref().map_or(0, |base| base.revision);
+        let is_due = is_anew || expected.0 >= based_on + layout::CHANGES_KEPT;
+        if is_due {
+            let all = layout::encoded(&layout::texts(&layout::everything(&known.content))?)?;
+            base = Some(Base {
+                revision: expected.0,
+                parts: self.put_parts(format!("{place}-base"), &all).await?,
+            });
+        }
+        let store = match known.store {
+            0 => token.max(1),
+            store => store,
+        };
+        let hash = layout::hashed(&content).await?;
+        Ok(PreparedCommit {
+            head: Head::new(store, revision, hash, base),
+            change: ChangeRecord {
+                revision: revision.0,
+                token,
+                writes,
+            },
+            content,
+            cleans: is_due.then(|| format!("{place}-")),
+            is_anew,
+        })
+    }
+
+    async fn put_parts(&self, id: String, encoded: &[u8]) -> Result<ContentParts, StoreError> {
+        for (number, piece) in encoded.chunks(PART_BYTES).enumerate() {
+            let key = self.keys.part(&id, number);
+            let put = self.members.ask_all(|mut kv| {
+                let (key, piece) = (key.clone(), piece.to_vec());
+                async move { kv.put(key, piece, None).await }
+            });
+            put.await
+                .map_err(|error| StoreError::Failed(error.text()))?;
+        }
+        Ok(ContentParts {
+            id,
+            bytes: encoded.len(),
+        })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

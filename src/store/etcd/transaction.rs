@@ -1,0 +1,80 @@
+//! The transaction of a commit: it compares etcd's revision of the head, and writes the new head,
+//! the change and the hash of the content. It fails if a node has marked a newer revision, which
+//! etcd has lost.
+
+use std::sync::Arc;
+
+use weir_runtime::clock::unix_time;
+
+use super::layout::{ChangeRecord, HASHES_KEPT, Head, KeyLayout, Mark};
+use super::messages::{Compare, Txn, TxnOp};
+use super::reading::reachable;
+use super::{Content, Shared, StoreError};
+
+/// A commit that is ready to be sent.
+pub(super) struct PreparedCommit {
+    pub(super) head: Head,
+    pub(super) change: ChangeRecord,
+    pub(super) content: Arc<Content>,
+    /// The prefix of the commit's parts, if it writes a new base. The commit then deletes all other
+    /// parts and all earlier changes.
+    pub(super) cleans: Option<String>,
+    /// Whether this revision does not continue the former ones, whose hashes are then deleted.
+    pub(super) is_anew: bool,
+}
+
+impl PreparedCommit {
+    /// Returns the transaction, which succeeds if etcd's revision of the head still is `head_at`.
+    pub(super) fn txn(&self, etcd: &Shared, head_at: i64) -> Result<Txn, StoreError> {
+        let (keys, revision) = (&etcd.keys, self.change.revision);
+        let (change, hash) = (keys.change(revision), keys.hash(revision));
+        let mut puts = vec![
+            TxnOp::put(keys.head(), self.head.write(&etcd.signing)?),
+            TxnOp::put(change.clone(), self.change.write(&etcd.signing)?),
+            TxnOp::put(hash.clone(), self.head.hash.clone().into_bytes()),
+        ];
+        if let Some(own) = &self.cleans {
+            let (start, end) = keys.all_parts();
+            let own = format!("{start}{own}");
+            let last_hash = if self.is_anew {
+                hash
+            } else {
+                keys.hash(revision.saturating_sub(HASHES_KEPT).max(1))
+            };
+            for (from, to) in [
+                (keys.change(0), change.clone()),
+                (keys.change(revision + 1), keys.changes_end()),
+                (keys.hash(0), last_hash),
+                (keys.hash(revision + 1), keys.hashes_end()),
+                (start, own.clone()),
+                (format!("{own}~"), end),
+            ] {
+                puts.push(TxnOp::delete(from, Some(to)));
+            }
+        }
+        Ok(Txn {
+            when: vec![
+                Compare::revision_is(keys.head(), head_at),
+                self.nothing_newer(keys),
+            ],
+            and_then: puts,
+            or_else: vec![TxnOp::get(change, None)],
+        })
+    }
+
+    /// Returns the condition that no running node has marked a newer revision of this store. If the
+    /// store is empty, the node must not know the content of any other either.
+    fn nothing_newer(&self, keys: &KeyLayout) -> Compare {
+        let (first, last) = match self.change.revision {
+            1 => keys.all_known(),
+            newer => {
+                let marks = [newer, reachable(unix_time())].map(|revision| Mark {
+                    store: self.head.store,
+                    revision,
+                });
+                marks.map(|mark| keys.known(mark)).into()
+            }
+        };
+        Compare::none_leased(first, last)
+    }
+}

@@ -1,0 +1,270 @@
+//! Storage of the configuration: records by key, changed in transactions that each make a revision.
+//!
+//! All stores implement one trait, so the control loop does not depend on whether the store is a
+//! file of a single node, in memory, or shared by a cluster. The trait needs only what every such
+//! store can do: read everything with its revision, and change several keys at once if nothing has
+//! changed since. The latter is one comparison and several writes, so no locks or sessions are
+//! needed. The store does not interpret its records.
+//!
+//! A commit that was acknowledged survives a kill or a power failure at any instant. One that was
+//! not acknowledged is stored completely or not at all. `tests/store.rs` kills a writer to verify
+//! that.
+
+mod copy;
+mod embedded;
+mod etcd;
+mod memory;
+mod shared;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+pub use embedded::Embedded;
+pub use etcd::{Etcd, SigningKeys, simulated};
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+pub use memory::MemoryStore;
+pub use shared::Shared;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use weir_base::epoch::{Epoch, REVISION_MAX};
+use weir_telemetry::stats::StoreStats;
+
+/// Returns the error for a store of another format than the one that this program reads and writes.
+/// A format increases when configuration keys or the layout that older versions wrote are changed.
+fn other_format(found: &str, format: u32) -> StoreError {
+    StoreError::Failed(format!(
+        "the store has format {found}, this version of weir reads {format}; run \"weir export \
+         --with-secrets\" of the version that wrote it, and start with that file and an empty \
+         store: another path and, with etcd, another prefix in [store]"
+    ))
+}
+
+/// The number of a state of the store; each commit makes the next. An empty store is at 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Revision(pub u64);
+
+impl Revision {
+    /// Returns the epoch of tables planned from this revision.
+    #[must_use]
+    pub fn epoch(self) -> Epoch {
+        Epoch::of(self.0)
+    }
+
+    /// Validates a revision that was read from etcd or a file: it must have a successor.
+    fn read(number: u64) -> Result<Revision, StoreError> {
+        if number < REVISION_MAX {
+            Ok(Revision(number))
+        } else {
+            Err(StoreError::Failed(format!("invalid revision {number}")))
+        }
+    }
+}
+
+impl fmt::Display for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The whole content of a store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Content {
+    /// The revision of this state.
+    pub revision: Revision,
+    /// Records by key. The next state shares those that stay.
+    pub records: OrdMap<String, Vec<u8>>,
+}
+
+impl Content {
+    /// Returns the writes that lead from another state to this one. Shared records are not read.
+    #[must_use]
+    pub fn writes_since(&self, before: &Content) -> Vec<Write> {
+        let differences = before.records.diff(&self.records);
+        let writes = differences.map(|difference| match difference {
+            DiffItem::Add(key, record)
+            | DiffItem::Update {
+                new: (key, record), ..
+            } => (key.clone(), Some(record.clone())),
+            DiffItem::Remove(key, _) => (key.clone(), None),
+        });
+        writes.collect()
+    }
+}
+
+/// A key and its new record; `None` removes the record.
+pub type Write = (String, Option<Vec<u8>>);
+
+/// The reason why an operation of a store has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreError {
+    /// Another process has the store open.
+    Busy,
+    /// The store is not at the expected revision, because something else has changed it.
+    Conflict {
+        /// The present revision.
+        now: Revision,
+    },
+    /// The store cannot be read or written.
+    Failed(String),
+    /// A store is not restored, because another node knows a newer revision than this one.
+    KnownElsewhere {
+        revision: Revision,
+        /// The key in etcd that says so.
+        key: String,
+    },
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StoreError::Busy => f.write_str("another process has it open"),
+            StoreError::Conflict { now } => {
+                write!(
+                    f,
+                    "another writer changed the store, which is at revision {now}"
+                )
+            }
+            StoreError::Failed(why) => f.write_str(why),
+            StoreError::KnownElsewhere { revision, key } => write!(
+                f,
+                "another node knows revision {revision}, which this node does not serve and which \
+                 would be lost: run this at the node with the newest epoch (weir ctl node list). \
+                 If no node has it, run \"etcdctl del {key}\" and repeat the command"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for StoreError {}
+
+/// The future result of an operation of a store.
+pub type StoreFuture<T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send>>;
+
+/// A store of records.
+pub trait Store: Send + Sync {
+    /// Reads the whole content, as of one revision.
+    fn load(&self) -> StoreFuture<Content>;
+
+    /// Makes all of these writes durable if the store is still at `expected`, and returns the new
+    /// revision. An empty list makes a revision as well.
+    fn commit(&self, expected: Revision, writes: Vec<Write>) -> StoreFuture<Revision>;
+
+    /// Returns the newest revision, whichever node made it. Followers have received it by then.
+    fn newest(&self) -> StoreFuture<Revision> {
+        let loading = self.load();
+        Box::pin(async move { Ok(loading.await?.revision) })
+    }
+
+    /// Subscribes to changes by other nodes. Returns `None` if only this node writes the store.
+    fn follow(&self) -> Option<Following> {
+        None
+    }
+
+    /// Replaces the whole content of a shared store by these records, even if the store has lost
+    /// its data or has content that nodes reject; returns the new revision. `judged` is the newest
+    /// revision that the caller serves or knows that it cannot serve: a newer one is a conflict.
+    fn restore(&self, _judged: Revision, _records: Vec<Write>) -> StoreFuture<Revision> {
+        let why = "only a store in etcd can be restored from a node";
+        Box::pin(async { Err(StoreError::Failed(why.to_owned())) })
+    }
+
+    /// Registers a node. Whenever `wanted` is notified, the other nodes are read at once. Returns
+    /// `None` if nodes do not find each other through this store.
+    fn meet(&self, _me: Registered, _wanted: Arc<Notify>) -> Option<Registration> {
+        None
+    }
+}
+
+/// A registration of this node, which lasts as long as `others` has a receiver.
+pub struct Registration {
+    /// The other registered nodes. They are read only after this node is registered.
+    pub others: watch::Receiver<RegisteredNodes>,
+    /// Completes when the registration is removed.
+    pub task: JoinHandle<()>,
+}
+
+/// The other nodes that are registered in the store.
+#[derive(Clone, Debug, Default)]
+pub struct RegisteredNodes {
+    pub nodes: Vec<Registered>,
+    /// When `nodes` was last read; `None` if never.
+    pub read_at: Option<Instant>,
+}
+
+/// A node that is registered in the store: its lease there has not ended.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Registered {
+    pub node: Arc<str>,
+    /// The cluster address of the node.
+    pub address: SocketAddr,
+    /// Identifies this run of the node.
+    pub generation: u64,
+}
+
+/// A subscription to a store that other nodes write too.
+#[derive(Clone)]
+pub struct Following {
+    /// The newest state.
+    pub feed: watch::Receiver<StoreFeed>,
+    /// Counters of the store.
+    pub stats: Arc<StoreStats>,
+    /// The newest revision, if the node cannot serve it.
+    pub unserved: Arc<ArcSwapOption<UnservedRevision>>,
+    /// Faults that keep no node from reading the store.
+    pub faults: Arc<StoreFaults>,
+    /// The last state that the node has served. The local copy keeps it beside a newer one, because
+    /// a restarted node may be unable to serve the newer one.
+    pub served: Arc<ArcSwapOption<Content>>,
+}
+
+/// Faults of a store that can be read, each with its reason.
+#[derive(Debug, Default)]
+pub struct StoreFaults {
+    /// The local copy of the node is not up to date.
+    pub copy: ArcSwapOption<String>,
+    /// etcd refuses all changes.
+    pub full: ArcSwapOption<String>,
+}
+
+/// A revision that a node cannot serve.
+#[derive(Debug)]
+pub struct UnservedRevision {
+    pub revision: Revision,
+    pub why: String,
+}
+
+impl fmt::Display for UnservedRevision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {}: {}", self.revision, self.why)
+    }
+}
+
+/// The newest known state of a store, and its reachability.
+#[derive(Clone, Debug, Default)]
+pub struct StoreFeed {
+    pub content: Arc<Content>,
+    /// Whether the state is known to be the newest.
+    pub sight: Reachability,
+    /// The id of the store, chosen when it was filled; 0 while it is unknown.
+    pub store: u64,
+}
+
+/// Whether a store can be reached and trusted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Reachability {
+    /// The store does not respond.
+    Away(String),
+    /// The store responds.
+    #[default]
+    Current,
+    /// The store's state is older than the one this node knows, or contradicts it.
+    Untrusted(String),
+}
