@@ -12,13 +12,14 @@ use weir_base::id::WorkerId;
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_control::admin_interface::{LogState, StoreState};
 use weir_control::certificates::CertificateReader;
-use weir_control::change::{Change, ChangeError, Snapshot};
+use weir_control::change::{AppliedChange, Change, ChangeError, Snapshot};
 use weir_control::handle::Handle;
 use weir_control::health::HealthHandle;
 use weir_control::monitor::Monitor;
 use weir_control::publisher::PublishProgress;
+use weir_document::{Document, Section};
 use weir_link::control_side::{WorkerProgress, WorkerState};
-use weir_store::{Following, StoreFeed};
+use weir_store::{Following, Revision, StoreFeed, UnservedRevision};
 use weir_telemetry::stats::StoreStats;
 
 use super::sessions::Sessions;
@@ -32,6 +33,19 @@ struct Site {
     /// None once connections are no longer accepted.
     going_on: Option<watch::Sender<()>>,
     changes: tokio::sync::mpsc::Receiver<Change>,
+}
+
+impl Site {
+    /// Requests a change; returns the connection, and the change as the control loop gets it.
+    async fn change(&mut self, query: &str) -> (TcpStream, Change) {
+        let mut stream = TcpStream::connect(self.address).await.unwrap();
+        let request = format!(
+            "PATCH /v1/groups/app{query} HTTP/1.1\r\nHost: localhost\r\n\
+             Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{{}}"
+        );
+        stream.write_all(request.as_bytes()).await.unwrap();
+        (stream, self.changes.recv().await.unwrap())
+    }
 }
 
 async fn site() -> Site {
@@ -296,11 +310,7 @@ async fn who_came_before_the_end_is_answered_and_nobody_comes_after_it() {
 #[tokio::test]
 async fn change_that_waits_when_another_process_takes_over_gets_503_with_retry_after() {
     let mut site = site().await;
-    let mut stream = TcpStream::connect(site.address).await.unwrap();
-    let request = "PATCH /v1/groups/app HTTP/1.1\r\nHost: localhost\r\n\
-                   Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{}";
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let change = site.changes.recv().await.unwrap();
+    let (mut stream, change) = site.change("").await;
     site.going_on = None;
     change.reply(Err(ChangeError::HandingOver));
     let mut answer = String::new();
@@ -313,4 +323,55 @@ async fn change_that_waits_when_another_process_takes_over_gets_503_with_retry_a
     ] {
         assert!(answer.contains(part), "{answer}");
     }
+}
+
+#[tokio::test]
+async fn waiting_change_times_out_and_names_the_workers_that_are_behind() {
+    let mut site = site().await;
+    let (mut stream, change) = site.change("?wait=node&timeout=1").await;
+    let after = Snapshot::first(
+        Revision(2),
+        Epoch::of(2),
+        &Section::new(),
+        &Document::default(),
+    );
+    change.reply(Ok(AppliedChange {
+        before: Document::default(),
+        after: Arc::new(after),
+    }));
+    site.going_on = None;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    assert!(head.starts_with("HTTP/1.1 504"), "{head}");
+    let body: serde_json::Value = serde_json::from_str(body).unwrap();
+    assert_eq!(body["stragglers"], serde_json::json!([0, 1]));
+    assert_eq!(body["epoch"], 2, "the change stays in effect");
+}
+
+#[tokio::test]
+async fn status_shows_why_the_newest_revision_is_not_served() {
+    let (revision, why) = (Revision(2), "the port is taken".to_owned());
+    let feed = watch::Sender::new(StoreFeed::default());
+    feed.send_modify(|feed| Arc::make_mut(&mut feed.content).revision = revision);
+    let following = Following {
+        feed: feed.subscribe(),
+        stats: Arc::default(),
+        unserved: Arc::new(Some(Arc::new(UnservedRevision { revision, why })).into()),
+        faults: Arc::default(),
+        served: Arc::default(),
+    };
+    let site = site_with(|sources| sources.node.store.following = Some(following)).await;
+    let mut stream = TcpStream::connect(site.address).await.unwrap();
+    let request = b"GET /v1/status HTTP/1.0\r\n\r\n";
+    stream.write_all(request).await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    let store = &serde_json::from_str::<serde_json::Value>(body).unwrap()["store"];
+    assert_eq!(
+        (&store["revision"], &store["served"]),
+        (&2.into(), &0.into())
+    );
+    assert_eq!(store["unserved"], "revision 2: the port is taken");
 }

@@ -14,14 +14,15 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::sync::{Mutex, watch};
 use weir_config::Admin;
-use weir_document::Vault;
+use weir_document::{Document, Vault};
 use weir_link::connection_dump::DumpRequester;
-use weir_store::{Following, Store};
+use weir_store::{Following, Revision, Store, StoreFuture};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
 use crate::access_log::AccessLogOutput;
 use crate::certificates::CertificateReader;
-use crate::cluster::ClusterHandle;
+use crate::change::Snapshot;
+use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
 use crate::monitor::Monitor;
 use crate::publisher::PublishProgress;
@@ -101,6 +102,20 @@ pub struct StoreState {
     pub vault: Vault,
     /// Maximum age of the last contact with the store; if it is older, the node is not ready.
     pub ready_age_max: Option<Duration>,
+}
+
+impl StoreState {
+    /// Replaces the content of a shared store by the `served` configuration; `None` without one.
+    #[must_use]
+    pub fn restore(&self, served: &Snapshot) -> Option<StoreFuture<Revision>> {
+        let (store, following) = (self.shared.as_ref()?.upgrade()?, self.following.as_ref()?);
+        let unserved = following.unserved.load().as_ref().map(|it| it.revision);
+        let judged = served.revision.max(unserved.unwrap_or_default());
+        // All secrets are encrypted anew, with the first key of the cluster.
+        let (document, nothing) = (&served.document, Document::default());
+        let records = document.sealed_records_since(&nothing, &self.vault, random_bytes);
+        Some(store.restore(judged, records))
+    }
 }
 
 #[derive(Default)]

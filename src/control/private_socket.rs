@@ -1,4 +1,4 @@
-//! Unix sockets that only the user of this process may connect to: those for operators and upgrades.
+//! Unix sockets for operators and upgrades. Only the user of this process may connect.
 
 use std::fs::{self, Permissions};
 use std::io;

@@ -26,7 +26,7 @@ use crate::upgrade::HandedState;
 /// A control side whose workers do not run.
 pub(super) struct Asleep {
     pub(super) control: Control,
-    pub(super) admin: SocketAddr,
+    pub(super) state: crate::admin_interface::NodeState,
     _dir: tempfile::TempDir,
     _workers: Vec<WorkerEnd>,
 }
@@ -67,7 +67,8 @@ async fn start_with(
     let (mut setup, workers) = setup(dir.path(), &text, change(initial));
     let (store, (signals, received)) = (Arc::clone(&setup.initial.store), mpsc::channel(8));
     setup.orders = Some(received);
-    let open_admin = crate::supervisor::tests::silent_admin(std::sync::mpsc::channel().0);
+    let (states, state) = std::sync::mpsc::channel();
+    let open_admin = crate::supervisor::tests::silent_admin(states);
     let (mut changes, mut supervisor) = crate::starting::start(setup, open_admin).await.unwrap();
     first(&mut changes);
     let stats = Arc::clone(&changes.tables.borrow().stats);
@@ -86,7 +87,7 @@ async fn start_with(
     };
     Asleep {
         control,
-        admin,
+        state: state.recv().unwrap(),
         _dir: dir,
         _workers: workers,
     }
@@ -323,39 +324,6 @@ async fn library_can_make_all_five_server_calls() {
     };
     let epoch = beside(&mut node.control, calls).await;
     assert_eq!(epoch, Epoch::of(6));
-}
-
-/// Sends a request to the admin interface while the control loop runs.
-pub(super) async fn ask(control: &mut Control, admin: SocketAddr, request: String) -> String {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    beside(control, async {
-        let mut stream = tokio::net::TcpStream::connect(admin).await.unwrap();
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
-    })
-    .await
-}
-
-#[tokio::test]
-async fn waiting_change_times_out_and_names_the_workers_that_are_behind() {
-    let mut node = start(|initial| initial).await;
-    let (control, admin) = (&mut node.control, node.admin);
-    let body = "{\"retries\": 7}";
-    let request = format!(
-        "PATCH /v1/groups/app?wait=node&timeout=1 HTTP/1.1\r\nHost: localhost\r\n\
-         Connection: close\r\nAuthorization: Bearer 0123456789abcdef\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let answer = ask(control, admin, request).await;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(head.starts_with("HTTP/1.1 504"), "{head}");
-    let body: serde_json::Value = serde_json::from_str(body).unwrap();
-    assert_eq!(body["stragglers"], serde_json::json!([0, 1]));
-    assert_eq!(body["epoch"], 2, "the change stays in effect");
-    assert_eq!(control.config().groups[0].retries, 7);
 }
 
 #[tokio::test]

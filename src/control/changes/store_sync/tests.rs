@@ -13,7 +13,7 @@ use weir_store::{
     Content, Etcd, MemoryStore, SigningKeys, Store, StoreError, StoreFeed, StoreFuture, Write,
 };
 
-use super::super::tests::{Asleep, Control, ask, beside, published, retries, run_until, start};
+use super::super::tests::{Asleep, Control, beside, published, retries, run_until, start};
 use super::*;
 use crate::bootstrap::InitialConfig;
 use crate::change::{AppliedChange, ChangeConditions};
@@ -361,22 +361,6 @@ async fn changes_are_refused_while_the_store_is_unreachable() {
     );
 }
 
-/// Sends a request without a body to the admin interface, and returns the response.
-async fn request(node: &mut Asleep, target: &str) -> serde_json::Value {
-    let request = format!(
-        "{target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-         Authorization: Bearer 0123456789abcdef\r\n\r\n"
-    );
-    let answer = ask(&mut node.control, node.admin, request).await;
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
-    serde_json::from_str(body).unwrap()
-}
-
-/// Returns the store section of `/v1/status`.
-async fn status(node: &mut Asleep) -> serde_json::Value {
-    request(node, "GET /v1/status").await["store"].clone()
-}
-
 #[tokio::test]
 async fn revision_that_cannot_be_served_is_reported_and_retried() {
     let store = filled().await;
@@ -397,13 +381,9 @@ async fn revision_that_cannot_be_served_is_reported_and_retried() {
         "{refused:?}"
     );
     assert_eq!(published(&node.control), Epoch::of(1));
-    let status = status(&mut node).await;
-    assert_eq!(
-        (&status["revision"], &status["served"]),
-        (&2.into(), &1.into())
-    );
-    let unserved = status["unserved"].as_str().unwrap_or_default();
-    assert!(unserved.starts_with("revision 2: listener"), "{status}");
+    let shown = node.state.store.following.as_ref().unwrap();
+    let unserved = shown.unserved.load_full().unwrap().to_string();
+    assert!(unserved.starts_with("revision 2: listener"), "{unserved}");
     let served = || store.served.load().as_ref().map(|served| served.revision);
     assert_eq!(served(), Some(Revision(1)), "in the local copy");
     drop(taken);
@@ -437,8 +417,9 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
     );
     etcd.commit(Revision(1), vec![write]).await.unwrap();
     run_until(&mut node.control, |it| it.stats.unserved.read() > 0).await;
-    let restored = request(&mut node, "POST /v1/store/restore").await;
-    let epoch = restored["epoch"].as_u64().unwrap();
+    let restoring = node.state.store.restore(&node.control.handle.snapshot());
+    let restored = beside(&mut node.control, restoring.unwrap()).await.unwrap();
+    let epoch = restored.0;
     assert!(epoch > 2, "{restored}");
     until(&mut node.control, Epoch::of(epoch)).await;
     let records = etcd.load().await.unwrap().records;
