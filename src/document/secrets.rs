@@ -366,6 +366,23 @@ mod tests {
     }
 
     #[test]
+    fn changed_secret_is_opened_beside_objects_that_are_open_already() {
+        let (before, vault) = (document(), Vault::new(&[[7; 32]]));
+        let after = split(&FILE.replace(SECRET, "another-secret-of-the-group"));
+        let after = after.unwrap().document;
+        let writes = after.sealed_records_since(&before, &vault, || [1; NONCE_BYTES]);
+        let sealed = before.with_records(writes.iter().map(|(key, it)| (&**key, it.as_deref())));
+        let sealed = sealed.unwrap();
+        assert!(
+            sealed
+                .clone()
+                .opened_since(&before, &Vault::default())
+                .is_err()
+        );
+        assert_eq!(sealed.opened_since(&before, &vault), Ok(after));
+    }
+
+    #[test]
     fn credentials_in_header_rules_are_secrets() {
         let file = format!(
             "{FILE}[group.request]\nset_header = [\"X-A: shown\", \"Authorization: Bearer one\"]\n\

@@ -366,6 +366,10 @@ fn records_bring_the_document_back_and_strange_ones_are_refused() {
         .apply(&[patch("groups/app", json!({"retries": 1}))])
         .unwrap();
     assert_ne!(changed.content_hash(), document.content_hash());
+    for next in [&changed, &document.apply(&[delete("groups/api")]).unwrap()] {
+        let derived = next.content_hash_since(&document, document.content_hash());
+        assert_eq!(derived, next.content_hash());
+    }
     let writes = changed.records_since(&document);
     assert_eq!(writes.len(), 1);
     assert_eq!(writes[0].0, "groups/app");

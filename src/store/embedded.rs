@@ -87,12 +87,13 @@ impl Embedded {
 
     fn try_open(path: &Path) -> Result<Embedded, StoreError> {
         let file = open_own(path, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
+        let is_new = file.metadata().map_err(failed)?.len() == 0;
         let backend = FileBackend::new(file).map_err(not_opened)?;
         let database = Database::builder()
             .create_with_backend(backend)
             .map_err(not_opened)?;
         // A new file is durable only once its directory is synced.
-        if let Some(folder) = path.parent() {
+        if let Some(folder) = path.parent().filter(|_| is_new) {
             let folder = if folder.as_os_str().is_empty() {
                 Path::new(".")
             } else {

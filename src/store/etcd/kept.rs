@@ -15,6 +15,10 @@ const KEEP_WITHIN: Duration = Duration::from_secs(1);
 /// too high by up to this time.
 const KEEP_VERIFIED_EVERY: Duration = Duration::from_secs(60);
 
+/// Minimum time before the copy is written again only because another state is served. Otherwise
+/// each revision would be written twice, and the next one would wait for that.
+const KEEP_SERVED_AFTER: Duration = Duration::from_millis(500);
+
 /// Minimum time between two messages that the copy cannot be written.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
@@ -48,7 +52,8 @@ impl Shared {
         let since = Duration::from_millis(verified.saturating_sub(kept.verified_unix_millis));
         let served = self.served.load_full();
         let revision_served = served.as_ref().map(|served| served.revision);
-        let is_kept = (content.revision, revision_served) == (kept.content.revision, kept.served)
+        let is_kept = content.revision == kept.content.revision
+            && (revision_served == kept.served || since < KEEP_SERVED_AFTER)
             && since < KEEP_VERIFIED_EVERY;
         if is_kept || store == 0 {
             return (content, true);

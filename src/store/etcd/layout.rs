@@ -7,6 +7,7 @@
 //! | `hash/REVISION` | the hash of the content at one of the last revisions |
 //! | `part/ID/NUMBER` | a piece of a base, or of a large change |
 //! | `node/NAME` | address and generation of a node, under a lease (`registration`) |
+//! | `waiting/ID` | none; a process has lost a commit (`turns`) |
 //! | `known/STORE/REVISION` | a node knows this revision, which the store has lost (`restoring`) |
 //!
 //! Heads, changes and nodes have a signature in a second line.
@@ -406,6 +407,15 @@ impl KeyLayout {
     /// Returns the start and the end (exclusive) of all `node` keys.
     pub(super) fn nodes(&self) -> (String, String) {
         (format!("{}node/", self.0), format!("{}node0", self.0))
+    }
+
+    pub(super) fn waiting(&self, process: u64) -> String {
+        format!("{}waiting/{process:016x}", self.0)
+    }
+
+    /// Returns the start and the end (exclusive) of all `waiting` keys.
+    pub(super) fn all_waiting(&self) -> (String, String) {
+        (format!("{}waiting/", self.0), format!("{}waiting0", self.0))
     }
 
     /// Returns the key that holds the hash of the content at this revision.

@@ -30,6 +30,7 @@ mod restoring;
 mod signature;
 pub mod simulated;
 mod transaction;
+mod turns;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -51,6 +52,7 @@ use self::reading::{ReadError, SeenState};
 use self::registration::NodeRegistration;
 pub use self::signature::SigningKeys;
 use self::transaction::PreparedCommit;
+use self::turns::Turns;
 use super::copy::Copied;
 use super::{
     Content, Following, Reachability, Registered, RegisteredNodes, Registration, Revision, Store,
@@ -88,6 +90,9 @@ struct Shared {
     served: Arc<ArcSwapOption<Content>>,
     feed: watch::Sender<StoreFeed>,
     pace: Mutex<RateLimit>,
+    turns: Mutex<Turns>,
+    /// The `waiting` key of this process.
+    waiting_key: String,
     /// Time at which this node last marked the revision that it knows (`restoring`).
     marked: Mutex<Option<Instant>>,
     /// `None` if the last read has failed.
@@ -112,10 +117,13 @@ impl Etcd {
     pub fn new(settings: &StoreConfig, signing: SigningKeys) -> Etcd {
         let stats = StoreStats::default();
         stats.verified(SystemTime::now());
+        let keys = KeyLayout(settings.prefix.clone());
         Etcd {
             shared: Arc::new(Shared {
                 members: EtcdMembers::new(settings.clone()),
-                keys: KeyLayout(settings.prefix.clone()),
+                waiting_key: keys.waiting(RandomState::new().hash_one(0)),
+                keys,
+                turns: Mutex::default(),
                 signing,
                 settings: settings.clone(),
                 seen: Mutex::default(),
@@ -266,6 +274,10 @@ impl Shared {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn turns(&self) -> std::sync::MutexGuard<'_, Turns> {
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn pace(&self) -> std::sync::MutexGuard<'_, RateLimit> {
         self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -386,10 +398,13 @@ impl Shared {
             self.refresh().await.map_err(ReadError::into_error)?;
         }
         tokio::time::sleep(self.unsettled()).await;
-        // If another node commits meanwhile, this node keeps its turn for the next attempt.
+        // If another node commits meanwhile, this node keeps its token for the next attempt.
         let turn = self.pace().next_turn(Instant::now());
+        let turn = turn.max(self.turns().wait(expected, Instant::now()));
         if !turn.is_zero() {
-            tokio::time::sleep(turn).await;
+            let mut feed = self.feed.subscribe();
+            let overtaken = feed.wait_for(|feed| feed.content.revision > expected);
+            let _ = tokio::time::timeout(turn, overtaken).await;
         }
         let known = self.lock().clone();
         if known.content.revision != expected {
@@ -443,6 +458,9 @@ impl Shared {
             match asked.await {
                 Ok(answer) if answer.succeeded => {
                     self.note_full(false);
+                    let waiting = transaction::waiting_nodes(&answer);
+                    self.turns()
+                        .committed(made.content.revision, &waiting, Instant::now());
                     let at = answer.header.map(|header| header.revision);
                     return Ok(self.adopt_committed(&made, at).await);
                 }

@@ -515,3 +515,20 @@ async fn the_own_copy_keeps_the_last_served_state_beside_the_newest() {
     assert_eq!(states[1].records["key"], b"1");
     assert_eq!(states[1].records["gone"], b"1");
 }
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn node_that_has_lost_a_commit_gets_the_turn_after_the_next_one() {
+    let server = EtcdServer::start();
+    let (busy, slow) = (store(&server, "busy").await, store(&server, "slow").await);
+    let begun = Instant::now();
+    let yields = |etcd: &Etcd, known| !etcd.shared.turns().wait(known, begun).is_zero();
+    let first = commit(&busy, vec![write("a", "1")]).await;
+    assert!(!yields(&busy, first));
+    let lost = slow.commit(Revision(0), vec![write("b", "1")]).await;
+    assert_eq!(lost, Err(StoreError::Conflict { now: first }));
+    let second = commit(&busy, vec![write("a", "2")]).await;
+    assert!(yields(&busy, second));
+    let third = commit(&slow, vec![write("b", "1")]).await;
+    assert!(!yields(&busy, third) && !yields(&slow, third));
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weir_runtime::clock::unix_time;
 
 use super::layout::{ChangeRecord, HASHES_KEPT, Head, KeyLayout, Mark};
-use super::messages::{Compare, Txn, TxnOp};
+use super::messages::{Compare, Txn, TxnOp, TxnResponse};
 use super::reading::reachable;
 use super::{Content, Shared, StoreError};
 
@@ -28,10 +28,13 @@ impl PreparedCommit {
     pub(super) fn txn(&self, etcd: &Shared, head_at: i64) -> Result<Txn, StoreError> {
         let (keys, revision) = (&etcd.keys, self.change.revision);
         let (change, hash) = (keys.change(revision), keys.hash(revision));
+        let (first_waiting, waiting_end) = keys.all_waiting();
         let mut puts = vec![
             TxnOp::put(keys.head(), self.head.write(&etcd.signing)?),
             TxnOp::put(change.clone(), self.change.write(&etcd.signing)?),
             TxnOp::put(hash.clone(), self.head.hash.clone().into_bytes()),
+            TxnOp::delete(etcd.waiting_key.clone(), None),
+            TxnOp::get(first_waiting.clone(), Some(waiting_end.clone())),
         ];
         if let Some(own) = &self.cleans {
             let (start, end) = keys.all_parts();
@@ -46,6 +49,7 @@ impl PreparedCommit {
                 (keys.change(revision + 1), keys.changes_end()),
                 (keys.hash(0), last_hash),
                 (keys.hash(revision + 1), keys.hashes_end()),
+                (first_waiting, waiting_end),
                 (start, own.clone()),
                 (format!("{own}~"), end),
             ] {
@@ -58,7 +62,10 @@ impl PreparedCommit {
                 self.nothing_newer(keys),
             ],
             and_then: puts,
-            or_else: vec![TxnOp::get(change, None)],
+            or_else: vec![
+                TxnOp::get(change, None),
+                TxnOp::put(etcd.waiting_key.clone(), Vec::new()),
+            ],
         })
     }
 
@@ -77,4 +84,11 @@ impl PreparedCommit {
         };
         Compare::none_leased(first, last)
     }
+}
+
+/// Returns etcd's revisions of the `waiting` keys in the response to a successful commit.
+pub(super) fn waiting_nodes(answer: &TxnResponse) -> Vec<i64> {
+    let ranges = answer.responses.iter().flat_map(|response| &response.get);
+    let keys = ranges.flat_map(|range| &range.kvs);
+    keys.map(|key| key.mod_revision).collect()
 }
