@@ -2,208 +2,278 @@
 //!
 //! The latest result for a backend counts, at whichever node it was reported. Its version is the
 //! time of the report, but always above the version that it replaces, so a clock that is behind
-//! does not keep a node from being heard. A new result is sent at once. Then every node repeats all
-//! results page by page, for lost messages and for nodes that start.
+//! does not keep a node from being heard. Each node takes the latest result as its own fact, so
+//! that it outlives the node at which it was reported.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::facts::{Fact, FactMessage, FactTable, Topic, UNKNOWN_MAX};
 use super::wire::{MalformedValue, WireReader, put_text};
-use super::{Moment, RELAYED_BYTES_MAX};
+use super::{Moment, NodeIdentity, key_of};
 
-/// Pause between the last page of all results and the first page of the next round.
-const REPEAT_AFTER: Duration = Duration::from_secs(1);
+/// Pause between two reviews of all results.
+const REVIEW_AFTER: Duration = Duration::from_secs(1);
 
-/// Maximum number of pages with new results in one step.
-const NEW_PAGES_MAX: usize = 4;
+/// Maximum number of results that are reviewed in one step.
+const REVIEWED_MAX: usize = 64;
 
 /// The name of a group and the id of a backend in it.
 pub type GroupAndBackend = (Arc<str>, Arc<str>);
 
+/// Returns whether a backend is marked as failed on this node; `None` if there is no such backend.
+pub type HasFailed<'f> = &'f dyn Fn(&GroupAndBackend) -> Option<bool>;
+
 /// The result of an external health check. Of two with the same version, the failure is greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExternalResult {
     version: u64,
     pub has_failed: bool,
+    pub backend: GroupAndBackend,
 }
-
-/// Results that fit into one datagram.
-pub type ResultPage = Vec<(GroupAndBackend, ExternalResult)>;
 
 /// The latest result for each backend.
 #[derive(Default)]
 pub struct ExternalResults {
-    latest: BTreeMap<GroupAndBackend, ExternalResult>,
-    /// The backends whose results were reported here and have not been sent yet.
-    unsent: BTreeSet<GroupAndBackend>,
-    /// The last backend that was repeated in this round.
-    repeated: Option<GroupAndBackend>,
-    repeat_at: Moment,
+    pub table: FactTable<ExternalResult>,
+    /// The last key that was reviewed in this round.
+    reviewed: Option<u64>,
+    review_at: Moment,
 }
 
 impl ExternalResults {
     /// Records a result that was reported to this node.
     pub fn report(&mut self, backend: GroupAndBackend, has_failed: bool, unix_micros: u64) {
-        let known = self.latest.get(&backend);
-        let least = known.map_or(0, |known| known.version.saturating_add(1));
-        let result = ExternalResult {
-            version: unix_micros.max(least),
-            has_failed,
+        let key = key_of(&[&backend.0, &backend.1]);
+        let known = self
+            .table
+            .of_all(key)
+            .map(|it| it.version.saturating_add(1));
+        let version = known.fold(unix_micros, u64::max);
+        self.table.set(
+            key,
+            Some(ExternalResult {
+                version,
+                has_failed,
+                backend,
+            }),
+        );
+    }
+
+    /// Processes a message of another node. Returns the results that this node must apply.
+    pub fn handle(
+        &mut self,
+        from: &NodeIdentity,
+        message: FactMessage<ExternalResult>,
+        has_failed: HasFailed<'_>,
+        now: Moment,
+    ) -> Vec<ExternalResult> {
+        let changes = self.table.handle(
+            from,
+            message,
+            |_, result, kept| kept < UNKNOWN_MAX || has_failed(&result.backend).is_some(),
+            now,
+        );
+        changes
+            .into_iter()
+            .filter_map(|(key, _)| self.take_latest(key, has_failed))
+            .collect()
+    }
+
+    /// Reviews some results, because backends come and go and a change may have been refused.
+    /// Returns those that this node must apply.
+    pub fn step(&mut self, has_failed: HasFailed<'_>, now: Moment) -> Vec<ExternalResult> {
+        let mut due = Vec::new();
+        let count = if now >= self.review_at {
+            REVIEWED_MAX
+        } else {
+            0
         };
-        self.latest.insert(backend.clone(), result);
-        self.unsent.insert(backend);
+        for _ in 0..count {
+            self.reviewed = self
+                .table
+                .next_key(self.reviewed.map_or(Bound::Unbounded, Bound::Excluded));
+            let Some(key) = self.reviewed else {
+                self.review_at = now + REVIEW_AFTER;
+                self.table.request_skipped();
+                break;
+            };
+            self.take_latest(key, has_failed);
+            let own = self.table.own(key);
+            due.extend(
+                own.filter(|it| has_failed(&it.backend) != Some(it.has_failed))
+                    .cloned(),
+            );
+        }
+        self.table.step(now);
+        due
     }
 
-    /// Records a result from another node, unless a later one is known. Returns whether that turns
-    /// a failure into a pass or the reverse, or is the first result.
-    pub fn merge(&mut self, backend: &GroupAndBackend, result: ExternalResult) -> bool {
-        let known = self.latest.get(backend).copied();
-        if known.is_some_and(|known| known >= result) {
-            return false;
-        }
-        self.latest.insert(backend.clone(), result);
-        known.is_none_or(|known| known.has_failed != result.has_failed)
-    }
-
-    /// Forgets a backend that has been removed.
-    pub fn remove(&mut self, backend: &GroupAndBackend) {
-        self.latest.remove(backend);
-    }
-
-    /// Returns the pages to send now: those with new results, and the next one to repeat.
-    pub fn step(&mut self, now: Moment) -> Vec<ResultPage> {
-        let mut pages = Vec::new();
-        self.unsent.retain(|it| self.latest.contains_key(it));
-        while !self.unsent.is_empty() && pages.len() < NEW_PAGES_MAX {
-            let page = page_of(self.unsent.iter().map(|it| (it, &self.latest[it])));
-            for (backend, _) in &page {
-                self.unsent.remove(backend);
-            }
-            pages.push(page);
-        }
-        if now >= self.repeat_at {
-            let last = self.repeated.as_ref();
-            let after = last.map_or(Bound::Unbounded, Bound::Excluded);
-            let page = page_of(self.latest.range((after, Bound::Unbounded)));
-            self.repeated = page.last().map(|(backend, _)| backend.clone());
-            if page.is_empty() {
-                self.repeat_at = now + REPEAT_AFTER;
-            } else {
-                pages.push(page);
-            }
-        }
-        pages
+    /// Takes the latest result as this node's own, if it has the backend. Returns the result if it
+    /// is the first one, or the opposite of the former one.
+    fn take_latest(&mut self, key: u64, has_failed: HasFailed<'_>) -> Option<ExternalResult> {
+        let before = self.table.own(key).map(|it| it.has_failed);
+        let latest = self
+            .table
+            .of_all(key)
+            .max()
+            .filter(|it| has_failed(&it.backend).is_some())
+            .cloned();
+        self.table.set(key, latest.clone());
+        latest.filter(|it| before != Some(it.has_failed))
     }
 }
 
-/// Returns as many of the results as fit into a datagram.
-fn page_of<'r>(
-    results: impl Iterator<Item = (&'r GroupAndBackend, &'r ExternalResult)>,
-) -> ResultPage {
-    let mut size = 0;
-    let fitting = results.take_while(|((group, id), _)| {
-        size += 11 + group.len() + id.len();
-        size <= RELAYED_BYTES_MAX
-    });
-    let page = fitting.map(|(backend, result)| (backend.clone(), *result));
-    page.collect()
-}
+impl Fact for ExternalResult {
+    const TOPIC: Topic = Topic::ExternalResults;
 
-pub(super) fn bytes_of(page: &ResultPage) -> Vec<u8> {
-    let mut to = Vec::new();
-    for ((group, id), result) in page {
-        put_text(group, &mut to);
-        put_text(id, &mut to);
-        to.extend_from_slice(&result.version.to_be_bytes());
-        to.push(result.has_failed.into());
+    fn put(&self, to: &mut Vec<u8>) {
+        to.push(1 + u8::from(self.has_failed));
+        to.extend_from_slice(&self.version.to_be_bytes());
+        put_text(&self.backend.0, to);
+        put_text(&self.backend.1, to);
     }
-    to
-}
 
-/// Reads a page whose versions are at most `version_max`, so that a later report can exceed them.
-pub(super) fn read(
-    from: &mut WireReader<'_>,
-    version_max: u64,
-) -> Result<ResultPage, MalformedValue> {
-    let mut page = Vec::new();
-    while from.end().is_err() {
-        let backend = (from.text(usize::MAX)?.into(), from.text(usize::MAX)?.into());
-        let result = ExternalResult {
-            version: from.u64()?,
-            has_failed: from.u8()? != 0,
-        };
-        if result.version > version_max {
-            return Err(MalformedValue);
-        }
-        page.push((backend, result));
+    fn read(
+        key: u64,
+        kind: u8,
+        from: &mut WireReader<'_>,
+        version_max: u64,
+    ) -> Result<Self, MalformedValue> {
+        let (version, group, id) = (from.u64()?, from.text(usize::MAX)?, from.text(usize::MAX)?);
+        // A later report must be able to exceed the version.
+        let is_valid = kind <= 2 && version <= version_max && key == key_of(&[group, id]);
+        let (has_failed, backend) = (kind == 2, (group.into(), id.into()));
+        is_valid
+            .then_some(ExternalResult {
+                version,
+                has_failed,
+                backend,
+            })
+            .ok_or(MalformedValue)
     }
-    Ok(page)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+    use crate::facts::PresentNode;
+
+    /// A node, and whether each of its backends is marked as failed.
+    struct TestNode {
+        member: NodeIdentity,
+        results: ExternalResults,
+        failed: BTreeMap<GroupAndBackend, bool>,
+    }
 
     fn backend(number: usize) -> GroupAndBackend {
         ("app".into(), format!("b{number}").into())
     }
 
-    /// Lets a node take steps for some seconds, and delivers its messages to another.
-    fn deliver(from: &mut ExternalResults, to: &mut ExternalResults, seconds: u32) {
-        let start = from.repeat_at;
-        for step in 0..10 * seconds {
-            for page in from.step(start + Duration::from_millis(100) * step) {
-                let bytes = bytes_of(&page);
-                assert!(bytes.len() <= RELAYED_BYTES_MAX);
-                for (backend, result) in read(&mut WireReader(&bytes), u64::MAX).unwrap() {
-                    to.merge(&backend, result);
-                }
+    fn node(name: &str) -> TestNode {
+        TestNode {
+            member: NodeIdentity {
+                name: name.into(),
+                generation: 1,
+                address: ([10, 0, 0, 1], 1).into(),
+            },
+            results: ExternalResults::default(),
+            failed: (0..1000).map(|number| (backend(number), false)).collect(),
+        }
+    }
+
+    impl TestNode {
+        fn report(&mut self, number: usize, has_failed: bool, unix_micros: u64) {
+            self.results
+                .report(backend(number), has_failed, unix_micros);
+            self.failed.insert(backend(number), has_failed);
+        }
+
+        fn apply(&mut self, results: Vec<ExternalResult>) {
+            self.failed
+                .extend(results.into_iter().map(|it| (it.backend, it.has_failed)));
+        }
+
+        /// Takes a step, and delivers the messages to the only other node that is present.
+        fn step(&mut self, other: &mut TestNode, now: Moment) {
+            self.results.table.look_around(&[PresentNode {
+                member: &other.member,
+                heard: Some(now),
+                serves: true,
+                version: other.results.table.version(),
+            }]);
+            let due = self.results.step(&|it| self.failed.get(it).copied(), now);
+            self.apply(due);
+            while let Some((_, bytes)) = self.results.table.poll_output() {
+                let message = FactMessage::read(&mut WireReader(&bytes), u64::MAX).unwrap();
+                let (results, failed) = (&mut other.results, &other.failed);
+                let due = results.handle(&self.member, message, &|it| failed.get(it).copied(), now);
+                other.apply(due);
             }
+        }
+    }
+
+    fn connect(one: &mut TestNode, other: &mut TestNode, seconds: std::ops::Range<u32>) {
+        for step in 10 * seconds.start..10 * seconds.end {
+            one.step(other, Duration::from_millis(100) * step);
+            other.step(one, Duration::from_millis(100) * step);
         }
     }
 
     #[test]
     fn later_report_wins_although_the_clock_of_its_node_is_behind() {
-        let [mut ahead, mut behind] = <[ExternalResults; 2]>::default();
-        ahead.report(backend(1), true, 9000);
-        deliver(&mut ahead, &mut behind, 1);
-        assert!(behind.latest[&backend(1)].has_failed);
-        behind.report(backend(1), false, 10);
-        deliver(&mut ahead, &mut behind, 2);
-        deliver(&mut behind, &mut ahead, 1);
-        assert!(!ahead.latest[&backend(1)].has_failed);
-        assert_eq!(ahead.latest, behind.latest);
+        let [mut ahead, mut behind] = ["ahead", "behind"].map(node);
+        ahead.report(1, true, 9000);
+        connect(&mut ahead, &mut behind, 0..1);
+        assert!(behind.failed[&backend(1)]);
+        behind.report(1, false, 10);
+        connect(&mut ahead, &mut behind, 1..4);
+        assert!(!ahead.failed[&backend(1)] && !behind.failed[&backend(1)]);
     }
 
     #[test]
     fn failure_wins_over_a_pass_at_the_same_time() {
-        let [mut one, mut other] = <[ExternalResults; 2]>::default();
-        one.report(backend(1), false, 5);
-        other.report(backend(1), true, 5);
-        deliver(&mut one, &mut other, 1);
-        deliver(&mut other, &mut one, 1);
-        assert!(one.latest[&backend(1)].has_failed && one.latest == other.latest);
+        let [mut one, mut other] = ["one", "other"].map(node);
+        one.report(1, false, 5);
+        other.report(1, true, 5);
+        connect(&mut one, &mut other, 0..2);
+        assert!(one.failed[&backend(1)] && other.failed[&backend(1)]);
     }
 
     #[test]
     fn node_that_has_missed_all_messages_gets_the_results_later() {
-        let [mut first, mut early, mut late] = <[ExternalResults; 3]>::default();
-        (0..1000).for_each(|number| first.report(backend(number), number % 2 == 0, 5));
-        first.remove(&backend(7));
-        deliver(&mut first, &mut early, 1);
-        assert_eq!(early.latest.len(), 999);
-        deliver(&mut early, &mut late, 2);
-        assert_eq!(late.latest, first.latest);
+        let [mut first, mut early, mut late] = ["first", "early", "late"].map(node);
+        (0..1000).for_each(|number| first.report(number, number % 2 == 0, 5));
+        connect(&mut first, &mut early, 0..1);
+        assert_eq!(early.failed, first.failed);
+        connect(&mut early, &mut late, 1..3);
+        assert_eq!(late.failed, first.failed);
+    }
+
+    #[test]
+    fn result_is_applied_later_if_the_backend_was_unknown_or_the_change_was_refused() {
+        let [mut one, mut other] = ["one", "other"].map(node);
+        other.failed.remove(&backend(1));
+        one.report(1, true, 5);
+        connect(&mut one, &mut other, 0..2);
+        assert!(!other.failed.contains_key(&backend(1)));
+        for seconds in [2..4, 4..6] {
+            other.failed.insert(backend(1), false);
+            connect(&mut one, &mut other, seconds);
+            assert!(other.failed[&backend(1)]);
+        }
     }
 
     #[test]
     fn version_that_no_report_could_exceed_is_rejected() {
         let mut results = ExternalResults::default();
         results.report(backend(1), true, 100);
-        let bytes = bytes_of(&results.step(Moment::ZERO)[0]);
-        assert!(read(&mut WireReader(&bytes), 100).is_ok());
-        assert!(read(&mut WireReader(&bytes), 99).is_err());
+        results.table.step(Moment::ZERO);
+        let (_, bytes) = results.table.poll_output().unwrap();
+        assert!(FactMessage::<ExternalResult>::read(&mut WireReader(&bytes), 100).is_ok());
+        assert!(FactMessage::<ExternalResult>::read(&mut WireReader(&bytes), 99).is_err());
     }
 }

@@ -16,16 +16,16 @@ use rand_xoshiro::rand_core::SeedableRng as _;
 use weir_base::counted_request::CountedRequest;
 
 use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
-use super::external_results::{self, ResultPage};
+use super::external_results::ExternalResult;
+use super::facts::{Fact, FactMessage, FactTable, PresentNode, Topic};
+use super::measurement::Measurement;
 use super::member::NodeIdentity;
 use super::peers::{Peer, Peers};
 use super::quota::QuotaMessage;
 use super::rate_message;
-use super::shared_checks;
+use super::shared_checks::FindingsMessage;
 use super::state::{NodePhase, NodeState};
-use super::stats_message::StatsMessage;
 use super::swim::Swim;
-use super::traffic_message::TrafficMessage;
 use super::wire::{MalformedValue, WireReader, put_member};
 use super::{DATAGRAM_BYTES_MAX, DatagramRejection, Moment, NODES_MAX};
 
@@ -38,12 +38,8 @@ const TELL_LAST: Duration = Duration::from_secs(1);
 const ASK_ALONE: Duration = Duration::from_secs(1);
 const ASK_LATER: Duration = Duration::from_secs(5);
 
-/// Maximum number of received messages of one kind that wait to be polled.
+/// Maximum number of received messages that wait to be polled.
 const HEARD_MAX: usize = 256;
-
-/// Maximum size in bytes of a message with heartbeats of backends, without the rest of the
-/// datagram.
-pub const RELAYED_BYTES_MAX: usize = 1200;
 
 /// Maximum number of seed addresses.
 const SEEDS_MAX: usize = 2 * NODES_MAX;
@@ -66,8 +62,8 @@ pub struct NodeSettings {
 /// The kind of a datagram, with its number on the wire.
 #[derive(Clone, Copy, PartialEq)]
 enum DatagramKind {
-    /// A message about the results of health checks.
-    Findings = 6,
+    /// A [`Topic`], and a message about its table.
+    Facts = 6,
     /// Asks the node at an address to identify itself.
     Hello = 0,
     /// A message about quotas, which limit the requests of all nodes together.
@@ -79,16 +75,18 @@ enum DatagramKind {
     Swim = 4,
     /// Answers a `Hello`.
     Welcome = 5,
-    /// The sender's measurements.
-    Figures = 7,
-    /// Heartbeats of backends that the sender has received.
-    Heartbeats = 8,
-    /// The sender's requests in the last minute.
-    Traffic = 9,
     /// Requests that small rate limits have admitted.
-    Rates = 10,
-    /// Results of external health checks.
-    ExternalResults = 11,
+    Rates = 7,
+}
+
+/// A message of another node that is not about membership.
+pub enum PeerMessage {
+    Findings(FindingsMessage),
+    ExternalResults(FactMessage<ExternalResult>),
+    Measurements(FactMessage<Measurement>),
+    Quota(QuotaMessage),
+    /// Requests that rate limits have admitted.
+    CountedRequests(Vec<CountedRequest>),
 }
 
 /// One node of a cluster.
@@ -109,18 +107,7 @@ pub struct Membership {
     tell_at: Moment,
     tell_pause: Duration,
     output: VecDeque<(SocketAddr, Vec<u8>)>,
-    /// Received quota messages.
-    quota_messages: VecDeque<(NodeIdentity, QuotaMessage)>,
-    /// Received messages about the results of health checks.
-    findings: VecDeque<(NodeIdentity, shared_checks::FindingsMessage)>,
-    /// Received measurements.
-    measured: VecDeque<(NodeIdentity, StatsMessage)>,
-    /// Received reports of requests.
-    traffic: VecDeque<(NodeIdentity, TrafficMessage)>,
-    /// Received heartbeats of backends, as text.
-    heartbeats: VecDeque<Vec<u8>>,
-    counted_requests: VecDeque<Vec<CountedRequest>>,
-    external_results: VecDeque<ResultPage>,
+    received: VecDeque<(NodeIdentity, PeerMessage)>,
 }
 
 impl Membership {
@@ -147,13 +134,7 @@ impl Membership {
             tell_at: now + TELL_LAST,
             tell_pause: TELL_LAST,
             output: VecDeque::new(),
-            quota_messages: VecDeque::new(),
-            findings: VecDeque::new(),
-            measured: VecDeque::new(),
-            traffic: VecDeque::new(),
-            heartbeats: VecDeque::new(),
-            counted_requests: VecDeque::new(),
-            external_results: VecDeque::new(),
+            received: VecDeque::new(),
         }
     }
 
@@ -186,18 +167,12 @@ impl Membership {
     /// Sets the state that this node reports. An important change is sent at once.
     pub fn set_state(&mut self, state: NodeState, now: Moment) {
         let news = state.is_news(&self.state);
-        let findings = self.state.findings;
-        self.state = NodeState { findings, ..state };
+        let versions = self.state.versions;
+        self.state = NodeState { versions, ..state };
         if news {
             self.tell_pause = TELL_FIRST;
             self.send_state(now);
         }
-    }
-
-    /// Sets the version of this node's health check results. Every report contains it, so that
-    /// other nodes can request the results that they lack.
-    pub fn found(&mut self, version: u64) {
-        self.state.findings = version;
     }
 
     /// Announces that this node leaves.
@@ -295,15 +270,26 @@ impl Membership {
     ) -> Result<(), DatagramRejection> {
         let highest = self.highest_number(now);
         match kind {
-            DatagramKind::Figures => {
-                let figures = StatsMessage::read(&mut from)?;
-                keep(&mut self.measured, (sender.clone(), figures));
+            DatagramKind::Facts => {
+                let message = match Topic::ALL
+                    .get(usize::from(from.u8()?))
+                    .ok_or(MalformedValue)?
+                {
+                    Topic::Findings => {
+                        FactMessage::read(&mut from, highest).map(PeerMessage::Findings)
+                    }
+                    Topic::ExternalResults => {
+                        FactMessage::read(&mut from, highest).map(PeerMessage::ExternalResults)
+                    }
+                    Topic::Measurements => {
+                        FactMessage::read(&mut from, highest).map(PeerMessage::Measurements)
+                    }
+                };
+                self.keep(sender, message?);
             }
-            DatagramKind::Heartbeats => keep(&mut self.heartbeats, from.0.to_vec()),
-            DatagramKind::Rates => keep(&mut self.counted_requests, rate_message::read(&mut from)?),
-            DatagramKind::ExternalResults => {
-                let page = external_results::read(&mut from, highest)?;
-                keep(&mut self.external_results, page);
+            DatagramKind::Rates => {
+                let requests = rate_message::read(&mut from)?;
+                self.keep(sender, PeerMessage::CountedRequests(requests));
             }
             DatagramKind::Hello => return Err(DatagramRejection::Malformed),
             DatagramKind::Welcome => {
@@ -323,12 +309,7 @@ impl Membership {
                 }
             }
             DatagramKind::Slots => {
-                let words = QuotaMessage::read(&mut from)?;
-                keep(&mut self.quota_messages, (sender.clone(), words));
-            }
-            DatagramKind::Findings => {
-                let words = shared_checks::FindingsMessage::read(&mut from, highest)?;
-                keep(&mut self.findings, (sender.clone(), words));
+                self.keep(sender, PeerMessage::Quota(QuotaMessage::read(&mut from)?))
             }
             DatagramKind::State => {
                 let state = NodeState::read(&mut from)?;
@@ -336,11 +317,6 @@ impl Membership {
                 self.peers.heard_state(sender, number, state, now);
             }
             DatagramKind::Swim => self.swim.handle(from.0, highest, now)?,
-            DatagramKind::Traffic => {
-                let traffic = TrafficMessage::read(&mut from)?;
-                self.peers.heard_traffic(sender);
-                keep(&mut self.traffic, (sender.clone(), traffic));
-            }
         }
         Ok(())
     }
@@ -369,39 +345,38 @@ impl Membership {
         self.output.pop_front()
     }
 
-    /// Returns the next received quota message, with its sender.
-    pub fn poll_quota_messages(&mut self) -> Option<(NodeIdentity, QuotaMessage)> {
-        self.quota_messages.pop_front()
+    /// Returns the next received message, with its sender.
+    pub fn poll_message(&mut self) -> Option<(NodeIdentity, PeerMessage)> {
+        self.received.pop_front()
     }
 
-    /// Returns the next received message about health check results, with its sender.
-    pub fn poll_findings(&mut self) -> Option<(NodeIdentity, shared_checks::FindingsMessage)> {
-        self.findings.pop_front()
+    /// Returns the nodes that are present, each with the version of its facts on a topic.
+    #[must_use]
+    pub fn present(&self, topic: Topic) -> Vec<PresentNode<'_>> {
+        let present = self.peers.there().map(|peer| {
+            let state = peer.state.as_ref();
+            PresentNode {
+                member: &peer.member,
+                heard: peer.heard,
+                serves: state.is_some_and(|it| it.phase == NodePhase::Serving),
+                version: state
+                    .and_then(|it| it.versions.get(topic as usize).copied())
+                    .unwrap_or(0),
+            }
+        });
+        present.collect()
     }
 
-    /// Returns the next measurements of another node, with their sender.
-    pub fn poll_stats(&mut self) -> Option<(NodeIdentity, StatsMessage)> {
-        self.measured.pop_front()
-    }
-
-    /// Returns the next report of another node about its requests.
-    pub fn poll_traffic(&mut self) -> Option<(NodeIdentity, TrafficMessage)> {
-        self.traffic.pop_front()
-    }
-
-    /// Returns the next heartbeats that another node has received from backends.
-    pub fn poll_heartbeats(&mut self) -> Option<Vec<u8>> {
-        self.heartbeats.pop_front()
-    }
-
-    /// Returns the next requests that rate limits have admitted on another node.
-    pub fn poll_counted_requests(&mut self) -> Option<Vec<CountedRequest>> {
-        self.counted_requests.pop_front()
-    }
-
-    /// Returns the next results of external health checks from another node.
-    pub fn poll_external_results(&mut self) -> Option<ResultPage> {
-        self.external_results.pop_front()
+    /// Sends the messages of a table. Every report contains its version from now on, so that other
+    /// nodes can request the facts that they lack.
+    pub fn say_facts<F: Fact>(&mut self, table: &mut FactTable<F>) {
+        while let Some((to, message)) = table.poll_output() {
+            let body = [&[F::TOPIC as u8], &message[..]].concat();
+            self.say(to.as_deref(), DatagramKind::Facts, &body);
+        }
+        if let Some(version) = self.state.versions.get_mut(F::TOPIC as usize) {
+            *version = table.version();
+        }
     }
 
     /// Sends requests that rate limits have admitted to all present nodes.
@@ -409,41 +384,18 @@ impl Membership {
         self.say(None, DatagramKind::Rates, &rate_message::bytes_of(requests));
     }
 
-    /// Sends results of external health checks to all present nodes.
-    pub fn say_external_results(&mut self, page: &ResultPage) {
-        let body = external_results::bytes_of(page);
-        self.say(None, DatagramKind::ExternalResults, &body);
-    }
-
-    /// Sends heartbeats of backends to all present nodes; at most [`RELAYED_BYTES_MAX`] at a time.
-    pub fn say_heartbeats(&mut self, text: &[u8]) {
-        self.say(None, DatagramKind::Heartbeats, text);
-    }
-
-    /// Sends this node's measurements to all present nodes.
-    pub fn say_figures(&mut self, figures: &StatsMessage) {
-        let mut body = Vec::new();
-        figures.put(&mut body);
-        self.say(None, DatagramKind::Figures, &body);
-    }
-
-    /// Sends this node's requests of the last minute to all present nodes.
-    pub fn say_traffic(&mut self, traffic: &TrafficMessage) {
-        let mut body = Vec::new();
-        traffic.put(&mut body);
-        for member in self.peers.traffic_receivers() {
-            self.send(&member, DatagramKind::Traffic, &body);
-        }
-    }
-
     /// Sends a quota message to a node, if it is present.
     pub fn say_slots(&mut self, to: &str, words: &[u8]) {
         self.say(Some(to), DatagramKind::Slots, words);
     }
 
-    /// Sends a message about health check results to one present node, or to all of them.
-    pub fn say_findings(&mut self, to: Option<&str>, words: &[u8]) {
-        self.say(to, DatagramKind::Findings, words);
+    /// Queues a received message. A full queue drops its oldest message, because senders repeat
+    /// messages that were lost.
+    fn keep(&mut self, sender: &NodeIdentity, message: PeerMessage) {
+        if self.received.len() == HEARD_MAX {
+            self.received.pop_front();
+        }
+        self.received.push_back((sender.clone(), message));
     }
 
     fn say(&mut self, to: Option<&str>, kind: DatagramKind, words: &[u8]) {
@@ -556,30 +508,17 @@ impl Membership {
     }
 }
 
-/// Queues a received message. A full queue drops its oldest message, because senders repeat
-/// messages that were lost.
-fn keep<T>(heard: &mut VecDeque<T>, words: T) {
-    if heard.len() == HEARD_MAX {
-        heard.pop_front();
-    }
-    heard.push_back(words);
-}
-
 impl DatagramKind {
     fn read(from: &mut WireReader<'_>) -> Result<DatagramKind, MalformedValue> {
         let kinds = [
-            DatagramKind::Findings,
+            DatagramKind::Facts,
             DatagramKind::Hello,
             DatagramKind::Slots,
             DatagramKind::State,
             DatagramKind::Stale,
             DatagramKind::Swim,
             DatagramKind::Welcome,
-            DatagramKind::Figures,
-            DatagramKind::Heartbeats,
-            DatagramKind::Traffic,
             DatagramKind::Rates,
-            DatagramKind::ExternalResults,
         ];
         let kind = from.u8()?;
         let found = kinds.into_iter().find(|found| *found as u8 == kind);

@@ -3,18 +3,21 @@
 //!
 //! Membership uses the SWIM protocol, as implemented by the crate `foca`; the rest is built around
 //! it. Every datagram is encrypted with a key that all nodes share (`crypto`). It contains its
-//! sender, a number that is accepted only once (`receive_window`), and either a SWIM message or a
-//! report of what the sender serves and its load (`state`). Nodes find each other by sending
-//! `Hello` regularly to those configured addresses at which they know no node yet.
+//! sender, a number that is accepted only once (`receive_window`), and a SWIM message, a report of
+//! what the sender serves and its load (`state`), facts of which the newest counts ([`facts`]), or
+//! a message about limits ([`quota`], `rate_message`). Nodes find each other by sending `Hello`
+//! regularly to those configured addresses at which they know no node yet.
 //!
 //! Each node reports to every other node. With up to [`NODES_MAX`] nodes that is one hop and one
 //! datagram a second to each, without a gossip delay. Nothing here goes through the store.
 
 mod crypto;
 mod external_results;
+pub mod facts;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod key;
+mod measurement;
 mod member;
 mod membership;
 mod peers;
@@ -23,7 +26,6 @@ mod rate_message;
 mod receive_window;
 pub mod shared_checks;
 mod state;
-mod stats_message;
 mod swim;
 #[cfg(test)]
 mod tests;
@@ -31,16 +33,18 @@ mod traffic_message;
 mod wire;
 
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
-pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, ResultPage};
+pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
+pub use facts::FACT_BYTES_MAX;
 pub use key::key_of;
+pub use measurement::{Measurement, NodeStats, ReportedStats, SharedBackendStats};
 pub use member::NodeIdentity;
-pub use membership::{Membership, NodeSettings, RELAYED_BYTES_MAX};
+pub use membership::{Membership, NodeSettings, PeerMessage};
 pub use peers::{Peer, PeerStatus};
 pub use rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
 pub use state::{NodeLoad, NodePhase, NodeState};
-pub use stats_message::{BACKENDS_MAX, NodeStats, ReportedStats, SharedBackendStats, StatsMessage};
 pub use traffic_message::{Durations, TrafficMessage};
 pub use weir_base::Moment;
+pub use wire::{MalformedValue, WireReader};
 
 /// Maximum number of nodes in a cluster. Each node sends to all others, so the traffic grows with
 /// the square of their number.
@@ -69,8 +73,8 @@ pub enum DatagramRejection {
     Stale,
 }
 
-impl From<wire::MalformedValue> for DatagramRejection {
-    fn from(_: wire::MalformedValue) -> DatagramRejection {
+impl From<MalformedValue> for DatagramRejection {
+    fn from(_: MalformedValue) -> DatagramRejection {
         DatagramRejection::Malformed
     }
 }

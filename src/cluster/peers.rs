@@ -16,12 +16,6 @@ use super::state::{NodePhase, NodeState};
 use super::swim::{REMEMBER_FOR, REMEMBERED_MAX, SUSPECT_FOR};
 use super::{DatagramRejection, Moment};
 
-/// A node that has sent no report about its requests may have an older version, which rejects such
-/// reports. It gets the first reports, in case it has only just started, and then one in
-/// [`REPORTS_EVERY`].
-const REPORTS_FIRST: u32 = 10;
-const REPORTS_EVERY: u32 = 300;
-
 /// Shortest interval between two `Stale` answers to one node.
 const TELL_STALE_EVERY: Duration = Duration::from_secs(1);
 
@@ -84,11 +78,6 @@ pub struct Peer {
     window: SequenceWindow,
     state_number: u64,
     told_stale: Option<Moment>,
-    /// True if it sends reports about its requests.
-    reports_traffic: bool,
-    /// Number of reports about requests that the peer could have got, including those that were not
-    /// sent.
-    traffic_reports: u32,
 }
 
 /// All other nodes, by name.
@@ -111,8 +100,6 @@ impl Peer {
             window: SequenceWindow::default(),
             state_number: 0,
             told_stale: None,
-            reports_traffic: false,
-            traffic_reports: 0,
         }
     }
 
@@ -206,26 +193,6 @@ impl Peers {
         }
         peer.told_stale = Some(now);
         Some(peer.member.generation)
-    }
-
-    /// Notes that a node has sent a report about its requests.
-    pub(super) fn heard_traffic(&mut self, sender: &NodeIdentity) {
-        if let Some(peer) = self.peers.get_mut(&sender.name) {
-            peer.reports_traffic = true;
-        }
-    }
-
-    /// Returns the nodes that get the next report about requests.
-    pub(super) fn traffic_receivers(&mut self) -> Vec<NodeIdentity> {
-        let peers = self.peers.values_mut();
-        let there = peers.filter(|peer| peer.known && peer.standing.is_there());
-        let receivers = there.filter_map(|peer| {
-            let number = peer.traffic_reports;
-            peer.traffic_reports = number.wrapping_add(1);
-            let is_due = number < REPORTS_FIRST || number.is_multiple_of(REPORTS_EVERY);
-            (peer.reports_traffic || is_due).then(|| peer.member.clone())
-        });
-        receivers.collect()
     }
 
     /// Stores the state a node reports, unless a newer one was received before.
@@ -334,23 +301,5 @@ mod tests {
             peers.heard_state(&member, second, NodeState::default(), now);
             assert_eq!(peers.iter().next().unwrap().standing, standing);
         }
-    }
-
-    #[test]
-    fn older_node_gets_few_reports_about_requests() {
-        let member = NodeIdentity {
-            name: "n1".into(),
-            generation: 1,
-            address: ([127, 0, 0, 1], 1).into(),
-        };
-        let mut peers = Peers::default();
-        peers.adopt_swim([(&member, Known::Alive)].into_iter(), Moment::ZERO);
-        let sent = |peers: &mut Peers| {
-            let reports = (0..600).map(|_| peers.traffic_receivers().len());
-            reports.sum::<usize>()
-        };
-        assert_eq!(sent(&mut peers), 11);
-        peers.heard_traffic(&member);
-        assert_eq!(sent(&mut peers), 600);
     }
 }

@@ -76,7 +76,7 @@ mod tests {
             burst: 5,
         }; COUNTED_REQUESTS_MAX];
         let bytes = bytes_of(&requests);
-        assert_eq!(bytes.len(), crate::RELAYED_BYTES_MAX);
+        assert_eq!(bytes.len(), crate::FACT_BYTES_MAX);
         assert_eq!(read(&mut WireReader(&bytes)).unwrap(), requests);
         assert!(read(&mut WireReader(&bytes[1..])).is_err());
     }

@@ -47,8 +47,8 @@ pub struct NodeState {
     /// long as it has connections.
     pub workers: Vec<Epoch>,
     pub load: NodeLoad,
-    /// The newest version of the node's health findings.
-    pub findings: u64,
+    /// The newest version of the node's facts on each [`Topic`](super::facts::Topic) that lasts.
+    pub versions: [u64; 2],
     /// Identifies the shared store that the node's revisions are from; 0 without a shared store.
     pub store: u64,
     /// True if the node cannot read the shared store, or rejects its content.
@@ -81,13 +81,13 @@ impl NodeState {
         self.workers.iter().min().copied().unwrap_or_default()
     }
 
-    /// True if this state differs from `before` in anything but load, findings and time. Such a
+    /// True if this state differs from `before` in anything but load, versions and time. Such a
     /// change is reported at once.
     pub(super) fn is_news(&self, before: &NodeState) -> bool {
         *before
             != NodeState {
                 load: before.load,
-                findings: before.findings,
+                versions: before.versions,
                 unix_millis: before.unix_millis,
                 ..self.clone()
             }
@@ -105,10 +105,12 @@ impl NodeState {
             self.hash,
             self.backends_hash,
             self.certificates_hash,
-            self.findings,
             self.store,
             self.unix_millis,
-        ] {
+        ]
+        .into_iter()
+        .chain(self.versions)
+        {
             to.extend_from_slice(&number.to_be_bytes());
         }
         for number in [self.load.connections, self.load.in_flight] {
@@ -143,7 +145,8 @@ impl NodeState {
         };
         let (epoch, hash, backends_hash) = (Epoch(from.u64()?), from.u64()?, from.u64()?);
         let certificates_hash = from.u64()?;
-        let (findings, store, unix_millis) = (from.u64()?, from.u64()?, from.u64()?);
+        let (store, unix_millis) = (from.u64()?, from.u64()?);
+        let versions = [from.u64()?, from.u64()?];
         let load = NodeLoad {
             connections: from.u32()?,
             in_flight: from.u32()?,
@@ -166,7 +169,7 @@ impl NodeState {
             certificates_hash,
             workers,
             load,
-            findings,
+            versions,
             store,
             is_cut_off,
             unix_millis,
@@ -201,7 +204,7 @@ mod tests {
                 connections: 3,
                 in_flight: 2,
             },
-            findings: 9,
+            versions: [9, 4],
             store: 8,
             is_cut_off: true,
             unix_millis: 7,
@@ -220,7 +223,7 @@ mod tests {
         let before = NodeState::default();
         let mut after = before.clone();
         after.load.in_flight = 9;
-        after.findings = 3;
+        after.versions = [3, 1];
         after.unix_millis = 1;
         assert!(!after.is_news(&before));
         after.epoch = Epoch::of(1);

@@ -6,10 +6,8 @@
 //! makes the figures older. If the histograms do not fit in a datagram, similar values are joined
 //! until they do.
 
+use super::facts::FACT_BYTES_MAX;
 use super::wire::{MalformedValue, WireReader, put_varint};
-
-/// Maximum size of a message in bytes, without the rest of the datagram.
-const BYTES_MAX: usize = 1200;
 
 /// Durations in microseconds with the number of times that each was measured, in rising order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,23 +108,21 @@ impl TrafficMessage {
             for durations in [&self.latency, &self.to_backend, &self.to_client] {
                 durations.rounded(bits).put(to);
             }
-            if to.len() - start <= BYTES_MAX {
+            if to.len() - start <= FACT_BYTES_MAX {
                 return;
             }
         }
     }
 
     pub(super) fn read(from: &mut WireReader<'_>) -> Result<TrafficMessage, MalformedValue> {
-        let message = TrafficMessage {
+        Ok(TrafficMessage {
             millis: from.u32()?,
             requests: from.u32()?,
             failures: from.u32()?,
             latency: Durations::read(from)?,
             to_backend: Durations::read(from)?,
             to_client: Durations::read(from)?,
-        };
-        from.end()?;
-        Ok(message)
+        })
     }
 }
 
@@ -139,7 +135,7 @@ mod tests {
     fn bytes_of(message: &TrafficMessage) -> Vec<u8> {
         let mut bytes = Vec::new();
         message.put(&mut bytes);
-        assert!(bytes.len() <= BYTES_MAX, "{}", bytes.len());
+        assert!(bytes.len() <= FACT_BYTES_MAX, "{}", bytes.len());
         bytes
     }
 

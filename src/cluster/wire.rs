@@ -10,7 +10,7 @@ use super::member::NodeIdentity;
 
 /// The error for a value that is missing or invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct MalformedValue;
+pub struct MalformedValue;
 
 impl std::fmt::Display for MalformedValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -21,7 +21,7 @@ impl std::fmt::Display for MalformedValue {
 impl std::error::Error for MalformedValue {}
 
 /// Reads bytes from the front.
-pub(super) struct WireReader<'a>(pub(super) &'a [u8]);
+pub struct WireReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> WireReader<'a> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedValue> {
@@ -59,12 +59,14 @@ impl<'a> WireReader<'a> {
         Err(MalformedValue)
     }
 
+    pub(super) fn bytes(&mut self, length: usize) -> Result<&'a [u8], MalformedValue> {
+        self.0.split_off(..length).ok_or(MalformedValue)
+    }
+
     /// Reads a text of at most `max` bytes.
     pub(super) fn text(&mut self, max: usize) -> Result<&'a str, MalformedValue> {
         let length = usize::from(self.u8()?);
-        let (text, rest) = self.0.split_at_checked(length).ok_or(MalformedValue)?;
-        self.0 = rest;
-        let text = std::str::from_utf8(text).map_err(|_| MalformedValue)?;
+        let text = std::str::from_utf8(self.bytes(length)?).map_err(|_| MalformedValue)?;
         if text.len() <= max {
             Ok(text)
         } else {

@@ -21,7 +21,8 @@ use weir_document::{
 };
 use weir_runtime::clock::unix_time;
 use weir_store::{
-    Content, Embedded, Etcd, MemoryStore, Revision, Shared, SigningKeys, Store, StoreError,
+    Content, Embedded, Etcd, MemoryStore, Revision, SharedMemoryStore, SigningKeys, Store,
+    StoreError,
 };
 
 use crate::acme;
@@ -139,7 +140,7 @@ pub async fn load_initial_config(
 pub async fn load_initial_config_from(
     file: Split,
     config: &Config,
-    store: Arc<Shared>,
+    store: Arc<SharedMemoryStore>,
 ) -> Result<InitialConfig, InitialConfigError> {
     let content = Store::load(&*store)
         .await

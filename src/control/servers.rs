@@ -237,13 +237,14 @@ pub(super) fn health_patch(path: &ObjectPath, passed: bool) -> Operation {
 /// Returns the path of the server with this id, if exactly one group has one.
 fn only_server(snapshot: &Snapshot, id: &str) -> Result<ObjectPath, ChangeError> {
     let document = &snapshot.document;
-    let path_in = |group: &str| Family::Backends(group.into()).member(id);
     let groups = document.members(&Family::Groups);
     let names = groups.iter().filter_map(ObjectPath::name);
-    let having: Vec<_> = names.filter(|it| document.contains(&path_in(it))).collect();
+    let having: Vec<_> = names
+        .filter(|it| document.contains(&Family::Backends(Arc::clone(it)).member(id)))
+        .collect();
     match having[..] {
         [] => Err(ChangeError::NoBackend(id.to_owned())),
-        [only] => Ok(path_in(only)),
+        [only] => Ok(Family::Backends(Arc::clone(only)).member(id)),
         [first, second, ..] => {
             let count = having.len();
             let problem =

@@ -143,8 +143,8 @@ impl StartingParts {
         );
         let cluster = initial.config.cluster.as_ref();
         let checks = cluster.map(CheckSharing::of);
-        let from = (initial.config.heartbeat.as_ref(), cluster);
-        let health = HealthHandle::since(&stats, before.origin, checks.clone(), from);
+        let heartbeat = initial.config.heartbeat.as_ref();
+        let health = HealthHandle::since(&stats, before.origin, checks.clone(), heartbeat, cluster);
         let (handle, queue) = Handle::new(first, planner.view(), publisher.watch(), health.clone());
         let tables = NodeTables {
             planner,

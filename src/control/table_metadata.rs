@@ -70,22 +70,23 @@ impl TableMetadata {
 /// Returns the xxh3 hash of everything that a choice among backends depends on.
 fn hash_of(table: &Table) -> u64 {
     let mut hasher = Xxh3::new();
-    let mut feed = |bytes: &[u8]| {
-        hasher.update(&(bytes.len() as u64).to_le_bytes());
-        hasher.update(bytes);
-    };
     for group in table.whole_groups() {
-        feed(group.name.as_bytes());
-        feed(&(group.backends.len() as u64).to_le_bytes());
+        feed(&mut hasher, group.name.as_bytes());
+        feed(&mut hasher, &(group.backends.len() as u64).to_le_bytes());
         for backend in &group.backends {
-            feed(backend.id.as_bytes());
-            feed(backend.address.to_string().as_bytes());
-            feed(&backend.weight.to_le_bytes());
-            feed(&[backend.state as u8]);
+            feed(&mut hasher, backend.id.as_bytes());
+            feed(&mut hasher, backend.address.to_string().as_bytes());
+            feed(&mut hasher, &backend.weight.to_le_bytes());
+            feed(&mut hasher, &[backend.state as u8]);
             for label in &backend.labels {
-                feed(label.as_bytes());
+                feed(&mut hasher, label.as_bytes());
             }
         }
     }
     hasher.digest()
+}
+
+fn feed(hasher: &mut Xxh3, bytes: &[u8]) {
+    hasher.update(&(bytes.len() as u64).to_le_bytes());
+    hasher.update(bytes);
 }

@@ -12,7 +12,7 @@ use super::{Document, Entry, Family, ObjectPath, Section};
 pub(super) const ORDER_KEYS: [&str; 4] = ["certificate", "directory", "order", "private_key"];
 
 /// The key of a certificate that weir orders because a site has its host.
-const AUTOMATIC: &str = "automatic";
+pub(super) const AUTOMATIC: &str = "automatic";
 
 /// The section and the key of the settings that contain the account.
 const ACCOUNT: [&str; 2] = ["acme", "account"];
@@ -37,68 +37,64 @@ impl std::fmt::Display for AcmeRecords {
     }
 }
 
-impl Document {
-    /// Returns everything that weir has written for orders.
-    #[must_use]
-    pub fn acme_records(&self) -> AcmeRecords {
-        let ordered = self
-            .entries_of(&Family::Certificates)
-            .filter(|(_, entry)| entry.value.contains_key("names"));
-        let certificates = ordered.filter_map(|(path, entry)| {
-            let kept = ORDER_KEYS
-                .into_iter()
-                .chain([AUTOMATIC])
-                .filter_map(|key| Some((key.to_owned(), entry.value.get(key)?.clone())));
-            Some((path.name()?.to_string(), Value::Object(kept.collect())))
-        });
-        AcmeRecords(json!({
-            "account": self.value(&ObjectPath::Settings).and_then(account_of),
-            "certificates": certificates.collect::<Section>(),
-        }))
-    }
+pub(super) fn acme_records(document: &Document) -> AcmeRecords {
+    let ordered = document
+        .entries_of(&Family::Certificates)
+        .filter(|(_, entry)| entry.value.contains_key("names"));
+    let certificates = ordered.filter_map(|(path, entry)| {
+        let kept = ORDER_KEYS
+            .into_iter()
+            .chain([AUTOMATIC])
+            .filter_map(|key| Some((key.to_owned(), entry.value.get(key)?.clone())));
+        Some((path.name()?.to_string(), Value::Object(kept.collect())))
+    });
+    AcmeRecords(json!({
+        "account": document.value(&ObjectPath::Settings).and_then(account_of),
+        "certificates": certificates.collect::<Section>(),
+    }))
+}
 
-    /// Adds the records of certificates that the document orders, or that weir has ordered by
-    /// itself, and of the account. Values that the document already has stay.
-    #[must_use]
-    pub fn with_acme_records(mut self, AcmeRecords(records): &AcmeRecords) -> Document {
-        for (name, kept) in records["certificates"].as_object().into_iter().flatten() {
-            let path = Family::Certificates.member(name);
-            if kept[AUTOMATIC] == true && !self.contains(&path) {
-                let value = automatic_certificate(name);
-                let order = self.next_order(&Family::Certificates);
-                self.insert_entries(vec![(path, Arc::new(Entry { order, value }))]);
-            }
+pub(super) fn with_acme_records(
+    mut document: Document,
+    AcmeRecords(records): &AcmeRecords,
+) -> Document {
+    for (name, kept) in records["certificates"].as_object().into_iter().flatten() {
+        let path = Family::Certificates.member(name);
+        if kept[AUTOMATIC] == true && !document.contains(&path) {
+            let value = automatic_certificate(name);
+            let order = document.next_order(&Family::Certificates);
+            document.insert_entries(vec![(path, Arc::new(Entry { order, value }))]);
         }
-        let mut found = Vec::new();
-        for (path, entry) in self.entries_of(&Family::Certificates) {
-            let name = path.name().map_or("", |name| name);
-            let kept = records["certificates"][name].as_object();
-            if let Some(kept) = kept.filter(|_| entry.value.contains_key("names")) {
-                let mut value = entry.value.clone();
-                for key in ORDER_KEYS {
-                    if let Some(kept) = kept.get(key) {
-                        value.entry(key).or_insert_with(|| kept.clone());
-                    }
-                }
-                let order = entry.order;
-                found.push((path.clone(), Arc::new(Entry { order, value })));
-            }
-        }
-        if let Some(account) = records.get("account").filter(|it| it.is_string()) {
-            let mut settings = self
-                .entries
-                .get(&ObjectPath::Settings)
-                .map_or_else(Entry::empty, |entry| Entry::clone(entry));
-            let old = json!({ACCOUNT[0]: {ACCOUNT[1]: account}});
-            keep_account(
-                &mut settings.value,
-                old.as_object().unwrap_or(&Section::new()),
-            );
-            found.push((ObjectPath::Settings, Arc::new(settings)));
-        }
-        self.insert_entries(found);
-        self
     }
+    let mut found = Vec::new();
+    for (path, entry) in document.entries_of(&Family::Certificates) {
+        let name = path.name().map_or("", |name| name);
+        let kept = records["certificates"][name].as_object();
+        if let Some(kept) = kept.filter(|_| entry.value.contains_key("names")) {
+            let mut value = entry.value.clone();
+            for key in ORDER_KEYS {
+                if let Some(kept) = kept.get(key) {
+                    value.entry(key).or_insert_with(|| kept.clone());
+                }
+            }
+            let order = entry.order;
+            found.push((path.clone(), Arc::new(Entry { order, value })));
+        }
+    }
+    if let Some(account) = records.get("account").filter(|it| it.is_string()) {
+        let mut settings = document
+            .entries
+            .get(&ObjectPath::Settings)
+            .map_or_else(Entry::empty, |entry| Entry::clone(entry));
+        let old = json!({ACCOUNT[0]: {ACCOUNT[1]: account}});
+        keep_account(
+            &mut settings.value,
+            old.as_object().unwrap_or(&Section::new()),
+        );
+        found.push((ObjectPath::Settings, Arc::new(settings)));
+    }
+    document.insert_entries(found);
+    document
 }
 
 /// Returns the object for a certificate that weir orders because a site has this host.
@@ -108,14 +104,6 @@ pub fn automatic_certificate(host: &str) -> Section {
         ("names".to_owned(), json!([host])),
         (AUTOMATIC.to_owned(), true.into()),
     ])
-}
-
-impl Entry {
-    /// Reports whether this is a certificate that weir orders because a site has its host. No file
-    /// has it, so it stays when a file replaces all other objects.
-    pub(super) fn is_automatic(&self) -> bool {
-        self.value.get(AUTOMATIC).is_some_and(|it| it == true)
-    }
 }
 
 fn account_of(settings: &Section) -> Option<&Value> {
@@ -135,7 +123,7 @@ pub(super) fn keep_account(value: &mut Section, old: &Section) {
 
 /// Reports whether two versions of an object are equal except for what weir writes for orders.
 pub(super) fn differ_in_order_state(old: Option<&Arc<Entry>>, now: Option<&Arc<Entry>>) -> bool {
-    let written = |entry: Option<&Arc<Entry>>| {
+    let [old, now] = [old, now].map(|entry| {
         let mut value = entry.map(|entry| entry.value.clone()).unwrap_or_default();
         if value.contains_key("names") {
             value.retain(|key, _| !ORDER_KEYS.contains(&key.as_str()));
@@ -146,8 +134,8 @@ pub(super) fn differ_in_order_state(old: Option<&Arc<Entry>>, now: Option<&Arc<E
             value.retain(|key, _| key != ACCOUNT[0] || !is_empty);
         }
         value
-    };
-    written(old) == written(now)
+    });
+    old == now
 }
 
 #[cfg(test)]

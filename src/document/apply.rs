@@ -15,6 +15,7 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, parts_of};
+use super::{handover, map_entries, secrets};
 
 /// A change to one object, or to all objects of a merged file.
 #[derive(Clone, Debug, PartialEq)]
@@ -103,235 +104,244 @@ impl fmt::Display for OperationError {
 
 impl std::error::Error for OperationError {}
 
-impl Document {
-    /// Returns the document after these changes, applied in order.
-    ///
-    /// # Errors
-    /// If a change cannot be applied: the error of the first such change. Then no change is
-    /// applied.
-    pub fn apply(&self, ops: &[Operation]) -> Result<Document, OperationError> {
-        let mut next = self.clone();
-        for op in ops {
-            match op {
-                Operation::Delete { path } => next.delete(path)?,
-                Operation::Merge { file, prune } => {
-                    next.merge(file, *prune);
-                    next.keep_acme_storage(self);
-                    next = next.with_applied(&file.document);
-                }
-                Operation::Patch { path, value } => next.patch(path, value)?,
-                Operation::Put { path, value, place } => next.put(path, value, place.as_ref())?,
-                Operation::AbortHandover { path } => next.abort_handover(path)?,
-                Operation::SetMapEntry {
-                    path,
-                    key,
-                    destination,
-                } => next.set_map_entry(path, key, destination.as_ref())?,
+pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, OperationError> {
+    let mut next = document.clone();
+    for op in ops {
+        match op {
+            Operation::Delete { path } => delete(&mut next, path)?,
+            Operation::Merge { file, prune } => {
+                next.merge(file, *prune);
+                keep_acme_storage(&mut next, document);
+                next = next.with_applied(&file.document);
             }
-            if *op.path() == ObjectPath::Settings {
-                next = next.with_seed_of(self, op)?;
-            }
+            Operation::Patch { path, value } => patch(&mut next, path, value)?,
+            Operation::Put { path, value, place } => put(&mut next, path, value, place.as_ref())?,
+            Operation::AbortHandover { path } => handover::abort_handover(&mut next, path)?,
+            Operation::SetMapEntry {
+                path,
+                key,
+                destination,
+            } => map_entries::set_map_entry(&mut next, path, key, destination.as_ref())?,
         }
-        // weir writes to the file `acme.storage`, so clients of the API must not choose its path.
-        if next.acme_storage() != self.acme_storage() {
-            let problem = "comes from the configuration file";
-            let fix = "keep the value, or change it in the file and reload that";
-            return misshapen(&ObjectPath::Settings, "acme.storage", problem, fix);
-        }
-        Ok(next.with_secrets_of(self))
-    }
-
-    /// Keeps the value of `acme.storage` from `before`. Like the settings of the process, it comes
-    /// from the file that weir was started with. With a store it is not used.
-    pub(super) fn keep_acme_storage(&mut self, before: &Document) {
-        let storage = before.acme_storage();
-        if self.acme_storage() == storage {
-            return;
-        }
-        let path = ObjectPath::Settings;
-        let old = self.entries.get(&path);
-        let (order, mut value) =
-            old.map_or((0, Section::new()), |old| (old.order, old.value.clone()));
-        let patch = [("acme".to_owned(), json!({"storage": storage}))];
-        merge_patch(&mut value, &Section::from_iter(patch));
-        self.insert(path, Arc::new(Entry { order, value }));
-    }
-
-    fn acme_storage(&self) -> Option<&Value> {
-        let settings = self.value(&ObjectPath::Settings)?;
-        settings.get("acme")?.get("storage")
-    }
-
-    /// Copies the hash seed from `before`, and rejects an operation that sets another one.
-    fn with_seed_of(self, before: &Document, op: &Operation) -> Result<Document, OperationError> {
-        let seed = before.hash_seed();
-        let said = match op {
-            Operation::Merge { file, .. } => file.document.hash_seed(),
-            Operation::Patch { value, .. } | Operation::Put { value, .. } => value.get(SEED_KEY),
-            Operation::Delete { .. }
-            | Operation::AbortHandover { .. }
-            | Operation::SetMapEntry { .. } => None,
-        };
-        if said.is_some() && said != seed {
-            let problem = "cannot be changed: nearly every key would map elsewhere";
-            let fix = "keep the value or omit it; only a new store takes it from the file";
-            return misshapen(op.path(), SEED_KEY, problem, fix);
-        }
-        Ok(match seed {
-            Some(seed) => self.or_hash_seed(seed.clone()),
-            None => self,
-        })
-    }
-
-    fn delete(&mut self, path: &ObjectPath) -> Result<(), OperationError> {
-        if self.entries.remove(path).is_none() && *path != ObjectPath::Settings {
-            return Err(OperationError::Absent(path.clone()));
-        }
-        if let Some((_, family)) = parts_of(path) {
-            self.remove_family(&family);
-        }
-        Ok(())
-    }
-
-    fn patch(&mut self, path: &ObjectPath, patch: &Section) -> Result<(), OperationError> {
-        if !self.contains(path) {
-            return Err(OperationError::Absent(path.clone()));
-        }
-        let mut patch = patch.clone();
-        let parts = take_parts(path, &mut patch)?;
-        take_name(path, &mut patch)?;
-        let (order, mut value) = match self.entries.get(path) {
-            Some(entry) => (entry.order, entry.value.clone()),
-            None => (self.next_order(&path.family()), Section::new()),
-        };
-        merge_patch(&mut value, &patch);
-        self.set(path, value, order)?;
-        match parts {
-            Some(parts) => self.set_parts(path, parts),
-            None => Ok(()),
+        if *op.path() == ObjectPath::Settings {
+            next = with_seed_of(next, document, op)?;
         }
     }
+    // weir writes to the file `acme.storage`, so clients of the API must not choose its path.
+    if acme_storage(&next) != acme_storage(document) {
+        let problem = "comes from the configuration file";
+        let fix = "keep the value, or change it in the file and reload that";
+        return misshapen(&ObjectPath::Settings, "acme.storage", problem, fix);
+    }
+    Ok(secrets::with_secrets_of(next, document))
+}
 
-    fn put(
-        &mut self,
-        path: &ObjectPath,
-        value: &Section,
-        place: Option<&SiblingPosition>,
-    ) -> Result<(), OperationError> {
-        if let Some(parent) = path.parent()
-            && !self.contains(&parent)
+/// Keeps the value of `acme.storage` from `before`. Like the settings of the process, it comes
+/// from the file that weir was started with. With a store it is not used.
+pub(super) fn keep_acme_storage(document: &mut Document, before: &Document) {
+    let storage = acme_storage(before);
+    if acme_storage(document) == storage {
+        return;
+    }
+    let path = ObjectPath::Settings;
+    let old = document.entries.get(&path);
+    let (order, mut value) = old.map_or((0, Section::new()), |old| (old.order, old.value.clone()));
+    let patch = [("acme".to_owned(), json!({"storage": storage}))];
+    merge_patch(&mut value, &Section::from_iter(patch));
+    document.insert(path, Arc::new(Entry { order, value }));
+}
+
+fn acme_storage(document: &Document) -> Option<&Value> {
+    let settings = document.value(&ObjectPath::Settings)?;
+    settings.get("acme")?.get("storage")
+}
+
+/// Copies the hash seed from `before`, and rejects an operation that sets another one.
+fn with_seed_of(
+    document: Document,
+    before: &Document,
+    op: &Operation,
+) -> Result<Document, OperationError> {
+    let seed = before.hash_seed();
+    let said = match op {
+        Operation::Merge { file, .. } => file.document.hash_seed(),
+        Operation::Patch { value, .. } | Operation::Put { value, .. } => value.get(SEED_KEY),
+        Operation::Delete { .. }
+        | Operation::AbortHandover { .. }
+        | Operation::SetMapEntry { .. } => None,
+    };
+    if said.is_some() && said != seed {
+        let problem = "cannot be changed: nearly every key would map elsewhere";
+        let fix = "keep the value or omit it; only a new store takes it from the file";
+        return misshapen(op.path(), SEED_KEY, problem, fix);
+    }
+    Ok(match seed {
+        Some(seed) => document.or_hash_seed(seed.clone()),
+        None => document,
+    })
+}
+
+fn delete(document: &mut Document, path: &ObjectPath) -> Result<(), OperationError> {
+    if document.entries.remove(path).is_none() && *path != ObjectPath::Settings {
+        return Err(OperationError::Absent(path.clone()));
+    }
+    if let Some((_, family)) = parts_of(path) {
+        remove_family(document, &family);
+    }
+    Ok(())
+}
+
+fn patch(
+    document: &mut Document,
+    path: &ObjectPath,
+    patch: &Section,
+) -> Result<(), OperationError> {
+    if !document.contains(path) {
+        return Err(OperationError::Absent(path.clone()));
+    }
+    let mut patch = patch.clone();
+    let parts = take_parts(path, &mut patch)?;
+    take_name(path, &mut patch)?;
+    let (order, mut value) = match document.entries.get(path) {
+        Some(entry) => (entry.order, entry.value.clone()),
+        None => (document.next_order(&path.family()), Section::new()),
+    };
+    merge_patch(&mut value, &patch);
+    set(document, path, value, order)?;
+    match parts {
+        Some(parts) => set_parts(document, path, parts),
+        None => Ok(()),
+    }
+}
+
+fn put(
+    document: &mut Document,
+    path: &ObjectPath,
+    value: &Section,
+    place: Option<&SiblingPosition>,
+) -> Result<(), OperationError> {
+    if let Some(parent) = path.parent()
+        && !document.contains(&parent)
+    {
+        return Err(OperationError::Absent(parent));
+    }
+    if let Some(parent) = path.parent()
+        && !document.entries.contains_key(&parent)
+    {
+        // The defaults of sites, which need not be created before their routes.
+        let order = document.next_order(&parent.family());
+        set(document, &parent, Section::new(), order)?;
+    }
+    let old = document.entries.get(path);
+    let order = old.map_or_else(|| document.next_order(&path.family()), |entry| entry.order);
+    // Clients do not send back the keys that weir itself has written for certificate orders, so
+    // these are kept.
+    let has_records = matches!(path, ObjectPath::Certificate(_) | ObjectPath::Settings);
+    let complete = old
+        .filter(|_| has_records)
+        .map(|old| merged(path, value, Some(&old.value), true));
+    put_at(document, path, complete.as_ref().unwrap_or(value), order)?;
+    match place {
+        Some(place) => move_to(document, path, place),
+        None => Ok(()),
+    }
+}
+
+/// Creates or replaces an object at position `order`, which no sibling may already have.
+pub(super) fn put_at(
+    document: &mut Document,
+    path: &ObjectPath,
+    value: &Section,
+    order: u32,
+) -> Result<(), OperationError> {
+    let mut value = value.clone();
+    let parts = take_parts(path, &mut value)?;
+    take_name(path, &mut value)?;
+    set(document, path, value, order)?;
+    set_parts(document, path, parts.unwrap_or_default())
+}
+
+/// Sets the value of one object, without the objects in it.
+fn set(
+    document: &mut Document,
+    path: &ObjectPath,
+    value: Section,
+    order: u32,
+) -> Result<(), OperationError> {
+    check_settings(path, &value)?;
+    let entry = Entry { order, value };
+    if document.entries.get(path).is_none_or(|old| **old != entry) {
+        document.insert(path.clone(), Arc::new(entry));
+    }
+    Ok(())
+}
+
+fn move_to(
+    document: &mut Document,
+    path: &ObjectPath,
+    place: &SiblingPosition,
+) -> Result<(), OperationError> {
+    let family = path.family();
+    let (SiblingPosition::After(sibling) | SiblingPosition::Before(sibling)) = place;
+    let sibling = family.member(sibling);
+    let mut members = document.members(&family);
+    members.retain(|member| member != path);
+    let Some(position) = members.iter().position(|member| *member == sibling) else {
+        return Err(OperationError::Absent(sibling));
+    };
+    let behind = usize::from(matches!(place, SiblingPosition::After(_)));
+    members.insert(position + behind, path.clone());
+    for (order, member) in (0_u32..).zip(&members) {
+        // Only members that move are written; others stay shared with the previous document.
+        if let Some(entry) = document.entries.get(member)
+            && entry.order != order
         {
-            return Err(OperationError::Absent(parent));
-        }
-        if let Some(parent) = path.parent()
-            && !self.entries.contains_key(&parent)
-        {
-            // The defaults of sites, which need not be created before their routes.
-            let order = self.next_order(&parent.family());
-            self.set(&parent, Section::new(), order)?;
-        }
-        let old = self.entries.get(path);
-        let order = old.map_or_else(|| self.next_order(&path.family()), |entry| entry.order);
-        // Clients do not send back the keys that weir itself has written for certificate orders, so
-        // these are kept.
-        let has_records = matches!(path, ObjectPath::Certificate(_) | ObjectPath::Settings);
-        let complete = old
-            .filter(|_| has_records)
-            .map(|old| merged(path, value, Some(&old.value), true));
-        self.put_at(path, complete.as_ref().unwrap_or(value), order)?;
-        match place {
-            Some(place) => self.move_to(path, place),
-            None => Ok(()),
+            let value = entry.value.clone();
+            let moved = Arc::new(Entry { order, value });
+            document.insert(member.clone(), moved);
         }
     }
+    Ok(())
+}
 
-    /// Creates or replaces an object at position `order`, which no sibling may already have.
-    pub(super) fn put_at(
-        &mut self,
-        path: &ObjectPath,
-        value: &Section,
-        order: u32,
-    ) -> Result<(), OperationError> {
-        let mut value = value.clone();
-        let parts = take_parts(path, &mut value)?;
-        take_name(path, &mut value)?;
-        self.set(path, value, order)?;
-        self.set_parts(path, parts.unwrap_or_default())
-    }
-
-    /// Sets the value of one object, without the objects in it.
-    fn set(&mut self, path: &ObjectPath, value: Section, order: u32) -> Result<(), OperationError> {
-        check_settings(path, &value)?;
-        let entry = Entry { order, value };
-        if self.entries.get(path).is_none_or(|old| **old != entry) {
-            self.insert(path.clone(), Arc::new(entry));
-        }
-        Ok(())
-    }
-
-    fn move_to(
-        &mut self,
-        path: &ObjectPath,
-        place: &SiblingPosition,
-    ) -> Result<(), OperationError> {
-        let family = path.family();
-        let (SiblingPosition::After(sibling) | SiblingPosition::Before(sibling)) = place;
-        let sibling = family.member(sibling);
-        let mut members = self.members(&family);
-        members.retain(|member| member != path);
-        let Some(position) = members.iter().position(|member| *member == sibling) else {
-            return Err(OperationError::Absent(sibling));
+fn set_parts(
+    document: &mut Document,
+    path: &ObjectPath,
+    parts: Vec<Section>,
+) -> Result<(), OperationError> {
+    let Some((key, family)) = parts_of(path) else {
+        return Ok(());
+    };
+    let before = remove_family(document, &family);
+    let mut seen = BTreeSet::new();
+    for (order, (index, mut part)) in (0_u32..).zip(parts.into_iter().enumerate()) {
+        let field = format!("{key}[#{}]", index + 1);
+        let member = match named(&family, &part, index) {
+            Ok(name) => family.member(&name),
+            Err((problem, fix)) => return misshapen(path, field, problem, fix),
         };
-        let behind = usize::from(matches!(place, SiblingPosition::After(_)));
-        members.insert(position + behind, path.clone());
-        for (order, member) in (0_u32..).zip(&members) {
-            // Only members that move are written; others stay shared with the previous document.
-            if let Some(entry) = self.entries.get(member)
-                && entry.order != order
-            {
-                let value = entry.value.clone();
-                let moved = Arc::new(Entry { order, value });
-                self.insert(member.clone(), moved);
-            }
+        if !seen.insert(member.clone()) {
+            return misshapen(path, field, "has a duplicate name", "give it another name");
         }
-        Ok(())
+        take_name(&member, &mut part)?;
+        let entry = Entry { order, value: part };
+        // An object that does not change keeps its entry, so that nothing is written for it.
+        let old = before.get(&member).filter(|old| ***old == entry);
+        let entry = old.cloned().unwrap_or_else(|| Arc::new(entry));
+        document.insert(member, entry);
     }
+    Ok(())
+}
 
-    fn set_parts(&mut self, path: &ObjectPath, parts: Vec<Section>) -> Result<(), OperationError> {
-        let Some((key, family)) = parts_of(path) else {
-            return Ok(());
-        };
-        let before = self.remove_family(&family);
-        let mut seen = BTreeSet::new();
-        for (order, (index, mut part)) in (0_u32..).zip(parts.into_iter().enumerate()) {
-            let field = format!("{key}[#{}]", index + 1);
-            let member = match named(&family, &part, index) {
-                Ok(name) => family.member(&name),
-                Err((problem, fix)) => return misshapen(path, field, problem, fix),
-            };
-            if !seen.insert(member.clone()) {
-                return misshapen(path, field, "has a duplicate name", "give it another name");
-            }
-            take_name(&member, &mut part)?;
-            let entry = Entry { order, value: part };
-            // An object that does not change keeps its entry, so that nothing is written for it.
-            let old = before.get(&member).filter(|old| ***old == entry);
-            let entry = old.cloned().unwrap_or_else(|| Arc::new(entry));
-            self.insert(member, entry);
-        }
-        Ok(())
-    }
-
-    fn remove_family(&mut self, family: &Family) -> BTreeMap<ObjectPath, Arc<Entry>> {
-        let members: Vec<_> = self
-            .entries_of(family)
-            .map(|(path, _)| path.clone())
-            .collect();
-        let removed = members
-            .into_iter()
-            .filter_map(|member| self.entries.remove_with_key(&member));
-        removed.collect()
-    }
+fn remove_family(document: &mut Document, family: &Family) -> BTreeMap<ObjectPath, Arc<Entry>> {
+    let members: Vec<_> = document
+        .entries_of(family)
+        .map(|(path, _)| path.clone())
+        .collect();
+    let removed = members
+        .into_iter()
+        .filter_map(|member| document.entries.remove_with_key(&member));
+    removed.collect()
 }
 
 /// Returns the name of an object in a list. By default, a backend is named by its address and a

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use imbl::ordmap::DiffItem;
 use weir_config::BackendConfig;
 
-use super::{Document, Entry, ObjectPath, Section};
+use super::{Entry, ObjectPath, Section};
 
 /// An object that differs: its path, its old entry, and its new one.
 pub(super) type Difference<'d> = (
@@ -18,7 +17,7 @@ pub(super) type Difference<'d> = (
 
 /// What has happened to an object, for the log. Only weights are shown with their values, because
 /// other values may be secret.
-pub struct ObjectChange<'d>(Difference<'d>);
+pub struct ObjectChange<'d>(pub(super) Difference<'d>);
 
 impl fmt::Display for ObjectChange<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,49 +57,9 @@ fn weight_of(backend: &Section) -> String {
     )
 }
 
-impl Document {
-    /// Returns every object that differs from `before`, sorted by path. Shared parts are skipped
-    /// unread, so the time depends on the size of the difference.
-    pub(super) fn differences_from<'d>(
-        &'d self,
-        before: &'d Document,
-    ) -> impl Iterator<Item = Difference<'d>> {
-        let differences = before.entries.diff(&self.entries);
-        differences.map(|difference| match difference {
-            DiffItem::Add(path, now) => (path, None, Some(now)),
-            DiffItem::Remove(path, before) => (path, Some(before), None),
-            DiffItem::Update { old, new } => (new.0, Some(old.1), Some(new.1)),
-        })
-    }
-
-    /// Returns what was added, changed or removed since `before`.
-    pub fn changes_since<'d>(
-        &'d self,
-        before: &'d Document,
-    ) -> impl Iterator<Item = ObjectChange<'d>> {
-        self.differences_from(before).map(ObjectChange)
-    }
-
-    /// Returns the paths of the objects that were added, changed or removed since `before`.
-    pub fn changed_paths<'d>(
-        &'d self,
-        before: &'d Document,
-    ) -> impl Iterator<Item = &'d ObjectPath> {
-        self.differences_from(before).map(|(path, ..)| path)
-    }
-
-    /// Returns the objects that were added or changed since `before`, with their new values.
-    pub fn changed_objects<'d>(
-        &'d self,
-        before: &'d Document,
-    ) -> impl Iterator<Item = (&'d ObjectPath, &'d Section)> {
-        let differences = self.differences_from(before);
-        differences.filter_map(|(path, _, now)| Some((path, &now?.value)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use crate::Document;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;

@@ -8,7 +8,7 @@ use weir_base::date::time_text;
 use weir_base::drain::DrainEnd;
 
 use super::difference::changed_keys;
-use super::{Document, Entry, HEALTH_KEY, ObjectPath, Operation, OperationError, Section};
+use super::{Document, Entry, HEALTH_KEY, ObjectPath, Section};
 
 /// The keys for the start and the end of a drain.
 pub const DRAIN_KEYS: [&str; 2] = ["drain_since", "drain_until"];
@@ -28,58 +28,47 @@ pub fn drain_value(end: Option<DrainEnd>) -> Section {
     value
 }
 
-impl Document {
-    /// Returns the document after `ops` at `now` (since 1970), with drains and handovers recorded.
-    ///
-    /// # Errors
-    /// If an operation cannot be applied, as in [`Document::apply`].
-    pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
-        let changed = self.apply(ops)?.with_drains_since(self, now);
-        Ok(changed.with_handovers_since(self, now))
-    }
-
-    /// Returns the document with the drain keys updated for every backend that differs from
-    /// `before`: a new drain gets the start time `now` (since 1970), one that continues keeps its
-    /// start time, and one that has ended loses its keys.
-    #[must_use]
-    pub fn with_drains_since(mut self, before: &Document, now: Duration) -> Document {
-        let mut noted = Vec::new();
-        for (path, old, entry) in self.differences_from(before) {
-            let (ObjectPath::Backend { .. }, Some(entry)) = (path, entry) else {
-                continue;
-            };
-            let value = noted_value(&entry.value, old.map(|old| &old.value), now);
-            if value != entry.value {
-                let order = entry.order;
-                noted.push((path.clone(), Arc::new(Entry { order, value })));
-            }
+pub(super) fn with_drains_since(
+    mut document: Document,
+    before: &Document,
+    now: Duration,
+) -> Document {
+    let mut noted = Vec::new();
+    for (path, old, entry) in document.differences_from(before) {
+        let (ObjectPath::Backend { .. }, Some(entry)) = (path, entry) else {
+            continue;
+        };
+        let value = noted_value(&entry.value, old.map(|old| &old.value), now);
+        if value != entry.value {
+            let order = entry.order;
+            noted.push((path.clone(), Arc::new(Entry { order, value })));
         }
-        self.insert_entries(noted);
-        self
     }
+    document.insert_entries(noted);
+    document
 }
 
-impl Document {
-    /// Returns the backends whose states differ from `before`, if nothing else does.
-    #[must_use]
-    pub fn changed_states(&self, before: &Document) -> Option<Vec<ObjectPath>> {
-        let [since, until] = DRAIN_KEYS;
-        let differences = self.differences_from(before).map(|(path, old, new)| {
-            let (ObjectPath::Backend { .. }, Some(old), Some(new)) = (path, old, new) else {
-                return None;
-            };
-            let is_state = |key: &str| ["state", since, until, HEALTH_KEY].contains(&key);
-            // The targets of SRV records have names of their own.
-            let is_one = old.order == new.order && !new.value.contains_key("srv");
-            (is_one && changed_keys(&old.value, &new.value).all(is_state)).then(|| path.clone())
-        });
-        differences.collect()
-    }
+pub(super) fn changed_states(document: &Document, before: &Document) -> Option<Vec<ObjectPath>> {
+    let [since, until] = DRAIN_KEYS;
+    let differences = document.differences_from(before).map(|(path, old, new)| {
+        let (ObjectPath::Backend { .. }, Some(old), Some(new)) = (path, old, new) else {
+            return None;
+        };
+        let is_state = changed_keys(&old.value, &new.value)
+            .all(|key| ["state", since, until, HEALTH_KEY].contains(&key));
+        // The targets of SRV records have names of their own.
+        let is_one = old.order == new.order && !new.value.contains_key("srv");
+        (is_one && is_state).then(|| path.clone())
+    });
+    differences.collect()
+}
+
+fn drains(backend: &Section) -> bool {
+    backend.get("state").is_some_and(|state| state == "drain")
 }
 
 fn noted_value(value: &Section, before: Option<&Section>, now: Duration) -> Section {
     let [since, _] = DRAIN_KEYS;
-    let drains = |value: &Section| value.get("state").is_some_and(|state| state == "drain");
     let drained = before.filter(|before| drains(before));
     let mut value = value.clone();
     match (drains(&value), drained) {
@@ -109,6 +98,7 @@ fn noted_value(value: &Section, before: Option<&Section>, now: Duration) -> Sect
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Operation;
 
     fn at(second: u64) -> Duration {
         Duration::from_secs(second)

@@ -59,22 +59,22 @@ pub fn keys_set_by(ops: &[Operation]) -> Vec<SetKey> {
     set
 }
 
-impl Document {
-    /// Returns the lines of this file whose values differ from `present`, for these keys: what the
-    /// next reload would bring back.
-    pub fn lines_that_differ(&self, present: &Document, keys: &[SetKey]) -> Vec<String> {
-        let lines = keys.iter().filter_map(|SetKey { path, key }| {
-            let value = self.value(path)?.get(key)?;
-            if present.value(path)?.get(key) == Some(value) {
-                return None;
-            }
-            let places = self.places.0.get(path)?;
-            let line = places.keys.iter().find(|known| known.name == key)?.line;
-            let shown = assignment(key, hidden(key, value).as_ref().unwrap_or(value));
-            Some(format!("{}:{line} still has {shown}", places.file))
-        });
-        lines.collect()
-    }
+pub(super) fn lines_that_differ(
+    document: &Document,
+    present: &Document,
+    keys: &[SetKey],
+) -> Vec<String> {
+    let lines = keys.iter().filter_map(|SetKey { path, key }| {
+        let value = document.value(path)?.get(key)?;
+        if present.value(path)?.get(key) == Some(value) {
+            return None;
+        }
+        let places = document.places.0.get(path)?;
+        let line = places.keys.iter().find(|known| known.name == key)?.line;
+        let shown = assignment(key, hidden(key, value).as_ref().unwrap_or(value));
+        Some(format!("{}:{line} still has {shown}", places.file))
+    });
+    lines.collect()
 }
 
 /// Returns a key with its value as in a file, if it fits a line.

@@ -20,53 +20,59 @@ const PLACING: [&str; 7] = [
     "default", "hash", "key", "map", "modulo", "prefix", "ranges",
 ];
 
-impl Document {
-    /// Returns the document with the former placement recorded in every rule that starts a
-    /// handover: its placement differs from `before`, and `handover` is set. `now` (since 1970) is
-    /// the start.
-    #[must_use]
-    pub(super) fn with_handovers_since(mut self, before: &Document, now: Duration) -> Document {
-        let mut noted = Vec::new();
-        for (path, old, entry) in self.differences_from(before) {
-            let (ObjectPath::Shard(_), Some(old), Some(entry)) = (path, old, entry) else {
-                continue;
-            };
-            let asked = entry.value.get(HANDOVER_KEY).and_then(|said| said.as_str());
-            if let Some(window) = asked
-                && placing(&old.value) != placing(&entry.value)
-            {
-                let mut section = placing(&old.value);
-                section.insert("window".to_owned(), window.into());
-                section.insert("since".to_owned(), time_text(now).into());
-                let mut value = entry.value.clone();
-                value.insert(HANDOVER_KEY.to_owned(), section.into());
-                let order = entry.order;
-                noted.push((path.clone(), Arc::new(Entry { order, value })));
-            }
-        }
-        self.insert_entries(noted);
-        self
-    }
-
-    /// Aborts a handover and restores the former placement of the rule.
-    pub(super) fn abort_handover(&mut self, path: &ObjectPath) -> Result<(), OperationError> {
-        let entry = self
-            .entries
-            .get(path)
-            .ok_or_else(|| OperationError::Absent(path.clone()))?;
-        let mut value = entry.value.clone();
-        let Some(serde_json::Value::Object(before)) = value.remove(HANDOVER_KEY) else {
-            return Err(OperationError::NoHandover(path.clone()));
+/// Returns the document with the former placement recorded in every rule that starts a
+/// handover: its placement differs from `before`, and `handover` is set. `now` (since 1970) is
+/// the start.
+#[must_use]
+pub(super) fn with_handovers_since(
+    mut document: Document,
+    before: &Document,
+    now: Duration,
+) -> Document {
+    let mut noted = Vec::new();
+    for (path, old, entry) in document.differences_from(before) {
+        let (ObjectPath::Shard(_), Some(old), Some(entry)) = (path, old, entry) else {
+            continue;
         };
-        let before = placing(&before);
-        // If the handover has no `key`, the rule keeps its own.
-        value.retain(|key, _| key == "key" || !PLACING.contains(&key.as_str()));
-        value.extend(before);
-        let order = entry.order;
-        self.entries
-            .insert(path.clone(), Arc::new(Entry { order, value }));
-        Ok(())
+        let asked = entry.value.get(HANDOVER_KEY).and_then(|said| said.as_str());
+        if let Some(window) = asked
+            && placing(&old.value) != placing(&entry.value)
+        {
+            let mut section = placing(&old.value);
+            section.insert("window".to_owned(), window.into());
+            section.insert("since".to_owned(), time_text(now).into());
+            let mut value = entry.value.clone();
+            value.insert(HANDOVER_KEY.to_owned(), section.into());
+            let order = entry.order;
+            noted.push((path.clone(), Arc::new(Entry { order, value })));
+        }
     }
+    document.insert_entries(noted);
+    document
+}
+
+/// Aborts a handover and restores the former placement of the rule.
+pub(super) fn abort_handover(
+    document: &mut Document,
+    path: &ObjectPath,
+) -> Result<(), OperationError> {
+    let entry = document
+        .entries
+        .get(path)
+        .ok_or_else(|| OperationError::Absent(path.clone()))?;
+    let mut value = entry.value.clone();
+    let Some(serde_json::Value::Object(before)) = value.remove(HANDOVER_KEY) else {
+        return Err(OperationError::NoHandover(path.clone()));
+    };
+    let before = placing(&before);
+    // If the handover has no `key`, the rule keeps its own.
+    value.retain(|key, _| key == "key" || !PLACING.contains(&key.as_str()));
+    value.extend(before);
+    let order = entry.order;
+    document
+        .entries
+        .insert(path.clone(), Arc::new(Entry { order, value }));
+    Ok(())
 }
 
 /// Returns the settings of a rule that decide which group gets a request.

@@ -10,52 +10,48 @@ use super::{Document, Entry, ObjectError, ObjectPath, OperationError, Section};
 /// The key of a shard rule with its map: a list of `{ key = ["a", "b"], group = "g" }`.
 pub(super) const MAP_KEY: &str = "map";
 
-impl Document {
-    /// Returns where the map of a shard rule leads this key: `{"group": "g"}` or
-    /// `{"shard": "other"}`.
-    #[must_use]
-    pub fn map_entry(&self, rule: &ObjectPath, key: &str) -> Option<Section> {
-        let entries = self.value(rule)?.get(MAP_KEY)?.as_array()?;
-        let entry = &entries[position(entries, key)?];
-        let mut destination = entry.as_object()?.clone();
-        destination.remove("key");
-        Some(destination)
-    }
+pub(super) fn map_entry(document: &Document, rule: &ObjectPath, key: &str) -> Option<Section> {
+    let entries = document.value(rule)?.get(MAP_KEY)?.as_array()?;
+    let entry = &entries[position(entries, key)?];
+    let mut destination = entry.as_object()?.clone();
+    destination.remove("key");
+    Some(destination)
+}
 
-    /// Leads a key to another destination, or removes it from the map.
-    pub(super) fn set_map_entry(
-        &mut self,
-        rule: &ObjectPath,
-        key: &str,
-        destination: Option<&Section>,
-    ) -> Result<(), OperationError> {
-        let absent = || OperationError::Absent(rule.clone());
-        let entry = self.entries.get_mut(rule).ok_or_else(absent)?;
-        let Entry { value, .. } = Arc::make_mut(entry);
-        let Some(Value::Array(entries)) = value.get_mut(MAP_KEY) else {
-            let fix = "use a rule that has map = [{ key = \"acme\", group = \"app\" }]";
-            let mistake = ObjectError::new(rule, MAP_KEY, "is missing", fix);
-            return Err(OperationError::Shape(mistake));
-        };
-        let found = position(entries, key);
-        let Some(destination) = destination else {
-            let found =
-                found.ok_or_else(|| OperationError::NoMapEntry(rule.clone(), key.into()))?;
+/// Leads a key to another destination, or removes it from the map.
+pub(super) fn set_map_entry(
+    document: &mut Document,
+    rule: &ObjectPath,
+    key: &str,
+    destination: Option<&Section>,
+) -> Result<(), OperationError> {
+    let entry = document
+        .entries
+        .get_mut(rule)
+        .ok_or_else(|| OperationError::Absent(rule.clone()))?;
+    let Entry { value, .. } = Arc::make_mut(entry);
+    let Some(Value::Array(entries)) = value.get_mut(MAP_KEY) else {
+        let fix = "use a rule that has map = [{ key = \"acme\", group = \"app\" }]";
+        let mistake = ObjectError::new(rule, MAP_KEY, "is missing", fix);
+        return Err(OperationError::Shape(mistake));
+    };
+    let found = position(entries, key);
+    let Some(destination) = destination else {
+        let found = found.ok_or_else(|| OperationError::NoMapEntry(rule.clone(), key.into()))?;
+        remove(entries, found, key);
+        return Ok(());
+    };
+    let mut new = destination.clone();
+    new.insert("key".to_owned(), json!([key]));
+    match found {
+        Some(found) if keys(&entries[found]).len() == 1 => entries[found] = new.into(),
+        Some(found) => {
             remove(entries, found, key);
-            return Ok(());
-        };
-        let mut new = destination.clone();
-        new.insert("key".to_owned(), json!([key]));
-        match found {
-            Some(found) if keys(&entries[found]).len() == 1 => entries[found] = new.into(),
-            Some(found) => {
-                remove(entries, found, key);
-                entries.push(new.into());
-            }
-            None => entries.push(new.into()),
+            entries.push(new.into());
         }
-        Ok(())
+        None => entries.push(new.into()),
     }
+    Ok(())
 }
 
 fn position(entries: &[Value], key: &str) -> Option<usize> {

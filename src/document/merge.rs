@@ -30,201 +30,160 @@ const INSTEAD_OF: &str = "instead_of";
 /// The position number of a new member until its actual position is known.
 const NEW: u32 = u32::MAX;
 
-impl Document {
-    /// Adds and updates the objects in `file`. With `prune`, also removes the objects that are not
-    /// in `file`.
-    pub fn merge(&mut self, file: &Split, prune: bool) {
-        let own: Vec<&str> = own_addresses(&file.process).collect();
-        let file = &file.document;
-        if prune {
-            let gone: Vec<_> = self
-                .entries
-                .iter()
-                .filter(|(path, entry)| !file.entries.contains_key(*path) && !entry.is_automatic())
-                .map(|(path, _)| path.clone())
-                .collect();
-            for path in gone {
-                self.entries.remove(&path);
-            }
-        }
-        for (path, entry) in &file.entries {
-            let old = self.entries.get(path);
-            let mut value = merged(path, &entry.value, old.map(|old| &old.value), prune);
-            if let (ObjectPath::Listener(name), Some(old)) = (path, old)
-                && own.contains(&&**name)
-            {
-                let address = old.value.get("address").cloned();
-                value.extend(address.map(|address| ("address".to_owned(), address)));
-            }
-            let order = old.map_or(NEW, |old| old.order);
-            let merged = Entry { order, value };
-            if old.is_none_or(|old| **old != merged) {
-                self.entries.insert(path.clone(), Arc::new(merged));
-            }
-        }
-        for family in file.families() {
-            self.arrange(&family, file);
-        }
-    }
-
-    /// Returns the document after a reload, in which `file` replaces the earlier file `before`. The
-    /// states that operators have given to backends stay, such as maintenance, unless `file` has a
-    /// new state for the backend.
-    #[must_use]
-    pub fn reloaded(&self, before: &Document, file: &Split) -> Document {
-        let mut next = self.without_states();
-        next.merge(file, true);
-        next.with_states(&self.states_since(before))
-    }
-
-    fn without_states(&self) -> Document {
-        let mut next = self.clone();
-        let has_state = |entry: &Entry| STATE_KEYS.iter().any(|key| entry.value.contains_key(*key));
-        for (path, entry) in &self.entries {
-            if matches!(path, ObjectPath::Backend { .. })
-                && has_state(entry)
-                && let Some(entry) = next.entries.get_mut(path)
-            {
-                let value = &mut Arc::make_mut(entry).value;
-                value.retain(|key, _| !STATE_KEYS.contains(&key.as_str()));
-            }
-        }
-        next
-    }
-
-    /// Returns the objects that `file` does not have, without the objects in them.
-    #[must_use]
-    pub fn missing_in(&self, file: &Document) -> Vec<ObjectPath> {
-        let is_missing = |path: &ObjectPath| *path != ObjectPath::Settings && !file.contains(path);
-        let missing = self
+pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
+    let own: Vec<&str> = own_addresses(&file.process).collect();
+    let file = &file.document;
+    if prune {
+        let gone: Vec<_> = document
             .entries
             .iter()
-            .filter(|(_, entry)| !entry.is_automatic())
-            .map(|(path, _)| path)
-            .filter(|path| is_missing(path))
-            .filter(|path| !path.parent().is_some_and(|it| is_missing(&it)));
-        missing.cloned().collect()
+            .filter(|(path, entry)| !file.entries.contains_key(*path) && !entry.is_automatic())
+            .map(|(path, _)| path.clone())
+            .collect();
+        for path in gone {
+            document.entries.remove(&path);
+        }
     }
+    for (path, entry) in &file.entries {
+        let old = document.entries.get(path);
+        let mut value = merged(path, &entry.value, old.map(|old| &old.value), prune);
+        if let (ObjectPath::Listener(name), Some(old)) = (path, old)
+            && own.contains(&&**name)
+        {
+            let address = old.value.get("address").cloned();
+            value.extend(address.map(|address| ("address".to_owned(), address)));
+        }
+        let order = old.map_or(NEW, |old| old.order);
+        let merged = Entry { order, value };
+        if old.is_none_or(|old| **old != merged) {
+            document.entries.insert(path.clone(), Arc::new(merged));
+        }
+    }
+    for family in families(file) {
+        arrange(document, &family, file);
+    }
+}
 
-    /// Returns the states that operators and external checks have given to backends since `file`
-    /// was read.
-    #[must_use]
-    pub fn states_since(&self, file: &Document) -> BackendStates {
-        let backends = self.entries.iter().filter_map(|(path, entry)| {
-            let ObjectPath::Backend { .. } = path else {
-                return None;
-            };
-            let keys = entry
-                .value
-                .iter()
-                .filter(|(key, _)| STATE_KEYS.contains(&key.as_str()));
-            let mut state: Section = keys.map(|(key, it)| (key.clone(), it.clone())).collect();
-            let in_file = file.value(path).and_then(|value| value.get("state"));
-            if state.get("state") == in_file {
+pub(super) fn without_states(document: &Document) -> Document {
+    let mut next = document.clone();
+    for (path, entry) in &document.entries {
+        if matches!(path, ObjectPath::Backend { .. })
+            && STATE_KEYS.iter().any(|key| entry.value.contains_key(*key))
+            && let Some(entry) = next.entries.get_mut(path)
+        {
+            let value = &mut Arc::make_mut(entry).value;
+            value.retain(|key, _| !STATE_KEYS.contains(&key.as_str()));
+        }
+    }
+    next
+}
+
+pub(super) fn missing_in(document: &Document, file: &Document) -> Vec<ObjectPath> {
+    let missing = document
+        .entries
+        .iter()
+        .filter(|(_, entry)| !entry.is_automatic())
+        .map(|(path, _)| path)
+        .filter(|path| !file.contains(path) && path.parent().is_none_or(|it| file.contains(&it)));
+    missing.cloned().collect()
+}
+
+pub(super) fn states_since(document: &Document, file: &Document) -> BackendStates {
+    let backends = document.entries.iter().filter_map(|(path, entry)| {
+        let ObjectPath::Backend { .. } = path else {
+            return None;
+        };
+        let keys = entry
+            .value
+            .iter()
+            .filter(|(key, _)| STATE_KEYS.contains(&key.as_str()));
+        let mut state: Section = keys.map(|(key, it)| (key.clone(), it.clone())).collect();
+        let in_file = file.value(path).and_then(|value| value.get("state"));
+        if state.get("state") == in_file {
+            for key in ["state", DRAIN_KEYS[0], DRAIN_KEYS[1]] {
+                state.remove(key);
+            }
+        } else if let Some(in_file) = in_file {
+            state.insert(INSTEAD_OF.to_owned(), in_file.clone());
+        }
+        (!state.is_empty()).then(|| (path.to_string(), state))
+    });
+    backends.collect()
+}
+
+pub(super) fn with_states(document: &Document, states: &BackendStates) -> Document {
+    let mut next = document.clone();
+    for (path, state) in states {
+        if let Ok(path) = path.parse::<ObjectPath>()
+            && let Some(entry) = next.entries.get_mut(&path)
+        {
+            let mut value = entry.value.clone();
+            let replaced = state.get(INSTEAD_OF);
+            if replaced.is_some() && replaced == value.get("state") {
                 for key in ["state", DRAIN_KEYS[0], DRAIN_KEYS[1]] {
-                    state.remove(key);
+                    value.remove(key);
                 }
-            } else if let Some(in_file) = in_file {
-                state.insert(INSTEAD_OF.to_owned(), in_file.clone());
             }
-            (!state.is_empty()).then(|| (path.to_string(), state))
-        });
-        backends.collect()
+            Arc::make_mut(entry).value = merged(&path, &value, Some(state), true);
+        }
     }
+    next
+}
 
-    /// Returns the document with these states. A backend keeps its own `state`, unless that is the
-    /// one that an operator has replaced.
-    #[must_use]
-    pub fn with_states(&self, states: &BackendStates) -> Document {
-        let mut next = self.clone();
-        for (path, state) in states {
-            if let Ok(path) = path.parse::<ObjectPath>()
-                && let Some(entry) = next.entries.get_mut(&path)
-            {
-                let mut value = entry.value.clone();
-                let replaced = state.get(INSTEAD_OF);
-                if replaced.is_some() && replaced == value.get("state") {
-                    for key in ["state", DRAIN_KEYS[0], DRAIN_KEYS[1]] {
-                        value.remove(key);
-                    }
-                }
-                Arc::make_mut(entry).value = merged(&path, &value, Some(state), true);
+pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -> Vec<ObjectPath> {
+    let changed = document.differences_from(file);
+    let undone = changed.filter(|(path, old, now)| {
+        let is_undone = match (old, now, next.entries.get(*path)) {
+            (Some(old), Some(now), Some(next)) => {
+                let mut keys = changed_keys(&old.value, &now.value);
+                keys.any(|key| next.value.get(key) != now.value.get(key))
             }
-        }
-        next
-    }
+            (_, now, next) => next != *now,
+        };
+        is_undone && !differ_in_order_state(*old, *now)
+    });
+    undone.map(|(path, ..)| path.clone()).collect()
+}
 
-    /// Reports whether this file has changed since it was applied, and merging it would change
-    /// anything. What a document lacks of an applied file was changed on purpose later.
-    #[must_use]
-    pub fn lacks(&self, file: &Split) -> bool {
-        if self.applied.contains(&file.document.content_hash()) {
-            return false;
-        }
-        let mut merged = self.clone();
-        merged.merge(file, false);
-        merged.keep_acme_storage(self);
-        merged.differences_from(self).next().is_some()
-    }
+/// Returns the families of all objects, each once.
+fn families(document: &Document) -> Vec<Family> {
+    let mut families: Vec<Family> = document.entries.keys().map(ObjectPath::family).collect();
+    families.dedup();
+    families
+}
 
-    /// Returns the objects that were changed since `file` was read and whose changes are lost when
-    /// `next` replaces this document.
-    #[must_use]
-    pub fn undone_by(&self, next: &Document, file: &Document) -> Vec<ObjectPath> {
-        let changed = self.differences_from(file);
-        let undone = changed.filter(|(path, old, now)| {
-            let is_undone = match (old, now, next.entries.get(*path)) {
-                (Some(old), Some(now), Some(next)) => {
-                    let mut keys = changed_keys(&old.value, &now.value);
-                    keys.any(|key| next.value.get(key) != now.value.get(key))
-                }
-                (_, now, next) => next != *now,
-            };
-            is_undone && !differ_in_order_state(*old, *now)
-        });
-        undone.map(|(path, ..)| path.clone()).collect()
-    }
-
-    /// Returns the families of all objects, each once.
-    fn families(&self) -> Vec<Family> {
-        let mut families: Vec<Family> = self.entries.keys().map(ObjectPath::family).collect();
-        families.dedup();
-        families
-    }
-
-    /// Puts the members of a family into the order of the file. Members that are not in the file
-    /// stay behind the member that they follow now.
-    fn arrange(&mut self, family: &Family, file: &Document) {
-        let mut followers: BTreeMap<Option<ObjectPath>, Vec<ObjectPath>> = BTreeMap::new();
-        let mut last = None;
-        for member in self.members(family) {
-            if file.entries.contains_key(&member) {
-                last = Some(member);
-            } else {
-                followers.entry(last.clone()).or_default().push(member);
-            }
+/// Puts the members of a family into the order of the file. Members that are not in the file
+/// stay behind the member that they follow now.
+fn arrange(document: &mut Document, family: &Family, file: &Document) {
+    let mut followers: BTreeMap<Option<ObjectPath>, Vec<ObjectPath>> = BTreeMap::new();
+    let mut last = None;
+    for member in document.members(family) {
+        if file.entries.contains_key(&member) {
+            last = Some(member);
+        } else {
+            followers.entry(last.clone()).or_default().push(member);
         }
-        let mut arranged = followers.remove(&None).unwrap_or_default();
-        for member in file.members(family) {
-            let behind = followers.remove(&Some(member.clone()));
-            arranged.push(member);
-            arranged.extend(behind.into_iter().flatten());
-        }
-        let mut next = 0;
-        for member in arranged {
-            let Some(entry) = self.entries.get(&member) else {
-                continue;
-            };
-            let order = match entry.order {
-                NEW => next,
-                order => order.max(next),
-            };
-            // The order may come from another node, so it can be any number.
-            next = order.saturating_add(1);
-            if entry.order != order {
-                let value = entry.value.clone();
-                self.insert(member, Arc::new(Entry { order, value }));
-            }
+    }
+    let mut arranged = followers.remove(&None).unwrap_or_default();
+    for member in file.members(family) {
+        let behind = followers.remove(&Some(member.clone()));
+        arranged.push(member);
+        arranged.extend(behind.into_iter().flatten());
+    }
+    let mut next = 0;
+    for member in arranged {
+        let Some(entry) = document.entries.get(&member) else {
+            continue;
+        };
+        let order = match entry.order {
+            NEW => next,
+            order => order.max(next),
+        };
+        // The order may come from another node, so it can be any number.
+        next = order.saturating_add(1);
+        if entry.order != order {
+            let value = entry.value.clone();
+            document.insert(member, Arc::new(Entry { order, value }));
         }
     }
 }

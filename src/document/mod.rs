@@ -18,6 +18,7 @@ mod file_places;
 mod handover;
 mod map_entries;
 mod merge;
+mod operations;
 mod path;
 mod render;
 mod secrets;
@@ -337,6 +338,14 @@ impl Entry {
             order: 0,
             value: Section::new(),
         }
+    }
+
+    /// Reports whether this is a certificate that weir orders because a site has its host. No file
+    /// has it, so it stays when a file replaces all other objects.
+    fn is_automatic(&self) -> bool {
+        self.value
+            .get(acme_records::AUTOMATIC)
+            .is_some_and(|it| it == true)
     }
 
     /// Returns the record for a store. Keys are sorted, so equal entries have equal records.

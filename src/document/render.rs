@@ -12,10 +12,10 @@ pub fn to_toml(process: &Section, document: &Document) -> String {
     let mut keys: Vec<ShownKey> = process
         .iter()
         .chain(settings.into_iter().flatten())
-        .map(shown)
+        .map(|(key, value)| shown(key, value))
         .collect();
     for (key, family) in &LISTS {
-        let mut sections = document.sections(family);
+        let mut sections = sections(document, family);
         if let Some(position) = document
             .members(family)
             .iter()
@@ -34,47 +34,47 @@ fn is_hidden(value: &serde_json::Value) -> bool {
     value == HIDDEN
 }
 
-fn shown((key, value): (&String, &serde_json::Value)) -> ShownKey {
-    (key.clone().into(), Shown::of_json(value))
+fn shown(key: &str, value: &serde_json::Value) -> ShownKey {
+    (key.to_owned().into(), Shown::of_json(value))
 }
 
-impl Document {
-    fn sections(&self, family: &Family) -> Vec<Vec<ShownKey>> {
-        let members = self.sorted(family).into_iter();
-        members
-            // weir orders these anew, and without their private keys they are of no use.
-            .filter(|(_, entry)| !(entry.is_automatic() && entry.value.values().any(is_hidden)))
-            .map(|(path, entry)| self.section(path, entry))
-            .collect()
-    }
+fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
+    let members = document.sorted(family).into_iter();
+    members
+        // weir orders these anew, and without their private keys they are of no use.
+        .filter(|(_, entry)| !(entry.is_automatic() && entry.value.values().any(is_hidden)))
+        .map(|(path, entry)| section(document, path, entry))
+        .collect()
+}
 
-    /// Returns the keys of an object. Reported health is left out, as it is not configuration.
-    fn section(&self, path: &ObjectPath, entry: &Entry) -> Vec<ShownKey> {
-        let value = &entry.value;
-        let address = value.get("address").or_else(|| value.get("srv"));
-        let name = path.name().map(|name| serde_json::Value::from(&**name));
-        let name = name.filter(|name| address != Some(name));
-        let name = name.map(|name| (path.name_key().into(), Shown::of_json(&name)));
-        let keys = value
+/// Returns the keys of an object. Reported health is left out, as it is not configuration.
+fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKey> {
+    let value = &entry.value;
+    let address = value.get("address").or_else(|| value.get("srv"));
+    let name = path
+        .name()
+        .map(|name| serde_json::Value::from(&**name))
+        .filter(|name| address != Some(name))
+        .map(|name| (path.name_key().into(), Shown::of_json(&name)));
+    let keys = value
+        .iter()
+        .filter(|(key, _)| *key != HEALTH_KEY)
+        .map(|(key, value)| shown(key, value));
+    let mut keys: Vec<ShownKey> = name.into_iter().chain(keys).collect();
+    if let Some((key, family)) = parts_of(path) {
+        let parts = sections(document, &family);
+        // Backends that have only an address are written in the short form.
+        let plain: Option<Vec<toml::Value>> = parts
             .iter()
-            .filter(|(key, _)| *key != HEALTH_KEY)
-            .map(shown);
-        let mut keys: Vec<ShownKey> = name.into_iter().chain(keys).collect();
-        if let Some((key, family)) = parts_of(path) {
-            let parts = self.sections(&family);
-            // Backends that have only an address are written in the short form.
-            let plain: Option<Vec<toml::Value>> = parts
-                .iter()
-                .map(|part| match &part[..] {
-                    [(key, Shown::Value(address))] if key == "address" => Some(address.clone()),
-                    _ => None,
-                })
-                .collect();
-            keys.push(match plain.filter(|plain| !plain.is_empty()) {
-                Some(addresses) => ("backends".into(), Shown::Value(addresses.into())),
-                None => (key.into(), Shown::Tables(parts)),
-            });
-        }
-        keys
+            .map(|part| match &part[..] {
+                [(key, Shown::Value(address))] if key == "address" => Some(address.clone()),
+                _ => None,
+            })
+            .collect();
+        keys.push(match plain.filter(|plain| !plain.is_empty()) {
+            Some(addresses) => ("backends".into(), Shown::Value(addresses.into())),
+            None => (key.into(), Shown::Tables(parts)),
+        });
     }
+    keys
 }

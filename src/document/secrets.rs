@@ -22,7 +22,7 @@ use super::{Document, Entry, ObjectPath, Section, stored_maps};
 /// Prefix of a sealed secret, followed by base64 of nonce and ciphertext.
 const SEALED: &str = "sealed:1:";
 
-const NONCE_BYTES: usize = 24;
+pub(super) const NONCE_BYTES: usize = 24;
 
 /// The keys that seal secrets for a store and open them; without keys, secrets stay as they are.
 #[derive(Clone, Default)]
@@ -92,93 +92,81 @@ impl Vault {
 /// Keys whose values are headers, which may hold credentials.
 const HEADER_KEYS: [&str; 3] = ["add_header", "header", "set_header"];
 
-impl Document {
-    /// Returns the document with every secret hidden.
-    #[must_use]
-    pub fn without_secrets(&self) -> Document {
-        self.with_each_secret(|_, _| Some(HIDDEN.to_owned()))
-    }
-
-    /// Returns the same writes as [`Document::records_since`], with secrets sealed. `nonce` must
-    /// return a new value each time.
-    #[must_use]
-    pub fn sealed_records_since(
-        &self,
-        before: &Document,
-        vault: &Vault,
-        mut nonce: impl FnMut() -> [u8; NONCE_BYTES],
-    ) -> Vec<(String, Option<Vec<u8>>)> {
-        let writes = self.differences_from(before).flat_map(|(path, old, now)| {
+pub(super) fn sealed_records_since(
+    document: &Document,
+    before: &Document,
+    vault: &Vault,
+    mut nonce: impl FnMut() -> [u8; NONCE_BYTES],
+) -> Vec<(String, Option<Vec<u8>>)> {
+    let writes = document
+        .differences_from(before)
+        .flat_map(|(path, old, now)| {
             let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
             let sealed = now.and_then(|entry| entry.with_secrets(path, seal));
             let now = sealed.as_ref().or(now.map(|it| &**it));
             stored_maps::writes(path, old.map(|it| &**it), now)
         });
-        writes.chain(self.applied_since(before)).collect()
-    }
+    writes.chain(document.applied_since(before)).collect()
+}
 
-    /// Returns the document with its sealed secrets opened.
-    ///
-    /// # Errors
-    /// If a sealed secret cannot be opened with any key.
-    pub fn opened(self, vault: &Vault) -> Result<Document, NotOpened> {
-        self.opened_since(&Document::default(), vault)
-    }
-
-    /// Does the same as [`Document::opened`] for the objects that differ from `before`.
-    ///
-    /// # Errors
-    /// As for [`Document::opened`].
-    pub fn opened_since(mut self, before: &Document, vault: &Vault) -> Result<Document, NotOpened> {
-        let mut closed = None;
-        let open = &mut |place: &str, text: &str| {
-            let is_sealed = text.starts_with(SEALED);
-            let opened = is_sealed.then(|| vault.open(place, text)).flatten();
-            if is_sealed && opened.is_none() {
-                closed.get_or_insert_with(|| place.to_owned());
-            }
-            opened
-        };
-        let opened = self.differences_from(before).filter_map(|(path, _, now)| {
+pub(super) fn opened_since(
+    mut document: Document,
+    before: &Document,
+    vault: &Vault,
+) -> Result<Document, NotOpened> {
+    let mut closed = None;
+    let open = &mut |place: &str, text: &str| {
+        let is_sealed = text.starts_with(SEALED);
+        let opened = is_sealed.then(|| vault.open(place, text)).flatten();
+        if is_sealed && opened.is_none() {
+            closed.get_or_insert_with(|| place.to_owned());
+        }
+        opened
+    };
+    let opened = document
+        .differences_from(before)
+        .filter_map(|(path, _, now)| {
             Some((path.clone(), Arc::new(now?.with_secrets(path, open)?)))
         });
-        self.insert_entries(opened.collect());
-        match closed {
-            Some(place) => Err(NotOpened { place }),
-            None => Ok(self),
+    document.insert_entries(opened.collect());
+    match closed {
+        Some(place) => Err(NotOpened { place }),
+        None => Ok(document),
+    }
+}
+
+/// Returns the document with hidden secrets replaced by those of `before`.
+pub(super) fn with_secrets_of(mut document: Document, before: &Document) -> Document {
+    let mut found = Vec::new();
+    for (path, old, now) in document.differences_from(before) {
+        let (Some(old), Some(now)) = (old, now) else {
+            continue;
+        };
+        let reveal = &mut |place: &str, text: &str| {
+            let inside = place.strip_prefix(&*path.to_string())?;
+            (text == HIDDEN)
+                .then(|| text_at(&old.value, inside))
+                .flatten()
+        };
+        if let Some(entry) = now.with_secrets(path, reveal) {
+            found.push((path.clone(), Arc::new(entry)));
         }
     }
+    document.insert_entries(found);
+    document
+}
 
-    /// Returns the document with hidden secrets replaced by those of `before`.
-    pub(super) fn with_secrets_of(mut self, before: &Document) -> Document {
-        let mut found = Vec::new();
-        for (path, old, now) in self.differences_from(before) {
-            let (Some(old), Some(now)) = (old, now) else {
-                continue;
-            };
-            let reveal = &mut |place: &str, text: &str| {
-                let inside = place.strip_prefix(&*path.to_string())?;
-                (text == HIDDEN)
-                    .then(|| text_at(&old.value, inside))
-                    .flatten()
-            };
-            if let Some(entry) = now.with_secrets(path, reveal) {
-                found.push((path.clone(), Arc::new(entry)));
-            }
-        }
-        self.insert_entries(found);
-        self
-    }
-
-    fn with_each_secret(&self, mut change: impl FnMut(&str, &str) -> Option<String>) -> Document {
-        let mut document = self.clone();
-        let changed = self.entries.iter().filter_map(|(path, entry)| {
-            let entry = entry.with_secrets(path, &mut change)?;
-            Some((path.clone(), Arc::new(entry)))
-        });
-        document.insert_entries(changed.collect());
-        document
-    }
+pub(super) fn with_each_secret(
+    document: &Document,
+    mut change: impl FnMut(&str, &str) -> Option<String>,
+) -> Document {
+    let mut document = document.clone();
+    let changed = document.entries.iter().filter_map(|(path, entry)| {
+        let entry = entry.with_secrets(path, &mut change)?;
+        Some((path.clone(), Arc::new(entry)))
+    });
+    document.insert_entries(changed.collect());
+    document
 }
 
 impl Entry {
@@ -379,7 +367,7 @@ mod tests {
         for secret in ["one", "two", "three"] {
             assert!(!text.contains(secret), "{text}");
         }
-        assert_eq!(shown.with_secrets_of(&document), document);
+        assert_eq!(with_secrets_of(shown, &document), document);
         let vault = Vault::new(&[[1; 32]]);
         let nonce = || [7; NONCE_BYTES];
         let records = document.sealed_records_since(&Document::default(), &vault, nonce);
@@ -390,8 +378,8 @@ mod tests {
     #[test]
     fn a_hidden_secret_that_stands_for_none_is_refused() {
         let shown = document().without_secrets();
-        let empty = Document::default().with_secrets_of(&Document::default());
-        let mistakes = validate(&Section::new(), &shown.with_secrets_of(&empty)).unwrap_err();
+        let empty = with_secrets_of(Document::default(), &Document::default());
+        let mistakes = validate(&Section::new(), &with_secrets_of(shown, &empty)).unwrap_err();
         assert!(mistakes[0].problem.contains("is hidden"), "{mistakes:?}");
     }
 

@@ -10,7 +10,7 @@ use weir_config::{SITE_DEFAULTS, Source, default_certificate_name};
 
 use super::file_places::FilePlaces;
 use super::path::ObjectPath;
-use super::{Document, Family, LISTS, Section};
+use super::{Document, Family, LISTS, Section, apply};
 
 /// Top-level keys of a file that belong to the process.
 pub const PROCESS_KEYS: [&str; 14] = [
@@ -85,8 +85,9 @@ pub fn split_json(file: &Value) -> Result<Split, String> {
         }
     }
     if let Some(defaults) = settings.remove(SITE_DEFAULTS) {
-        let wrong = || format!("{SITE_DEFAULTS} is not a section");
-        let defaults = defaults.as_object().ok_or_else(wrong)?;
+        let defaults = defaults
+            .as_object()
+            .ok_or_else(|| format!("{SITE_DEFAULTS} is not a section"))?;
         let order = split.document.next_order(&Family::Sites);
         let path = Family::Sites.member(SITE_DEFAULTS);
         put(&mut split.document, &path, defaults, order)?;
@@ -110,6 +111,6 @@ fn name_of(family: &Family, section: &Section, order: u32) -> Option<String> {
 }
 
 fn put(to: &mut Document, path: &ObjectPath, value: &Section, order: u32) -> Result<(), String> {
-    let put = to.put_at(path, value, order);
+    let put = apply::put_at(to, path, value, order);
     put.map_err(|error| error.to_string())
 }

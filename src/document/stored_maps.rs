@@ -212,10 +212,9 @@ impl ChangedRules {
                 document.entries.remove(&path);
                 continue;
             }
-            let corrupt = || CorruptRecord {
+            let entry = rule.complete().ok_or_else(|| CorruptRecord {
                 key: path.to_string(),
-            };
-            let entry = rule.complete().ok_or_else(corrupt)?;
+            })?;
             document.insert(path, Arc::new(entry));
         }
         Ok(())

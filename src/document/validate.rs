@@ -94,7 +94,7 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
         value: Cow::Owned(settings),
         parts: LISTS
             .iter()
-            .map(|(key, family)| (*key, document.objects(family)))
+            .map(|(key, family)| (*key, objects(document, family)))
             .collect(),
     };
     weir_config::load_objects(&root).map_err(mistakes)
@@ -181,17 +181,20 @@ fn changes<'d>(before: &'d Document, after: &'d Document) -> Option<ObjectChange
         let is_whole = differing.groups.contains(path);
         (!is_whole).then(|| backend_changes(path, differences))
     });
-    let removed = differing.sites.iter().filter(|path| !after.contains(path));
-    let removed = removed.filter_map(|path| before.entries.get_key_value(path));
+    let removed = differing
+        .sites
+        .iter()
+        .filter(|path| !after.contains(path))
+        .filter_map(|path| before.entries.get_key_value(path));
     Some(ObjectChanges {
         backends: backends.collect(),
         removed_sites: removed
             .map(|(path, entry)| object(path, entry, Vec::new()))
             .collect(),
-        certificates: after.objects_at(&differing.certificates),
-        groups: after.objects_at(&differing.groups),
-        shards: after.objects_at(&differing.shards),
-        sites: after.objects_at(&differing.sites),
+        certificates: objects_at(after, &differing.certificates),
+        groups: objects_at(after, &differing.groups),
+        shards: objects_at(after, &differing.shards),
+        sites: objects_at(after, &differing.sites),
         path_of_group: |name| Family::Groups.member(name).to_string(),
     })
 }
@@ -201,21 +204,23 @@ fn backend_changes<'d>(
     differences: Vec<Difference<'d>>,
 ) -> BackendChanges<'d> {
     let gone = differences.iter().filter(|(_, _, new)| new.is_none());
-    let removed = gone.filter_map(|(path, ..)| path.name().map(|id| &**id));
-    let removed = removed.collect();
+    let removed = gone
+        .filter_map(|(path, ..)| path.name().map(|id| &**id))
+        .collect();
     let mut written: Vec<(&ObjectPath, &Entry)> = differences
         .into_iter()
         .filter_map(|(path, _, new)| Some((path, &**new?)))
         .collect();
     written.sort_unstable_by_key(|(path, entry)| (entry.order, *path));
-    let written = written.into_iter();
-    let written = written.map(|(path, entry)| object(path, entry, Vec::new()));
+    let backends = written
+        .into_iter()
+        .map(|(path, entry)| object(path, entry, Vec::new()));
     BackendChanges {
         group: Object {
             path: group,
             name: group.name().map(|name| (group.name_key(), &**name)),
             value: Cow::Owned(Section::new()),
-            parts: vec![("backend", written.collect())],
+            parts: vec![("backend", backends.collect())],
         },
         removed,
     }
@@ -235,34 +240,32 @@ fn mistakes(errors: ConfigErrors) -> Vec<ObjectError> {
     mistakes
 }
 
-impl Document {
-    /// Returns the members of a family in order, with their parts.
-    fn objects(&self, family: &Family) -> Vec<Object<'_>> {
-        let members = self.sorted(family).into_iter();
-        members
-            .map(|(path, entry)| self.with_parts(path, entry))
-            .collect()
-    }
+/// Returns the members of a family in order, with their parts.
+fn objects<'d>(document: &'d Document, family: &Family) -> Vec<Object<'d>> {
+    let members = document.sorted(family).into_iter();
+    members
+        .map(|(path, entry)| with_parts(document, path, entry))
+        .collect()
+}
 
-    /// Returns the objects at those of these paths that exist, in order, with their parts.
-    fn objects_at(&self, paths: &BTreeSet<ObjectPath>) -> Vec<Object<'_>> {
-        let known = paths
-            .iter()
-            .filter_map(|path| self.entries.get_key_value(path));
-        let mut known: Vec<_> = known.collect();
-        known.sort_unstable_by_key(|(path, entry)| (entry.order, *path));
-        known
-            .into_iter()
-            .map(|(path, entry)| self.with_parts(path, entry))
-            .collect()
-    }
+/// Returns the objects at those of these paths that exist, in order, with their parts.
+fn objects_at<'d>(document: &'d Document, paths: &BTreeSet<ObjectPath>) -> Vec<Object<'d>> {
+    let mut known: Vec<_> = paths
+        .iter()
+        .filter_map(|path| document.entries.get_key_value(path))
+        .collect();
+    known.sort_unstable_by_key(|(path, entry)| (entry.order, *path));
+    known
+        .into_iter()
+        .map(|(path, entry)| with_parts(document, path, entry))
+        .collect()
+}
 
-    fn with_parts<'d>(&'d self, path: &'d ObjectPath, entry: &'d Entry) -> Object<'d> {
-        let parts = super::parts_of(path)
-            .into_iter()
-            .map(|(key, family)| (key, self.objects(&family)));
-        object(path, entry, parts.collect())
-    }
+fn with_parts<'d>(document: &'d Document, path: &'d ObjectPath, entry: &'d Entry) -> Object<'d> {
+    let parts = super::parts_of(path)
+        .into_iter()
+        .map(|(key, family)| (key, objects(document, &family)));
+    object(path, entry, parts.collect())
 }
 
 fn object<'d>(

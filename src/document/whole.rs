@@ -27,27 +27,23 @@ enum Part<'d> {
     Value(&'d Value),
 }
 
-impl Document {
-    /// Returns an object; the settings and the defaults of sites exist even if they are empty.
-    #[must_use]
-    pub fn whole<'d>(&'d self, path: &'d ObjectPath) -> Option<Whole<'d>> {
-        self.contains(path).then(|| Whole {
-            document: self,
-            path,
-            entry: self.entries.get(path).map(|entry| &**entry),
-        })
-    }
+pub(super) fn whole<'d>(document: &'d Document, path: &'d ObjectPath) -> Option<Whole<'d>> {
+    document.contains(path).then(|| Whole {
+        document,
+        path,
+        entry: document.entries.get(path).map(|entry| &**entry),
+    })
+}
 
-    fn wholes(&self, family: &Family) -> Vec<Whole<'_>> {
-        let members = self.sorted(family).into_iter();
-        members
-            .map(|(path, entry)| Whole {
-                document: self,
-                path,
-                entry: Some(entry),
-            })
-            .collect()
-    }
+fn wholes<'d>(document: &'d Document, family: &Family) -> Vec<Whole<'d>> {
+    let members = document.sorted(family).into_iter();
+    members
+        .map(|(path, entry)| Whole {
+            document,
+            path,
+            entry: Some(entry),
+        })
+        .collect()
 }
 
 impl Serialize for Whole<'_> {
@@ -63,7 +59,7 @@ impl Serialize for Whole<'_> {
             keys.push((self.path.name_key(), Part::Name(name)));
         }
         if let Some((key, family)) = parts_of(self.path) {
-            let parts = self.document.wholes(&family);
+            let parts = wholes(self.document, &family);
             keys.extend((!parts.is_empty()).then_some((key, Part::Members(parts))));
         }
         keys.sort_unstable_by_key(|(key, _)| *key);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 pub use line::{AgentLine, AgentWeight, LINE_BYTES_MAX, UnknownAgentLine, parse};
 
+use super::load_report::LoadReport;
 use super::probe::TAKE_OVER_WITHIN;
 use super::status::{HealthReason, OperatorState, Opinion};
 use super::{Moment, scattered, share};
@@ -75,6 +76,15 @@ impl AgentState {
             Some(AgentWeight::Weight(wanted)) => u32::from(wanted) * 100 / u32::from(weight.max(1)),
         };
         u8::try_from(percent.clamp(1, 100)).unwrap_or(100)
+    }
+
+    /// Returns what the agent has reported about the backend's load: at most its capacity.
+    #[must_use]
+    pub fn load_report(&self) -> LoadReport {
+        LoadReport {
+            capacity: self.capacity.map(f64::from),
+            ..LoadReport::default()
+        }
     }
 
     fn apply(&mut self, line: &AgentLine) {

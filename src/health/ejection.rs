@@ -121,7 +121,7 @@ impl Ejection {
     }
 }
 
-/// Times for the tests of ejections, breakers and rotation.
+/// Times for the tests of ejections and circuits.
 #[cfg(test)]
 pub(super) const TIMES: EjectionTimes = EjectionTimes {
     base: Duration::from_secs(30),

@@ -16,8 +16,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Moment;
+use super::load_report::LoadReport;
 use super::replay_window::{ReplayError, ReplayWindow};
-use super::report::BackendReport;
 
 /// The content of a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub struct HeartbeatReport {
     /// Counts the reports of this incarnation.
     pub sequence: u64,
     /// The backend's load; the use of processor and memory is a share from 0 to 1.
-    pub load: BackendReport,
+    pub load: LoadReport,
     /// When the report was sent, as time since 1970.
     pub sent: Option<Duration>,
     /// True if the backend wants traffic.

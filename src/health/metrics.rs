@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use super::Moment;
-use super::report::BackendReport;
+use super::load_report::LoadReport;
 
 /// Maximum number of lines that are read of a page.
 const LINES_MAX: usize = 100_000;
@@ -108,7 +108,7 @@ impl MetricsReader {
     /// Processes a page, and returns its values with the rates since the page before it. A counter
     /// that is lower than before was reset by a restart of its process, so its rate is unknown
     /// until the next page.
-    pub fn take(&mut self, page: MetricsPage, cpu_is_counter: bool, now: Moment) -> BackendReport {
+    pub fn take(&mut self, page: MetricsPage, cpu_is_counter: bool, now: Moment) -> LoadReport {
         let before = self.0.replace((page, now));
         let passed = before.map_or(Duration::ZERO, |(_, then)| now.saturating_sub(then));
         let before = before.map(|(page, _)| page).unwrap_or_default();
@@ -128,7 +128,7 @@ impl MetricsReader {
             before.latency.map(|one| one.1),
         );
         let latency = seconds.zip(answers).filter(|(_, answers)| *answers > 0.0);
-        BackendReport {
+        LoadReport {
             active: page.active,
             // Some exporters use 0 for "no limit".
             capacity: page.capacity.filter(|capacity| *capacity >= 1.0),

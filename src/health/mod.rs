@@ -2,13 +2,13 @@
 //!
 //! Nothing here opens a socket or reads a clock: the control plane passes in the results of checks,
 //! heartbeats and counters with their times, so every rule can be tested. Each source is a state
-//! machine of its own ([`probe`], [`agent`], [`heartbeat`], [`outlier`]); [`load_probe_schedule`]
-//! decides when load probes are due and which backends they go to; [`rotation`] joins [`breaker`]
-//! and [`ejection`]; [`status`] combines all sources and keeps the history of changes and their
-//! reasons. [`signature`] authenticates heartbeats.
+//! machine of its own ([`probe`], [`agent`], [`heartbeat`], [`circuit`] with [`outlier`]);
+//! [`status`] combines their opinions and keeps the history of changes and their reasons.
+//! [`load_report`] is what a backend reports about its load, in whichever format;
+//! [`load_probe_schedule`] decides when it is asked. [`signature`] authenticates heartbeats.
 
 pub mod agent;
-pub mod breaker;
+pub mod circuit;
 pub mod drain;
 pub mod dynamic_weight;
 pub mod ejection;
@@ -18,13 +18,12 @@ pub mod heartbeat;
 pub mod load_probe_schedule;
 pub mod load_report;
 pub mod metrics;
+pub mod orca;
 pub mod outlier;
 pub mod panic;
 pub mod probe;
 pub mod ramp;
 mod replay_window;
-pub mod report;
-pub mod rotation;
 pub mod signature;
 pub mod status;
 

@@ -109,6 +109,22 @@ pub enum Opinion {
     Up,
 }
 
+impl Opinion {
+    /// Returns why the backend does not serve, if the source says so.
+    #[must_use]
+    pub fn down_reason(&self) -> Option<&HealthReason> {
+        match self {
+            Opinion::Down(reason) => Some(reason),
+            Opinion::Unknown | Opinion::Up => None,
+        }
+    }
+
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        self.down_reason().is_some()
+    }
+}
+
 /// The administrative state, set by the operator and possibly by the agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OperatorState {
@@ -210,7 +226,7 @@ impl Opinions {
             .any(|source| *self.of(*source) == Opinion::Up)
     }
 
-    /// Combines the opinions.
+    /// Decides the status: the first source in [`HealthSource::RANK`] that reports a problem does.
     #[must_use]
     pub fn judge(&self) -> HealthSummary {
         let against = HealthSource::RANK.into_iter().find_map(|source| {

@@ -18,7 +18,7 @@ use weir_control::signals::ControlSignal;
 use weir_document::Split;
 use weir_runtime::cpus::{self, Topology};
 use weir_runtime::driver::IoKind;
-use weir_store::Shared;
+use weir_store::SharedMemoryStore;
 
 use super::{Setting, choose_io, ended, load, raise_descriptors, serve, start_log, wanted};
 
@@ -77,7 +77,7 @@ fn start(
     ready: &mpsc::Sender<ReadyNode>,
     lives: &queue::Sender<()>,
 ) -> Result<Vec<RunningNode>, Exit> {
-    let store = Shared::default();
+    let store = SharedMemoryStore::default();
     let mut nodes = Vec::new();
     for (index, file) in files.iter().enumerate() {
         let (split, config) = load(file).ok_or(Exit::Config)?;
@@ -132,7 +132,7 @@ impl Begin {
 fn establish(
     split: Split,
     config: &weir_config::Config,
-    store: &Shared,
+    store: &SharedMemoryStore,
 ) -> io::Result<InitialConfig> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -14,7 +14,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::{BreakerConfig, Config};
 use weir_health::Moment;
-use weir_health::status::{OperatorState, Opinion};
+use weir_health::status::OperatorState;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 use weir_tracker::HealthTracker;
@@ -56,13 +56,10 @@ impl Balancer {
         let mut tracker = HealthTracker::new(Arc::default(), Duration::from_secs(ORIGIN), None);
         tracker.adopt(
             &planned.table,
-            &|_, backend| {
-                let state = match backend.state {
-                    BackendState::Drain => OperatorState::Drain,
-                    BackendState::Maint => OperatorState::Maint,
-                    BackendState::Ready => OperatorState::Ready,
-                };
-                (state, Opinion::Unknown)
+            &|_, backend| match backend.state {
+                BackendState::Drain => OperatorState::Drain.into(),
+                BackendState::Maint => OperatorState::Maint.into(),
+                BackendState::Ready => OperatorState::Ready.into(),
             },
             now,
             &mut || (),

@@ -30,7 +30,7 @@ pub use etcd::{Etcd, SigningKeys, simulated};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 pub use memory::MemoryStore;
-pub use shared::Shared;
+pub use shared::SharedMemoryStore;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

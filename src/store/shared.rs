@@ -14,21 +14,21 @@ use super::{
 
 /// A shared store; clones share it.
 #[derive(Clone)]
-pub struct Shared {
+pub struct SharedMemoryStore {
     memory: MemoryStore,
     feed: watch::Sender<StoreFeed>,
 }
 
-impl Default for Shared {
-    fn default() -> Shared {
-        Shared {
+impl Default for SharedMemoryStore {
+    fn default() -> SharedMemoryStore {
+        SharedMemoryStore {
             memory: MemoryStore::default(),
             feed: watch::Sender::new(StoreFeed::default()),
         }
     }
 }
 
-impl Shared {
+impl SharedMemoryStore {
     /// Sends the newest state to followers; returns its revision.
     async fn announce(&self) -> Result<Revision, StoreError> {
         let content = Arc::new(self.memory.load().await?);
@@ -46,7 +46,7 @@ impl Shared {
     }
 }
 
-impl Store for Shared {
+impl Store for SharedMemoryStore {
     fn load(&self) -> StoreFuture<super::Content> {
         self.memory.load()
     }

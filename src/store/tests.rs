@@ -69,7 +69,7 @@ async fn memory_keeps_the_contract() {
 
 #[tokio::test]
 async fn shared_store_keeps_the_contract_and_reports_changes() {
-    let store = Shared::default();
+    let store = SharedMemoryStore::default();
     let mut feed = store.follow().unwrap().feed;
     keeps_the_contract(Arc::new(store.clone())).await;
     assert!(feed.has_changed().unwrap());

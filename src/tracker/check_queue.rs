@@ -8,10 +8,6 @@ use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_base::limits::CHECKS_MAX;
 use weir_health::Moment;
-use weir_health::probe::CheckInterval;
-
-use crate::HealthTracker;
-use crate::member::TrackedBackend;
 
 /// A health check or agent poll that is due.
 pub struct DueCheck {
@@ -41,6 +37,9 @@ pub enum CheckTarget {
     Backend(BackendSlot),
 }
 
+/// The next health check of a backend and the next poll of its agent, if this node runs them.
+pub(crate) type NextChecks = [Option<(Moment, CheckTarget)>; 2];
+
 /// Checks and polls by due time, without those in flight.
 ///
 /// The number of those in flight is limited for all groups together. A group may have no more of
@@ -48,7 +47,7 @@ pub enum CheckTarget {
 /// checks of all others (dynamic thresholds: Choudhury and Hahne, IEEE/ACM Transactions on
 /// Networking 6(2), 1998).
 #[derive(Default)]
-pub struct CheckQueue {
+pub(crate) struct CheckQueue {
     due: BTreeSet<(Moment, CheckTarget)>,
     /// Checks that are due, but whose group has too many in flight.
     waiting: BTreeMap<GroupSlot, BTreeSet<(Moment, CheckTarget)>>,
@@ -66,25 +65,32 @@ pub struct CheckPlace {
 }
 
 impl CheckQueue {
-    pub fn insert(&mut self, due: Moment, target: CheckTarget) {
-        self.due.insert((due, target));
-    }
-
-    /// Removes a check; returns whether it was queued.
-    pub fn remove(&mut self, due: Moment, target: CheckTarget) -> bool {
-        let mut waiting = self.waiting.values_mut();
-        self.due.remove(&(due, target)) || waiting.any(|of_group| of_group.remove(&(due, target)))
+    /// Moves the checks of a backend of this group to their new times.
+    pub(crate) fn reschedule(&mut self, group: GroupSlot, before: NextChecks, after: NextChecks) {
+        for (before, after) in before
+            .into_iter()
+            .zip(after)
+            .filter(|(one, other)| one != other)
+        {
+            if let Some(before) = before
+                && !self.due.remove(&before)
+                && let Some(waiting) = self.waiting.get_mut(&group)
+            {
+                waiting.remove(&before);
+            }
+            self.due.extend(after);
+        }
     }
 
     /// Returns when the next check is due, unless it has to wait for those in flight.
-    pub fn next(&self) -> Option<Moment> {
+    pub(crate) fn next(&self) -> Option<Moment> {
         let (due, _) = self.due.first().filter(|_| self.free() > 0)?;
         Some(*due)
     }
 
     /// Takes a check that is due at `now`. `group_of` returns the group of a target, or `None` if
     /// the target no longer exists.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         now: Moment,
         group_of: impl Fn(CheckTarget) -> Option<GroupSlot>,
@@ -130,75 +136,5 @@ impl CheckQueue {
             _all: Arc::clone(&self.all),
             _group: Arc::clone(self.groups.entry(group).or_default()),
         }
-    }
-
-    /// Replaces all queued checks.
-    fn replace(&mut self, due: impl Iterator<Item = (Moment, CheckTarget)>) {
-        self.due = due.collect();
-        self.waiting.clear();
-        self.groups
-            .retain(|_, places| Arc::strong_count(places) > 1);
-    }
-}
-
-impl HealthTracker {
-    /// Rebuilds the queue from all backends.
-    pub(crate) fn queue_checks(&mut self) {
-        let members = self.members.values();
-        let due = members.flat_map(|member| [member.check_due(), member.agent_due()]);
-        self.due.replace(due.flatten());
-    }
-
-    /// Queues the next poll of the agent, unless one is in flight.
-    pub(crate) fn queue_question(&mut self, slot: BackendSlot) {
-        let member = self.members.get(&slot);
-        if let Some((due, target)) = member.and_then(TrackedBackend::agent_due) {
-            self.due.insert(due, target);
-        }
-    }
-
-    pub(crate) fn queue_check(&mut self, slot: BackendSlot) {
-        let member = self.members.get(&slot);
-        if let Some((due, target)) = member.and_then(TrackedBackend::check_due) {
-            self.due.insert(due, target);
-        }
-    }
-
-    /// Changes the check interval of a backend.
-    pub(crate) fn change_pace(&mut self, slot: BackendSlot, pace: &CheckInterval) {
-        self.unqueue(CheckTarget::Backend(slot));
-        let member = self.members.get_mut(&slot);
-        if let Some(probe) = member.and_then(|member| member.probe.as_mut()) {
-            probe.change_pace(pace, self.ticked);
-        }
-        self.queue_check(slot);
-    }
-
-    /// Removes the check of a backend, or the poll of its agent, from the queue before its due time
-    /// changes.
-    pub(crate) fn unqueue(&mut self, target: CheckTarget) {
-        let (CheckTarget::Agent(slot) | CheckTarget::Backend(slot)) = target;
-        let member = self.members.get(&slot);
-        let due = member.and_then(|member| match target {
-            CheckTarget::Agent(_) => Some(member.agent.as_ref()?.machine.due()),
-            CheckTarget::Backend(_) => Some(member.probe.as_ref()?.due()),
-        });
-        if let Some(due) = due {
-            self.due.remove(due, target);
-        }
-    }
-}
-
-impl TrackedBackend {
-    /// Returns when this node checks the backend next, with the target for the queue.
-    pub(crate) fn check_due(&self) -> Option<(Moment, CheckTarget)> {
-        let waits = !self.checking && self.is_checked_here();
-        let probe = self.probe.as_ref().filter(|_| waits)?;
-        Some((probe.due(), CheckTarget::Backend(self.slot)))
-    }
-
-    /// Same as [`TrackedBackend::check_due`], for its agent.
-    fn agent_due(&self) -> Option<(Moment, CheckTarget)> {
-        Some((self.question_due()?, CheckTarget::Agent(self.slot)))
     }
 }

@@ -12,7 +12,7 @@ use weir_base::fault::Fault;
 use weir_health::Moment;
 use weir_health::status::HealthStatus;
 
-use crate::HealthTracker;
+use crate::table::TrackedTable;
 
 /// Minimum time between two warnings of the same kind.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -20,9 +20,16 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of kinds of failures that are logged within [`WARN_EVERY`].
 const KINDS_MAX: usize = 100;
 
+/// Refused clients have a log of their own, so that they cannot fill that of the groups.
+#[derive(Default)]
+pub(crate) struct FailureLogs {
+    failures: FailureLog,
+    refused: FailureLog,
+}
+
 /// The kinds of failures that were logged lately.
 #[derive(Default)]
-pub(crate) struct FailureLog {
+struct FailureLog {
     kinds: Vec<FailureKind>,
     /// True if there were more than [`KINDS_MAX`] kinds, and that was not logged.
     exceeded: bool,
@@ -83,27 +90,25 @@ impl FailureLog {
     }
 }
 
-impl HealthTracker {
+impl FailureLogs {
     /// Handles failed requests. Those at a backend that is down are not logged, unless their reason
     /// says more than that.
-    pub(crate) fn requests_failed(&mut self, failed: FailedRequests, now: Moment) {
-        let backend = match failed.place {
-            FailurePlace::Group(_, backend) => backend,
-            // Refused clients have a log of their own, so that they cannot fill that of the groups.
-            FailurePlace::Listener(_) => return self.refused.add(failed, now),
+    pub(crate) fn add(&mut self, failed: FailedRequests, table: &TrackedTable, now: Moment) {
+        let FailurePlace::Group(_, slot) = failed.place else {
+            return self.refused.add(failed, now);
         };
-        let backend = backend.and_then(|slot| self.members.get(&slot));
-        let is_down = backend.is_some_and(|it| it.record.judgement().status == HealthStatus::Down);
+        let backend = slot.and_then(|slot| table.backends.get(&slot));
+        let is_down = backend.is_some_and(|it| it.status() == HealthStatus::Down);
         if failed.reason.is_specific || !is_down {
             self.failures.add(failed, now);
         }
     }
 
     /// Logs the failed requests that are due.
-    pub(crate) fn log_failures(&mut self, now: Moment) {
+    pub(crate) fn log_due(&mut self, table: &TrackedTable, now: Moment) {
         let due = self.failures.due(now).into_iter();
         for (failed, age) in due.chain(self.refused.due(now)) {
-            match self.failure_text(&failed, age) {
+            match warning(&failed, age, table) {
                 Some(text) if failed.reason.is_harmless => tracing::info!("{text}"),
                 Some(text) => tracing::warn!("{text}"),
                 None => {}
@@ -116,54 +121,54 @@ impl HealthTracker {
             tracing::warn!("listeners refuse clients for more reasons than are logged");
         }
     }
+}
 
-    /// Returns the warning; `None` if the group or the backend was removed since. `age` is the time
-    /// since the last failure, which may be over when it is logged.
-    fn failure_text(&self, failed: &FailedRequests, age: Duration) -> Option<String> {
-        let whom = match failed.place {
-            FailurePlace::Group(group, backend) => {
-                // The group may be a subset of a configured one, with the same name.
-                let mut groups = self.table.as_ref()?.groups.iter();
-                let name = &groups.find(|known| known.slot == group)?.name;
-                match backend {
-                    Some(slot) => format!("backend {name}/{}", self.members.get(&slot)?.id),
-                    None => format!("group {name}"),
-                }
+/// Returns the warning; `None` if the group or the backend was removed since. `age` is the time
+/// since the last failure, which may be over when it is logged.
+fn warning(failed: &FailedRequests, age: Duration, table: &TrackedTable) -> Option<String> {
+    let subject = match failed.place {
+        FailurePlace::Group(group, backend) => {
+            // The group may be a subset of a configured one, with the same name.
+            let mut groups = table.routing.as_ref()?.groups.iter();
+            let name = &groups.find(|known| known.slot == group)?.name;
+            match backend {
+                Some(slot) => format!("backend {name}/{}", table.backends.get(&slot)?.entry.id),
+                None => format!("group {name}"),
             }
-            FailurePlace::Listener(slot) => {
-                let listener = self.table.as_ref()?.listener(slot)?;
-                format!("listener {}", listener.config.name)
-            }
-        };
-        let what = match failed.fault {
-            Fault::ClientBadRequest => "client refused: ",
-            Fault::TlsFailed => "TLS failed: ",
-            Fault::UpstreamBadResponse => "response refused: ",
-            _ => "",
-        };
-        let (fault, reason) = (failed.fault.name(), failed.reason);
-        let fix = match reason.fix {
-            "" => String::new(),
-            fix => format!("; {fix}"),
-        };
-        let example = match &*failed.example {
-            "" => String::new(),
-            client => format!(", for example {client}"),
-        };
-        let more = match failed.count {
-            0 | 1 => String::new(),
-            count => format!("; {} more like this", count - 1),
-        };
-        let ago = match (age.as_secs(), failed.count) {
-            (0 | 1, _) => String::new(),
-            (seconds, 0 | 1) => format!(", {seconds} s ago"),
-            (seconds, _) => format!(", the last one {seconds} s ago"),
-        };
-        let text = reason.text;
-        Some(format!(
-            "{whom}: {what}{text}{fix} ({fault}){example}{more}{ago}"
-        ))
-    }
+        }
+        FailurePlace::Listener(slot) => {
+            let listener = table.routing.as_ref()?.listener(slot)?;
+            format!("listener {}", listener.config.name)
+        }
+    };
+    let what = match failed.fault {
+        Fault::ClientBadRequest => "client refused: ",
+        Fault::TlsFailed => "TLS failed: ",
+        Fault::UpstreamBadResponse => "response refused: ",
+        _ => "",
+    };
+    let (fault, reason) = (failed.fault.name(), failed.reason);
+    let fix = match reason.fix {
+        "" => String::new(),
+        fix => format!("; {fix}"),
+    };
+    let example = match &*failed.example {
+        "" => String::new(),
+        client => format!(", for example {client}"),
+    };
+    let more = match failed.count {
+        0 | 1 => String::new(),
+        count => format!("; {} more like this", count - 1),
+    };
+    let ago = match (age.as_secs(), failed.count) {
+        (0 | 1, _) => String::new(),
+        (seconds, 0 | 1) => format!(", {seconds} s ago"),
+        (seconds, _) => format!(", the last one {seconds} s ago"),
+    };
+    let text = reason.text;
+    Some(format!(
+        "{subject}: {what}{text}{fix} ({fault}){example}{more}{ago}"
+    ))
 }
 
 #[cfg(test)]

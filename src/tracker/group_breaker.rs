@@ -8,111 +8,117 @@
 
 use std::time::Duration;
 
-use weir_balance::availability::{BreakerState, ConsecutiveLimits, Results};
+use weir_balance::availability::{BreakerState, ConsecutiveLimits, Results, Return};
 use weir_balance::outlier::Outlier;
-use weir_balance::table::{Backend, Group};
-use weir_base::sliding_counter::SlidingCounter;
+use weir_balance::table::Group;
 use weir_config::BreakerConfig;
 use weir_health::Moment;
-use weir_health::breaker::{Breaker, BreakerEvent, ErrorRate};
+use weir_health::circuit::{Circuit, CircuitEvent, CircuitState, ErrorRate};
 use weir_health::ejection::{EjectionTimes, Growth};
-use weir_health::rotation::Rotation;
+use weir_telemetry::stats::HealthStats;
+
+use crate::outlier_inputs::has_responsive_backend;
+use crate::unix_millis;
 
 /// Interval at which a half-open breaker lets the next requests through.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Clone)]
 pub struct GroupBreaker {
-    /// The thresholds that open the breaker.
+    /// The thresholds that open the circuits of the group and of its backends.
     pub limits: BreakerConfig,
-    /// The durations for which the breaker stays open.
-    pub times: EjectionTimes,
-    /// The current state of the breaker.
-    pub rotation: Rotation,
-    /// The results of the group at the last call, and when the breaker became half-open.
+    /// The durations for which they stay open.
+    pub(crate) times: EjectionTimes,
+    /// Its failures are the attempts without a response.
+    pub circuit: Circuit,
+    /// The results of the group at the last call, and when the circuit became half-open.
     counted: Results,
     tried: Results,
-    /// Attempts, and those without a response, of the last ten seconds.
-    window: SlidingCounter,
-    pub tried_lately: [u64; 2],
 }
 
 impl GroupBreaker {
-    /// Creates the breaker of a group; `None` if errors do not open breakers there.
-    #[must_use]
-    pub fn of(group: &Group) -> Option<GroupBreaker> {
-        let limits = group.breaker.limits.clone()?;
-        if !limits.opens_on_errors() {
-            return None;
+    /// Creates the breaker of a group, in the state of the `old` one; `None` if errors do not open
+    /// breakers there.
+    pub(crate) fn new(group: &Group, old: Option<&GroupBreaker>) -> Option<GroupBreaker> {
+        let limits = group
+            .breaker
+            .limits
+            .as_ref()
+            .filter(|it| it.opens_on_errors());
+        if limits.is_none() || old.is_none() {
+            group.standing.set_breaker(BreakerState::Closed, 0);
         }
-        Some(GroupBreaker {
+        limits.map(|limits| GroupBreaker {
+            limits: limits.clone(),
             times: EjectionTimes {
                 base: limits.open_time,
                 max: limits.open_max,
                 interval: group.outlier.interval,
                 growth: Growth::Doubling,
             },
-            limits,
-            rotation: Rotation::default(),
-            counted: group.standing.results(),
-            tried: Results::default(),
-            window: SlidingCounter::default(),
-            tried_lately: [0; 2],
+            circuit: old.map(|old| old.circuit.clone()).unwrap_or_default(),
+            counted: old.map_or_else(|| group.standing.results(), |old| old.counted),
+            tried: old.map(|old| old.tried).unwrap_or_default(),
         })
     }
 
-    /// Continues with the state of the group in the previous table.
-    pub(crate) fn carry_over(&mut self, old: &GroupBreaker) {
-        *self = GroupBreaker {
-            limits: self.limits.clone(),
-            times: self.times,
-            ..old.clone()
-        };
+    /// Returns the rule that opens a circuit when `percent` of the attempts have failed, once there
+    /// are enough attempts.
+    pub(crate) fn rate(&self, percent: u32) -> ErrorRate {
+        let volume = self.limits.error_volume;
+        ErrorRate { percent, volume }
     }
 
-    /// Returns the rule that opens the breaker when `percent` of the attempts have failed, once
-    /// there are enough attempts.
-    #[must_use]
-    pub fn rate(&self, percent: u32) -> ErrorRate {
-        ErrorRate {
-            percent,
-            volume: self.limits.error_volume,
-        }
-    }
-
-    /// Updates the state with the results of the group since the last call.
-    pub fn judge(&mut self, group: &Group, now: Moment) -> BreakerEvent {
+    /// Updates the circuit with the results of the group since the last call.
+    pub(crate) fn judge(&mut self, group: &Group, now: Moment) -> CircuitEvent {
         let results = group.standing.results();
         let new = results.since(std::mem::replace(&mut self.counted, results));
-        let second = now.as_secs();
-        self.window
-            .add(second, 0, new.well.saturating_add(new.failed));
-        self.window.add(second, 1, new.unanswered);
-        self.tried_lately = self.window.sums(second);
-        match self.rotation.breaker() {
-            Breaker::Closed => {
-                let [tries, unanswered] = self.tried_lately;
-                let rate = self.rate(self.limits.group_error_percent);
-                if rate.trips(tries, unanswered) && !responds(group) {
-                    self.rotation.eject(&self.times, now)
-                } else {
-                    BreakerEvent::Nothing
-                }
+        let attempts = new.well.saturating_add(new.failed);
+        self.circuit
+            .count(attempts.into(), new.unanswered.into(), now);
+        let is_failing = self
+            .circuit
+            .should_open(self.rate(self.limits.group_error_percent));
+        match self.circuit.state() {
+            CircuitState::Closed if is_failing && !responds(group) => {
+                self.circuit.open(&self.times, now)
             }
-            Breaker::HalfOpen { .. } if is_answered(results.since(self.tried)) => {
-                self.rotation.readmit(now);
-                self.window.clear();
-                BreakerEvent::Close
+            CircuitState::Closed => CircuitEvent::Nothing,
+            CircuitState::HalfOpen { .. } if is_answered(results.since(self.tried)) => {
+                self.circuit.close(now);
+                CircuitEvent::Close
             }
-            Breaker::HalfOpen { .. } | Breaker::Open => {
-                let trials = self.limits.half_open_requests;
-                let step = self.rotation.tick(trials, TRY_EVERY, false, now);
-                if self.rotation.breaker() == Breaker::Open {
+            CircuitState::HalfOpen { .. } | CircuitState::Open => {
+                let probes = self.limits.half_open_requests;
+                let event = self.circuit.tick(probes, TRY_EVERY, false, now);
+                if self.circuit.state() == CircuitState::Open {
                     self.tried = results;
                 }
-                step
+                event
             }
         }
+    }
+}
+
+/// Publishes a change of a group's circuit to the workers, and logs it. `origin` is the start of
+/// the tracker's clock, since 1970.
+pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stats: &HealthStats) {
+    let (state, trials, returns) = match event {
+        CircuitEvent::Nothing => return,
+        CircuitEvent::Close => (BreakerState::Closed, 0, 0),
+        CircuitEvent::Try(count) => (BreakerState::HalfOpen, count, 0),
+        CircuitEvent::Open(until) => (BreakerState::Open, 0, unix_millis(origin + until)),
+    };
+    let (name, before) = (&*group.name, group.standing.breaker());
+    group.standing.set_returns(Return::Breaker, returns);
+    group.standing.set_breaker(state, trials);
+    if before == state {
+        return;
+    }
+    stats.breakers.inc(state.name());
+    match state {
+        BreakerState::Closed => tracing::info!("group {name}: circuit breaker closed"),
+        BreakerState::HalfOpen => tracing::info!(trials, "group {name}: circuit breaker half-open"),
+        BreakerState::Open => tracing::warn!("group {name}: circuit breaker open, answering 503"),
     }
 }
 
@@ -122,24 +128,10 @@ fn responds(group: &Group) -> bool {
         few_clients: ConsecutiveLimits::from(&group.outlier).few_clients,
         ..ConsecutiveLimits::from(&Outlier::default())
     };
-    let responds =
-        |backend: &Backend| backend.is_in_rotation() && !backend.standing.is_unresponsive(&limits);
-    group.backends.iter().any(responds)
+    has_responsive_backend(group, &limits)
 }
 
 /// Returns whether there was a response among these results.
 fn is_answered(results: Results) -> bool {
     results.well > 0 || results.failed > results.unanswered
-}
-
-/// Returns the breaker state that the workers must apply, and the number of half-open requests they
-/// may send; `None` if nothing changes.
-#[must_use]
-pub(crate) fn state_after(step: BreakerEvent) -> Option<(BreakerState, u32)> {
-    match step {
-        BreakerEvent::Nothing => None,
-        BreakerEvent::Close => Some((BreakerState::Closed, 0)),
-        BreakerEvent::Try(count) => Some((BreakerState::HalfOpen, count)),
-        BreakerEvent::Open(_) => Some((BreakerState::Open, 0)),
-    }
 }

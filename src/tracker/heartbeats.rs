@@ -6,6 +6,7 @@
 //! alive. A node that receives no heartbeats at all is probably at fault itself. It does not report
 //! them as missing, and goes on using the backends, as the other nodes do.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::id::BackendSlot;
+use weir_cluster::key_of;
 use weir_health::Moment;
 use weir_health::heartbeat::{HeartbeatRejection, HeartbeatReport, Receiver};
-use weir_health::report::BackendReport;
-use weir_health::status::Opinion;
+use weir_health::load_report::LoadReport;
 
 use crate::HealthTracker;
-use crate::member::TrackedBackend;
+use crate::backend::{HeartbeatOrigin, TrackedBackend};
 
 /// Maximum number of heartbeats that are passed on in one round, so that they do not displace other
 /// datagrams.
@@ -81,7 +82,7 @@ impl Heartbeat {
         HeartbeatReport {
             incarnation: self.incarnation,
             sequence: self.sequence,
-            load: BackendReport {
+            load: LoadReport {
                 active: Some(self.active),
                 capacity: self.capacity,
                 latency_ms: self.latency_ms,
@@ -104,6 +105,36 @@ pub struct RelayedHeartbeat {
     /// True if the receiving node got no further heartbeat within the timeout, and so considers the
     /// backend failed.
     silent: bool,
+}
+
+impl RelayedHeartbeat {
+    /// Returns the key under which nodes share the newest heartbeat of the backend.
+    #[must_use]
+    pub fn key(&self) -> u64 {
+        key_of(&[
+            "heartbeat",
+            &self.group,
+            &self.id,
+            &self.address.to_string(),
+        ])
+    }
+}
+
+/// The backends with a heartbeat to pass on to the other nodes. If there are many, they take turns.
+#[derive(Default)]
+pub(crate) struct HeartbeatRelay {
+    pub(crate) pending: BTreeSet<BackendSlot>,
+    /// The backend that had the last turn.
+    last: Option<BackendSlot>,
+}
+
+impl HeartbeatRelay {
+    fn take_next(&mut self) -> Option<BackendSlot> {
+        let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = self.pending.range((after, Bound::Unbounded)).next();
+        self.last = Some(*next.or(self.pending.first())?);
+        self.pending.take(&self.last?)
+    }
 }
 
 /// Time after which a node without heartbeats counts as worse than others that get some.
@@ -134,13 +165,13 @@ pub(crate) struct ExpectedHeartbeats {
 
 impl ExpectedHeartbeats {
     /// Adds the next heartbeat of a backend. Backends send several within the timeout.
-    pub(crate) fn add(&mut self, member: &TrackedBackend, timeout: Duration) {
-        let Some(heard) = member.heartbeat.last() else {
+    pub(crate) fn add(&mut self, backend: &TrackedBackend, timeout: Duration) {
+        let Some(heard) = backend.heartbeats.state.last() else {
             return;
         };
         let due = heard.at + timeout / 2;
         match heard.receiver {
-            Receiver::Here if !matches!(member.opinions.check, Opinion::Down(_)) => {
+            Receiver::Here if !backend.check_opinion().is_down() => {
                 self.backends += 1;
                 self.due = self.due.max(due);
                 self.timeout = self.timeout.max(timeout);
@@ -201,18 +232,11 @@ impl HeartbeatReception {
     }
 }
 
-/// Where a heartbeat comes from.
-#[derive(Clone, Copy, Debug)]
-pub struct HeartbeatOrigin {
-    /// The address of the sender, if it is known.
-    pub sender: Option<IpAddr>,
-    pub receiver: Receiver,
-    /// Time of receipt, since 1970.
-    pub unix: Duration,
-}
-
 impl HealthTracker {
     /// Applies a heartbeat to its backends.
+    ///
+    /// # Errors
+    /// Returns why it is rejected, if it counts for no backend.
     pub fn accept_heartbeat(
         &mut self,
         claim: &Heartbeat,
@@ -220,137 +244,112 @@ impl HealthTracker {
         now: Moment,
         unix: Duration,
     ) -> Result<AcceptedReport, HeartbeatRejection> {
-        let slots = self.meant(claim)?;
-        let report = claim.report();
-        let mut believed: Option<AcceptedReport> = None;
-        let mut refused = HeartbeatRejection::Unknown;
+        let (report, receiver) = (claim.report(), Receiver::Here);
         let origin = HeartbeatOrigin {
             sender,
-            receiver: Receiver::Here,
+            receiver,
             unix,
         };
-        for slot in slots {
-            let heard = self.with(slot, now, |member, rules, scene| {
-                member.accept_heartbeat(&report, origin, rules, scene)
-            });
-            match heard {
-                Some(Ok(heard)) => {
-                    self.relayed.extend(self.observing.as_ref().map(|_| slot));
-                    let so_far = believed.get_or_insert(AcceptedReport {
-                        backends: 0,
-                        discounted: false,
-                    });
-                    so_far.backends += 1;
-                    so_far.discounted |= heard.discounted;
+        let (mut backends, mut discounted) = (0, false);
+        let mut refused = HeartbeatRejection::Unknown;
+        for slot in self.backends_of(claim)? {
+            match self.table.update(slot, now, |it, context| {
+                it.accept_heartbeat(&report, origin, context)
+            }) {
+                Some(Ok(accepted)) => {
+                    self.relay
+                        .pending
+                        .extend(self.shared.as_ref().map(|_| slot));
+                    backends += 1;
+                    discounted |= accepted.discounted;
                 }
                 Some(Err(rejection)) => refused = rejection,
                 None => {}
             }
         }
-        self.judge_panic();
-        believed.ok_or(refused)
+        self.table.judge_groups();
+        (backends > 0)
+            .then_some(AcceptedReport {
+                backends,
+                discounted,
+            })
+            .ok_or(refused)
     }
 
-    /// Returns heartbeats to pass on to the other nodes. If there are many, the backends take
-    /// turns.
+    /// Returns heartbeats to pass on to the other nodes.
     pub fn take_relayed(&mut self, now: Moment) -> Vec<RelayedHeartbeat> {
-        let last = self.relayed_last;
-        let next = (Bound::Excluded(last), Bound::Unbounded);
-        let slots: Vec<BackendSlot> = self
-            .relayed
-            .range(next)
-            .chain(self.relayed.range(..=last))
+        std::iter::from_fn(|| self.relay.take_next())
             .take(RELAYED_MAX)
-            .copied()
-            .collect();
-        for slot in &slots {
-            self.relayed.remove(slot);
-            self.relayed_last = *slot;
-        }
-        let members = slots.iter().filter_map(|slot| self.members.get(slot));
-        let relayed = members.filter_map(|member| {
-            let rules = self.groups.get(&member.group)?;
-            let heard = member.heartbeat.last()?;
-            let timeout = rules.check.heartbeat_timeout;
-            Some(RelayedHeartbeat {
-                group: member.group_name.to_string(),
-                id: member.id.to_string(),
-                address: member.address.clone(),
-                report: HeartbeatReport {
-                    sent: None,
-                    ..heard.report
-                },
-                silent: member.heartbeat.is_alive(timeout, now) == Some(false),
+            .filter_map(|slot| {
+                let TrackedBackend {
+                    entry, heartbeats, ..
+                } = self.table.backends.get(&slot)?;
+                let group = self.table.groups.get(&entry.group)?;
+                Some(RelayedHeartbeat {
+                    group: entry.group_name.to_string(),
+                    id: entry.id.to_string(),
+                    address: entry.address.clone(),
+                    report: HeartbeatReport {
+                        sent: None,
+                        ..heartbeats.state.last()?.report
+                    },
+                    silent: heartbeats.is_alive(group, now) == Some(false),
+                })
             })
-        });
-        relayed.collect()
+            .collect()
     }
 
     /// Applies a heartbeat that another node has received.
     pub fn accept_relayed(&mut self, relayed: &RelayedHeartbeat, now: Moment, unix: Duration) {
-        let named = self.named(Some(&relayed.group), &relayed.id).into_iter();
-        for slot in named
-            .filter(|slot| {
-                let member = self.members.get(slot);
-                member.is_some_and(|member| member.address == relayed.address)
-            })
-            .collect::<Vec<_>>()
-        {
-            let origin = HeartbeatOrigin {
-                sender: None,
-                receiver: Receiver::elsewhere(relayed.silent, now),
-                unix,
-            };
-            self.with(slot, now, |member, rules, scene| {
-                // The heartbeat is rejected if this node knows it already, or a newer one.
-                let _ = member.accept_heartbeat(&relayed.report, origin, rules, scene);
-                if relayed.silent && member.heartbeat.fall_silent(&relayed.report, now) {
-                    member.listen(rules, scene);
-                }
-            });
-        }
-        self.judge_panic();
+        let origin = HeartbeatOrigin {
+            sender: None,
+            receiver: Receiver::elsewhere(relayed.silent, now),
+            unix,
+        };
+        let Some(slot) = self
+            .table
+            .slot_of(&relayed.group, &relayed.id, &relayed.address)
+        else {
+            return;
+        };
+        self.table.update(slot, now, |backend, context| {
+            // The heartbeat is rejected if this node knows it already, or a newer one.
+            let _ = backend.accept_heartbeat(&relayed.report, origin, context);
+            if relayed.silent && backend.heartbeats.state.fall_silent(&relayed.report, now) {
+                backend.judge_heartbeats(context);
+            }
+        });
+        self.table.judge_groups();
     }
 
     /// Records that another process receives the next heartbeats, so that their absence here means
     /// nothing.
     pub fn end_reception(&mut self, now: Moment) {
-        for member in self.members.values_mut() {
-            let rules = self.groups.get(&member.group);
-            let timeout = rules.map_or(Duration::ZERO, |rules| rules.check.heartbeat_timeout);
-            if member.heartbeat.is_alive(timeout, now) == Some(true) {
-                member.heartbeat.end_reception();
+        for backend in self.table.backends.values_mut() {
+            let group = self.table.groups.get(&backend.entry.group);
+            if group.and_then(|group| backend.heartbeats.is_alive(group, now)) == Some(true) {
+                backend.heartbeats.state.end_reception();
             }
         }
     }
 
     /// Returns the backends that a heartbeat belongs to. An id that has several addresses in one
     /// group cannot report for all of them.
-    fn meant(&self, claim: &Heartbeat) -> Result<Vec<BackendSlot>, HeartbeatRejection> {
-        let named = self.named(claim.group.as_deref(), &claim.server_id);
-        if named.is_empty() {
+    fn backends_of(&self, claim: &Heartbeat) -> Result<Vec<BackendSlot>, HeartbeatRejection> {
+        let named = self.table.named(claim.group.as_deref(), &claim.server_id);
+        let mut entries: Vec<_> = named.map(|backend| &backend.entry).collect();
+        if entries.is_empty() {
             return Err(HeartbeatRejection::Unknown);
         }
-        let members = named.iter().filter_map(|slot| self.members.get(slot));
-        let Some(address) = claim.address else {
-            let mut groups: Vec<_> = members.map(|member| member.group).collect();
-            groups.sort_unstable();
-            groups.dedup();
-            return if groups.len() == named.len() {
-                Ok(named)
-            } else {
-                Err(HeartbeatRejection::Contradictory)
-            };
-        };
-        let there: Vec<BackendSlot> = members
-            .filter(|member| member.address == address)
-            .map(|member| member.slot)
-            .collect();
-        if there.is_empty() {
-            // The id is known, but at other addresses.
-            Err(HeartbeatRejection::Contradictory)
-        } else {
-            Ok(there)
+        match claim.address {
+            Some(address) => entries.retain(|entry| entry.address == address),
+            // They are sorted by group.
+            None if entries.windows(2).any(|it| it[0].group == it[1].group) => entries.clear(),
+            None => {}
         }
+        if entries.is_empty() {
+            return Err(HeartbeatRejection::Contradictory);
+        }
+        Ok(entries.iter().map(|entry| entry.slot).collect())
     }
 }

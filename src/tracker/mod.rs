@@ -5,159 +5,220 @@
 //! receives events with their times and returns the checks that are due. It does no I/O and reads
 //! no clock, so the simulator runs it, too. A backend that stays from one table to the next keeps
 //! its state.
+//!
+//! This file leads each event to its backend. [`backend`] decides whether that is up or down.
 
 mod adopting;
-pub mod agents;
-mod breakers;
+pub mod backend;
 pub mod check_queue;
-mod counts;
-mod drains;
+mod ejections;
 mod failures;
+pub mod group;
 mod group_breaker;
 pub mod heartbeats;
-pub mod member;
 pub mod outlier_inputs;
 mod readiness;
-mod recovery;
-pub mod reports;
-pub mod rules;
 pub mod shared_checks;
-mod shared_ejections;
-pub mod snapshot;
-mod this_node;
+pub mod table;
 mod transition_log;
 mod weights;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::attempt::HealthReport;
-use weir_balance::availability::Return;
-use weir_balance::table::Table;
+use weir_balance::table::{Backend, Group, Table};
 use weir_base::address::Address;
-use weir_base::id::{BackendSlot, GroupSlot};
+use weir_base::drain::DrainTerms;
+use weir_base::id::BackendSlot;
 use weir_health::Moment;
-use weir_health::panic::HealthCounts;
-use weir_health::status::{HealthReason, HealthSource};
+use weir_health::load_report::LoadReport;
+use weir_health::status::{HealthReason, HealthSource, OperatorState, Opinion};
 use weir_telemetry::stats::ControlStats;
 
-use crate::check_queue::{CheckPlace, CheckQueue, CheckRequest, CheckTarget, DueCheck};
-use crate::failures::FailureLog;
-use crate::heartbeats::{ExpectedHeartbeats, HeartbeatReception};
-use crate::member::{StepContext, TrackedBackend};
-use crate::outlier_inputs::{EjectionReason, eject_outliers};
+use crate::backend::DeclaredState;
+use crate::backend::agent::AgentReply;
+use crate::backend::load_reports::ReportSource;
+use crate::backend::snapshot::BackendSnapshot;
+use crate::check_queue::{CheckPlace, CheckRequest, CheckTarget, DueCheck};
+use crate::failures::FailureLogs;
+use crate::heartbeats::{ExpectedHeartbeats, HeartbeatRelay};
+use crate::outlier_inputs::EjectionReason;
 use crate::readiness::NodeReadiness;
-use crate::recovery::unix_millis;
-use crate::rules::GroupRules;
-use crate::shared_checks::{CheckExchange, SharedTarget};
+use crate::shared_checks::{CheckExchange, CheckSubscriptions};
+use crate::table::TrackedTable;
 
 /// Interval at which the tracker handles changes that depend only on time: missing heartbeats, the
 /// end of ejections, slow starts.
 pub const TICK: Duration = Duration::from_millis(200);
 
+/// A metrics page is valid for this many intervals, in case reads of the next pages fail.
+const SCRAPES_MISSED_MAX: u32 = 3;
+
 pub struct HealthTracker {
-    pub stats: Arc<ControlStats>,
-    /// Start of the tracker's clock, since 1970.
-    pub unix: Duration,
+    pub table: TrackedTable,
     /// Checks shared with other nodes, if there are any.
-    pub observing: Option<Arc<dyn CheckExchange>>,
-    /// Targets of the shared checks, by key.
-    pub seats: BTreeMap<u64, SharedTarget>,
-    pub members: BTreeMap<BackendSlot, TrackedBackend>,
-    pub groups: BTreeMap<GroupSlot, GroupRules>,
-    pub table: Option<Arc<Table>>,
-    /// Number of backends in the table.
-    backends: usize,
-    /// True if the time that nodes have to find a change may differ for all shared checks.
-    has_new_patience: bool,
-    /// Indexes of the groups that have backends in maintenance.
-    in_maintenance: BTreeSet<usize>,
-    /// Backends by id and group. All addresses of one name have the same id.
-    by_id: BTreeMap<Arc<str>, BTreeMap<Arc<str>, BTreeSet<BackendSlot>>>,
-    /// Backends whose last heartbeat is to be passed on to the other nodes.
-    relayed: BTreeSet<BackendSlot>,
-    /// The last backend whose heartbeat was passed on.
-    relayed_last: BackendSlot,
-    reception: HeartbeatReception,
+    shared: Option<CheckSubscriptions>,
+    relay: HeartbeatRelay,
     readiness: NodeReadiness,
-    /// Backends whose state may change without any event, just because time passes.
-    pub changing: BTreeSet<BackendSlot>,
-    /// Groups whose backends are compared to find outliers.
-    comparing: BTreeSet<GroupSlot>,
-    /// Groups in which a backend has changed since panic mode was last evaluated.
-    unjudged: BTreeSet<GroupSlot>,
-    pub due: CheckQueue,
-    pub ticked: Moment,
-    failures: FailureLog,
-    /// Refused clients.
-    refused: FailureLog,
+    failures: FailureLogs,
 }
 
 impl HealthTracker {
+    /// Creates a tracker whose clock starts at `origin`, as the time since 1970.
+    #[must_use]
     pub fn new(
         stats: Arc<ControlStats>,
-        unix: Duration,
-        observing: Option<Arc<dyn CheckExchange>>,
+        origin: Duration,
+        exchange: Option<Arc<dyn CheckExchange>>,
     ) -> HealthTracker {
         HealthTracker {
-            stats,
-            unix,
-            observing,
-            seats: BTreeMap::new(),
-            members: BTreeMap::new(),
-            groups: BTreeMap::new(),
-            table: None,
-            backends: 0,
-            has_new_patience: false,
-            in_maintenance: BTreeSet::new(),
-            by_id: BTreeMap::new(),
-            relayed: BTreeSet::new(),
-            relayed_last: BackendSlot(0),
-            reception: HeartbeatReception::default(),
+            table: TrackedTable::new(stats, origin),
+            shared: exchange.map(CheckSubscriptions::new),
+            relay: HeartbeatRelay::default(),
             readiness: NodeReadiness::default(),
-            changing: BTreeSet::new(),
-            comparing: BTreeSet::new(),
-            unjudged: BTreeSet::new(),
-            due: CheckQueue::default(),
-            ticked: Moment::ZERO,
-            failures: FailureLog::default(),
-            refused: FailureLog::default(),
+            failures: FailureLogs::default(),
         }
+    }
+
+    /// Returns the findings of all nodes, if this node has a cluster.
+    #[must_use]
+    pub fn exchange(&self) -> Option<Arc<dyn CheckExchange>> {
+        self.shared.as_ref().map(|it| Arc::clone(&it.exchange))
+    }
+
+    /// Prepares for a table that is about to be published, by looking into the groups that differ
+    /// from the last table. Calls `pause` now and then, because this takes long with many backends.
+    pub fn adopt(
+        &mut self,
+        routing: &Arc<Table>,
+        configured: &dyn Fn(&Group, &Backend) -> DeclaredState,
+        now: Moment,
+        pause: &mut dyn FnMut(),
+    ) {
+        let before = self.table.routing.replace(Arc::clone(routing));
+        let changes = self.table.changes(before.as_deref(), routing);
+        let former = slots_of(changes.iter().filter_map(|change| change.before));
+        let targets = self.shared.as_mut().map(|it| it.take(&self.table, former));
+        let salt = self.exchange().map_or(0, |exchange| exchange.salt());
+        let has_new_intervals = self.table.adopt(&changes, configured, salt, now, pause);
+        pause();
+        if let Some((shared, targets)) = self.shared.as_mut().zip(targets) {
+            let slots = if has_new_intervals {
+                self.table.backends.keys().copied().collect()
+            } else {
+                slots_of(changes.iter().filter_map(|change| change.after)).collect()
+            };
+            shared.subscribe(&mut self.table, slots, targets, now);
+            pause();
+        }
+        self.table.judge_groups();
     }
 
     /// Advances the state to `now`. Returns the checks to run.
     pub fn turn(&mut self, now: Moment) -> Vec<DueCheck> {
-        self.follow_observers(now);
-        if now >= self.ticked + TICK {
-            self.ticked = now;
+        self.follow_other_nodes(now);
+        if now >= self.table.ticked + TICK {
+            self.table.ticked = now;
             self.tick(now);
         }
         let mut checks = Vec::new();
-        let members = &self.members;
-        let due: Vec<_> = std::iter::from_fn(|| {
-            self.due.take(now, |target| {
-                let (CheckTarget::Agent(slot) | CheckTarget::Backend(slot)) = target;
-                members.get(&slot).map(|member| member.group)
-            })
-        })
-        .collect();
-        for (target, place) in due {
-            checks.extend(match target {
-                CheckTarget::Agent(slot) => self.begin_question(slot, place),
-                CheckTarget::Backend(slot) => self.begin_check(slot, place),
-            });
+        while let Some((target, place)) = self.table.queue.take(now, |target| {
+            let (CheckTarget::Agent(slot) | CheckTarget::Backend(slot)) = target;
+            self.table.backends.get(&slot).map(|it| it.entry.group)
+        }) {
+            checks.extend(self.begin(target, place, now));
         }
         checks
     }
 
     /// Returns when `turn` has work to do next.
+    #[must_use]
     pub fn next(&self) -> Moment {
-        let tick = self.ticked + TICK;
-        self.due.next().map_or(tick, |due| tick.min(due))
+        let tick = self.table.ticked + TICK;
+        self.table.queue.next().map_or(tick, |due| tick.min(due))
     }
 
-    /// Records the result of a check.
+    fn tick(&mut self, now: Moment) {
+        let (exchange, table) = (self.exchange(), &mut self.table);
+        let relays_silence = exchange.is_some() && !table.reception.is_lost(now);
+        let mut expected = ExpectedHeartbeats::default();
+        for slot in Vec::from_iter(table.changing.iter().copied()) {
+            table.update(slot, now, |backend, context| {
+                backend.tick(context);
+                expected.add(backend, context.group.check().heartbeat_timeout);
+                if relays_silence && backend.heartbeats.repeats_silence(context) {
+                    self.relay.pending.insert(slot);
+                }
+            });
+        }
+        table.reception.follow(expected, now);
+        weights::observe_reported_latencies(table, now);
+        ejections::follow_other_nodes(table, now);
+        ejections::end_needless(table, now);
+        ejections::open_failing_circuits(table, now);
+        weights::adjust(table, now);
+        ejections::eject_outliers(table, now);
+        table.judge_groups();
+        if let Some(exchange) = exchange {
+            for slot in &table.changing {
+                if let Some(backend) = table.backends.get_mut(slot) {
+                    backend.passive.publish_ejection(&*exchange);
+                }
+            }
+            self.readiness.judge(table, &*exchange, now);
+        }
+        for group in table.groups.values() {
+            group.transitions.log_left_out(&group.compiled.name, now);
+        }
+        self.failures.log_due(table, now);
+    }
+
+    /// Marks a health check or an agent poll as in flight, and returns what to send.
+    pub fn begin(
+        &mut self,
+        target: CheckTarget,
+        place: CheckPlace,
+        now: Moment,
+    ) -> Option<DueCheck> {
+        let (CheckTarget::Agent(slot) | CheckTarget::Backend(slot)) = target;
+        let exchange = self.exchange();
+        self.table.update(slot, now, |backend, context| {
+            let (check, agent) = (context.group.check(), context.group.agent());
+            let (what, port, timeout) = if let CheckTarget::Agent(_) = target {
+                let polled = backend.agent.as_mut()?;
+                polled.begin_poll(exchange.as_deref());
+                (
+                    CheckRequest::Agent(agent.send.clone()),
+                    Some(polled.port),
+                    agent.timeout,
+                )
+            } else {
+                backend.check.as_mut()?.is_in_flight = true;
+                (
+                    CheckRequest::Check(backend.entry.group),
+                    check.port,
+                    check.timeout,
+                )
+            };
+            let (address, mut asked) =
+                (backend.entry.address.clone(), backend.entry.address.clone());
+            if let Some(port) = port {
+                asked.set_port(port);
+            }
+            Some(DueCheck {
+                place,
+                slot,
+                address,
+                asked,
+                what,
+                timeout,
+            })
+        })?
+    }
+
+    /// Records the result of a health check, unless the slot has been reassigned since.
     pub fn checked(
         &mut self,
         slot: BackendSlot,
@@ -165,18 +226,56 @@ impl HealthTracker {
         result: &Result<Duration, HealthReason>,
         now: Moment,
     ) {
-        if self
-            .members
-            .get(&slot)
-            .is_some_and(|member| member.checking && member.address == address)
-        {
-            self.with(slot, now, |member, rules, scene| {
-                member.checking = false;
-                member.checked(result, rules, scene);
-            });
-            self.publish_check_result(slot, now);
-            self.queue_check(slot);
-        }
+        self.table.update(slot, now, |backend, context| {
+            let is_awaited = backend.check.as_ref().is_some_and(|it| it.is_in_flight);
+            if is_awaited && backend.entry.address == address {
+                backend.checked(result, context);
+                if let Some(shared) = &self.shared {
+                    shared.publish(backend);
+                }
+            }
+        });
+        self.follow_other_nodes(now);
+    }
+
+    /// Records the result of an agent poll, unless the slot has been reassigned since, or the agent
+    /// has another port.
+    pub fn answered(
+        &mut self,
+        slot: BackendSlot,
+        address: Address,
+        port: u16,
+        reply: AgentReply,
+        now: Moment,
+    ) {
+        let exchange = self.exchange();
+        self.table.update(slot, now, |backend, context| {
+            if let Some(agent) = backend.agent.as_mut().filter(|it| it.is_in_flight)
+                && agent.port == port
+                && backend.entry.address == address
+                && agent.record(reply, exchange.as_deref(), context)
+            {
+                backend.update_status(HealthSource::Agent, "reported by its agent", context);
+            }
+        });
+        self.follow_other_nodes(now);
+    }
+
+    /// Records the metrics of a backend, which are read once per interval.
+    pub fn scraped(
+        &mut self,
+        slot: BackendSlot,
+        report: LoadReport,
+        interval: Duration,
+        now: Moment,
+    ) {
+        self.table.update(slot, now, |backend, context| {
+            let (source, valid_for) = (ReportSource::Metrics, interval * SCRAPES_MISSED_MAX);
+            backend
+                .reports
+                .record(source, Some(report), valid_for, &backend.entry, now);
+            backend.publish_availability(context);
+        });
     }
 
     /// Handles a report from a worker. The backend is identified by its slot, which is still valid
@@ -185,240 +284,158 @@ impl HealthTracker {
     pub fn reported(&mut self, report: HealthReport, now: Moment) {
         match report {
             HealthReport::Ejected { backend, cause } => {
-                let why = (cause.name(), cause.name().into());
-                self.eject(backend, why, EjectionReason::by(cause), now);
+                self.table
+                    .eject(backend, cause.name(), EjectionReason::by(cause), now);
             }
-            HealthReport::Failed(failed) => return self.requests_failed(failed, now),
+            HealthReport::Failed(failed) => return self.failures.add(failed, &self.table, now),
             HealthReport::Probed { backend, passed } => {
-                self.with(backend, now, |member, rules, scene| {
-                    member.tried(passed, rules, scene);
-                });
+                self.table
+                    .update(backend, now, |it, context| it.probed(passed, context));
             }
         }
-        self.judge_panic();
+        self.table.judge_groups();
     }
 
     /// Ends the ejection of a backend, because of an external health check or an operator.
-    pub fn readmit(&mut self, (group, id): (&str, &str), source: HealthSource, now: Moment) {
+    pub fn readmit(&mut self, group: &str, id: &str, source: HealthSource, now: Moment) {
         let why = match source {
             HealthSource::Operator => "set ready",
             _ => "passed",
         };
-        for slot in self.named(Some(group), id) {
-            if self
-                .members
-                .get(&slot)
-                .is_some_and(|member| member.rotation.is_out())
-            {
-                self.with(slot, now, |member, rules, scene| {
-                    member.readmit(source, why, rules, scene);
-                });
+        self.table.update_named(group, id, now, |backend, context| {
+            if !backend.passive.circuit.is_closed() {
+                backend.readmit(source, why, context);
             }
-        }
-        self.judge_panic();
-    }
-
-    /// Returns the backends with this id.
-    pub fn named(&self, group: Option<&str>, id: &str) -> Vec<BackendSlot> {
-        let groups = self.by_id.get(id);
-        match group {
-            Some(group) => {
-                let slots = groups.and_then(|groups| groups.get(group));
-                slots.into_iter().flatten().copied().collect()
-            }
-            None => {
-                let slots = groups.into_iter().flat_map(BTreeMap::values).flatten();
-                slots.copied().collect()
-            }
-        }
-    }
-
-    /// Calls `does` with a backend and the rules of its group.
-    pub fn with<R>(
-        &mut self,
-        slot: BackendSlot,
-        now: Moment,
-        does: impl FnOnce(&mut TrackedBackend, &GroupRules, StepContext<'_>) -> R,
-    ) -> Option<R> {
-        let member = self.members.get_mut(&slot)?;
-        let rules = self.groups.get(&member.group)?;
-        let scene = StepContext {
-            now,
-            unix: self.unix,
-            ignores_silence: self.reception.is_ignored(now),
-            stats: &self.stats.health,
-        };
-        let before = member.seen();
-        let done = does(member, rules, scene);
-        if before != member.seen() {
-            self.unjudged.insert(rules.slot);
-        }
-        if member.changes_with_time(rules) {
-            self.changing.insert(slot);
-        }
-        Some(done)
-    }
-
-    /// Starts or ends panic mode in every group that has changed, and publishes when the first of
-    /// its unavailable backends returns. That takes time in a large group, so for checks it is left
-    /// to the next tick.
-    pub(crate) fn judge_panic(&mut self) {
-        let Some(table) = self.table.clone() else {
-            return;
-        };
-        for slot in std::mem::take(&mut self.unjudged) {
-            let Some(rules) = self.groups.get_mut(&slot) else {
-                continue;
-            };
-            let group = &table.groups[rules.index];
-            let (mut counts, mut first) = (HealthCounts::default(), None);
-            for backend in &group.backends {
-                let seen = self.members.get(&backend.slot).map(TrackedBackend::seen);
-                let (one, returns) = seen.unwrap_or_default();
-                counts = counts.and(one);
-                first = returns.into_iter().chain(first).min();
-            }
-            let returns = first.map_or(0, |at| unix_millis(self.unix + at));
-            group.standing.set_returns(Return::Backend, returns);
-            if let Some(panicking) = rules.panic(counts) {
-                group.standing.set_panicking(panicking);
-                tracing::warn!("{}", rules.panic_message(counts));
-            }
-            rules.log_availability(counts);
-            if rules.outage_begins(counts) {
-                let pace = rules.pace;
-                for backend in &group.backends {
-                    self.change_pace(backend.slot, &pace);
-                }
-            }
-        }
-    }
-
-    fn tick(&mut self, now: Moment) {
-        let HealthTracker {
-            members,
-            groups,
-            stats,
-            due,
-            unjudged,
-            changing,
-            relayed,
-            reception,
-            observing,
-            unix,
-            ..
-        } = self;
-        let scene = StepContext {
-            now,
-            unix: *unix,
-            ignores_silence: reception.is_ignored(now),
-            stats: &stats.health,
-        };
-        let mut expected = ExpectedHeartbeats::default();
-        changing.retain(|slot| {
-            let Some(member) = members.get_mut(slot) else {
-                return false;
-            };
-            let Some(rules) = groups.get(&member.group) else {
-                return false;
-            };
-            let was_checked = member.is_checked_here();
-            let was_due = member.probe.as_ref().map(|probe| probe.due());
-            let before = member.seen();
-            member.tick(rules, scene);
-            expected.add(member, rules.check.heartbeat_timeout);
-            if observing.is_some() && member.repeats_silence(rules, now) && !reception.is_lost(now)
-            {
-                relayed.insert(*slot);
-            }
-            if before != member.seen() {
-                unjudged.insert(rules.slot);
-            }
-            if let (Some(before), Some(probe), false) = (was_due, &member.probe, member.checking)
-                && before != probe.due()
-                && due.remove(before, CheckTarget::Backend(member.slot))
-            {
-                due.insert(probe.due(), CheckTarget::Backend(member.slot));
-            }
-            if !was_checked && let Some((at, target)) = member.check_due() {
-                due.insert(at, target);
-            }
-            member.changes_with_time(rules)
         });
-        reception.follow(expected, now);
-        self.weigh_latencies(now);
-        self.follow_ejections(now);
-        self.end_needless_ejections(now);
-        self.judge_errors(now);
-        self.move_weights(now);
-        self.compare(now);
-        self.publish_ejections();
-        self.judge_panic();
-        self.judge_readiness(now);
-        self.log_transitions(now);
-        self.log_failures(now);
     }
 
-    /// Compares the backends of each group whose interval has passed, and ejects outliers.
-    fn compare(&mut self, now: Moment) {
-        let Some(table) = self.table.clone() else {
-            return;
-        };
-        let mut judged = Vec::new();
-        for slot in &self.comparing {
-            if let Some(rules) = self.groups.get_mut(slot)
-                && rules.judged <= now
-            {
-                rules.judged = now + rules.outlier.interval;
-                judged.push(rules.index);
-            }
-        }
-        for index in judged {
-            let group = &table.groups[index];
-            let mut samples = Vec::with_capacity(group.backends.len());
-            for backend in &group.backends {
-                let member = self.members.get_mut(&backend.slot);
-                samples.push(member.map(TrackedBackend::sample).unwrap_or_default());
-            }
-            for (index, deviation) in eject_outliers(group, &samples) {
-                let backend = group.backends[index.index()].slot;
-                let why = (deviation.name(), deviation.name().into());
-                self.eject(backend, why, EjectionReason::Traffic, now);
-            }
-        }
-    }
-
-    /// Ejects a backend. `why` contains the cause for the metrics, and the reason to display.
-    pub fn eject(
+    /// Sets what the configuration says about a backend, without a new table.
+    pub fn set_state(
         &mut self,
-        backend: BackendSlot,
-        why: (&'static str, HealthReason),
-        opened: EjectionReason,
+        group: &str,
+        id: &str,
+        configured: &DeclaredState,
+        terms: DrainTerms,
         now: Moment,
     ) {
-        self.unqueue(CheckTarget::Backend(backend));
-        self.with(backend, now, |member, rules, scene| {
-            member.eject(why, opened, rules, scene);
+        self.table.update_named(group, id, now, |backend, context| {
+            backend.drains.terms = terms;
+            backend.configure(configured.clone(), context);
         });
-        self.queue_check(backend);
     }
 
-    fn begin_check(&mut self, slot: BackendSlot, place: CheckPlace) -> Option<DueCheck> {
-        let member = self.members.get_mut(&slot)?;
-        let rules = self.groups.get(&member.group)?;
-        member.probe.as_ref()?;
-        member.checking = true;
-        let mut asked = member.address.clone();
-        if let Some(port) = rules.check.port {
-            asked.set_port(port);
-        }
-        Some(DueCheck {
-            place,
-            slot,
-            address: member.address.clone(),
-            asked,
-            what: CheckRequest::Check(rules.slot),
-            timeout: rules.check.timeout,
-        })
+    /// Sets the state of a backend on this node only; ready ends everything that applies to this
+    /// node only. Returns the state in the configuration, or `None` if no such backend is in use.
+    pub fn set_node_state(
+        &mut self,
+        group: &str,
+        id: &str,
+        state: OperatorState,
+        now: Moment,
+    ) -> Option<OperatorState> {
+        let configured = self.change_local(group, id, now, |local| match state {
+            OperatorState::Ready => *local = DeclaredState::default(),
+            _ => local.state = state,
+        });
+        configured.map(|it| it.state)
     }
+
+    /// Records the result of an external check on this node only. Returns whether it has an effect:
+    /// a failure in the configuration cannot be revoked here.
+    pub fn set_node_verdict(
+        &mut self,
+        group: &str,
+        id: &str,
+        verdict: &Opinion,
+        now: Moment,
+    ) -> bool {
+        let configured = self.change_local(group, id, now, |local| local.verdict = verdict.clone());
+        configured.is_some_and(|it| verdict.is_down() || !it.verdict.is_down())
+    }
+
+    /// Changes what applies on this node only. Returns what the configuration says.
+    fn change_local(
+        &mut self,
+        group: &str,
+        id: &str,
+        now: Moment,
+        change: impl Fn(&mut DeclaredState),
+    ) -> Option<DeclaredState> {
+        self.table.update_named(group, id, now, |backend, context| {
+            change(&mut backend.local);
+            backend.update_status(HealthSource::Node, "as configured again", context);
+        });
+        self.table
+            .named(Some(group), id)
+            .next()
+            .map(|it| it.configured.clone())
+    }
+
+    /// Returns why this node should get no clients, if another one serves them better.
+    #[must_use]
+    pub fn not_ready(&self) -> Option<&str> {
+        self.readiness.not_ready()
+    }
+
+    /// Returns the capacities that backends report, without regard to requests of direct clients.
+    #[must_use]
+    pub fn capacities(&self, now: Moment) -> BTreeMap<BackendSlot, u32> {
+        let capacities = self.table.backends.iter().filter_map(|(slot, backend)| {
+            let reported = backend.reports.joined(now).capacity.map(|it| it as u32);
+            Some((
+                *slot,
+                reported.into_iter().chain(backend.agent_capacity()).min()?,
+            ))
+        });
+        capacities.collect()
+    }
+
+    /// Returns the state of every backend that has any to hand over.
+    #[must_use]
+    pub fn known(&self) -> Vec<BackendSnapshot> {
+        let (exchange, backends) = (self.exchange(), self.table.backends.values());
+        backends
+            .filter_map(|it| it.snapshot(exchange.as_deref()))
+            .collect()
+    }
+
+    /// Restores the state of the backends that still exist.
+    pub fn restore(&mut self, known: &[BackendSnapshot], now: Moment) {
+        let exchange = self.exchange();
+        let by_name: BTreeMap<_, _> = known
+            .iter()
+            .map(|it| ((&*it.group, &*it.id, &it.address), it))
+            .collect();
+        let mut found = Vec::new();
+        for entry in self.table.backends.values().map(|it| &it.entry) {
+            let snapshot = by_name.get(&(&*entry.group_name, &*entry.id, &entry.address));
+            found.extend(snapshot.map(|snapshot| (entry.slot, *snapshot)));
+        }
+        for (slot, snapshot) in found {
+            self.table.update(slot, now, |backend, context| {
+                backend.restore(snapshot, exchange.as_deref(), context);
+            });
+        }
+        self.follow_other_nodes(now);
+        self.table.judge_groups();
+    }
+
+    fn follow_other_nodes(&mut self, now: Moment) {
+        if let Some(shared) = &self.shared {
+            shared.follow(&mut self.table, now);
+        }
+    }
+}
+
+fn slots_of<'g>(groups: impl Iterator<Item = &'g Arc<Group>>) -> impl Iterator<Item = BackendSlot> {
+    groups.flat_map(|group| &group.backends).map(|it| it.slot)
+}
+
+/// Converts a time since 1970 to the units that the workers use.
+fn unix_millis(at: Duration) -> u64 {
+    u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn unix_micros(at: Duration) -> u64 {
+    u64::try_from(at.as_micros()).unwrap_or(u64::MAX)
 }

@@ -1,15 +1,14 @@
-//! Inputs of outlier detection: converts the settings of a group and the counters of the workers to
-//! the types of `health`.
+//! Inputs of ejections: converts the settings of a group and the counters of the workers to the
+//! types of `health`.
 
 use serde::{Deserialize, Serialize};
-use weir_balance::availability::EjectionCause;
-use weir_balance::outlier::{EjectionResult, Outlier};
+use weir_balance::availability::{ConsecutiveLimits, EjectionCause};
+use weir_balance::outlier::Outlier;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
-use weir_base::id::BackendIndex;
 use weir_config::{Check, CheckKind};
 use weir_health::ejection::{EjectionTimes, Growth};
-use weir_health::outlier::{self, BackendSample, Deviation, MinimumData, OutlierRules};
+use weir_health::outlier::{BackendSample, MinimumData, OutlierRules};
 use weir_health::probe::CheckInterval;
 use weir_telemetry::stats::{BackendStats, PerWorker};
 
@@ -81,7 +80,6 @@ pub(crate) fn times_of(outlier: &Outlier) -> EjectionTimes {
 /// Returns the criteria by which the backends of a group are compared.
 #[must_use]
 pub(crate) fn rules_of(outlier: &Outlier) -> OutlierRules {
-    let factor = |thousandths: u32| (thousandths > 0).then(|| f64::from(thousandths) / 1000.0);
     let by_rate = MinimumData {
         hosts: outlier.success_rate_minimum_hosts,
         requests: outlier.success_rate_request_volume,
@@ -98,20 +96,14 @@ pub(crate) fn rules_of(outlier: &Outlier) -> OutlierRules {
     }
 }
 
-/// Ejects the backends whose samples differ too much from the others, and returns them.
-#[must_use]
-pub(crate) fn eject_outliers(
-    group: &Group,
-    samples: &[BackendSample],
-) -> Vec<(BackendIndex, Deviation)> {
-    let found = outlier::outliers(samples, &rules_of(&group.outlier));
-    let indexed = found.into_iter().filter_map(|(at, deviation)| {
-        let index = u32::try_from(at).map(BackendIndex).ok()?;
-        Some((index, deviation))
-    });
-    indexed
-        .filter(|(index, _)| group.eject(*index) == EjectionResult::Done)
-        .collect()
+fn factor(thousandths: u32) -> Option<f64> {
+    (thousandths > 0).then(|| f64::from(thousandths) / 1000.0)
+}
+
+/// Reports whether a backend of the group is in rotation and has not reached these limits.
+pub(crate) fn has_responsive_backend(group: &Group, limits: &ConsecutiveLimits) -> bool {
+    let mut backends = group.backends.iter();
+    backends.any(|it| it.is_in_rotation() && !it.standing.is_unresponsive(limits))
 }
 
 /// Totals of a backend since the start.
@@ -159,9 +151,9 @@ impl BackendTotals {
         (self.answers.saturating_sub(before.answers), micros as f64)
     }
 
-    /// Returns the difference to `before`.
-    #[must_use]
-    pub fn since(self, before: BackendTotals) -> BackendSample {
+    /// Reads the counters again, and returns the traffic since they were last read.
+    pub(crate) fn advance(&mut self, stats: &PerWorker<BackendStats>) -> BackendSample {
+        let before = std::mem::replace(self, BackendTotals::of(stats));
         let answers = self.answers.saturating_sub(before.answers);
         let micros = self.micros.saturating_sub(before.micros);
         BackendSample {

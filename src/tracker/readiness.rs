@@ -20,12 +20,11 @@ use weir_base::id::GroupSlot;
 use weir_cluster::key_of;
 use weir_cluster::shared_checks::Finding;
 use weir_health::Moment;
-use weir_health::probe::CheckState;
 use weir_health::status::Opinion;
 
-use super::HealthTracker;
-use super::member::TrackedBackend;
-use super::rules::GroupRules;
+use crate::group::TrackedGroup;
+use crate::shared_checks::CheckExchange;
+use crate::table::TrackedTable;
 
 /// Interval between two evaluations. Between them the nodes learn of each other's state.
 const JUDGE_EVERY: Duration = Duration::from_secs(1);
@@ -60,40 +59,41 @@ pub(crate) fn readiness_key() -> u64 {
     key_of(&["readiness"])
 }
 
-impl HealthTracker {
+impl NodeReadiness {
     /// Returns why this node should get no clients, if another one serves them better.
-    #[must_use]
-    pub fn not_ready(&self) -> Option<&str> {
-        let impaired = self.readiness.impaired.as_ref();
-        let (why, _) = impaired.filter(|_| self.readiness.has_substitute)?;
+    pub(crate) fn not_ready(&self) -> Option<&str> {
+        let impaired = self.impaired.as_ref();
+        let (why, _) = impaired.filter(|_| self.has_substitute)?;
         Some(why)
     }
 
     /// Compares what this node reaches with what the other nodes reach, if that is due.
-    pub(crate) fn judge_readiness(&mut self, now: Moment) {
-        let Some(observing) = self.observing.clone() else {
-            return;
-        };
-        if now < self.readiness.judged + JUDGE_EVERY {
+    pub(crate) fn judge(
+        &mut self,
+        table: &mut TrackedTable,
+        exchange: &dyn CheckExchange,
+        now: Moment,
+    ) {
+        if now < self.judged + JUDGE_EVERY {
             return;
         }
-        self.readiness.judged = now;
+        self.judged = now;
         let was_ready = self.not_ready().is_none();
-        let [others, impaired] = observing.others(readiness_key());
-        self.reception.is_alone = others == 0;
-        let found = self.impairment(now);
-        let before = self.readiness.impaired.take();
+        let [others, impaired] = exchange.others(readiness_key());
+        table.reception.is_alone = others == 0;
+        let found = self.impairment(table, now);
+        let before = self.impaired.take();
         let was_impaired = before.is_some();
-        self.readiness.impaired = match found {
+        self.impaired = match found {
             Some(why) => Some((why, now + READY_AFTER)),
             None => before.filter(|(_, until)| now < *until),
         };
         // The nodes first tell each other. So if all are impaired at once, all stay ready.
-        self.readiness.has_substitute = was_impaired && impaired < others;
-        let why = self.readiness.impaired.as_ref().map(|(why, _)| &**why);
+        self.has_substitute = was_impaired && impaired < others;
+        let why = self.impaired.as_ref().map(|(why, _)| &**why);
         if why.is_some() != was_impaired {
             let finding = why.map(|why| Finding::Down(why.into()));
-            observing.found(readiness_key(), finding.unwrap_or_default());
+            exchange.found(readiness_key(), finding.unwrap_or_default());
         }
         match (was_ready, self.not_ready()) {
             (true, Some(why)) => tracing::error!(
@@ -106,63 +106,48 @@ impl HealthTracker {
     }
 
     /// Returns what this node cannot do although other nodes can.
-    fn impairment(&mut self, now: Moment) -> Option<String> {
-        let reached_by_others = self.find_groups_out_of_reach(now);
-        let readiness = &mut self.readiness;
-        let groups = &self.groups;
-        let lasting: Vec<GroupSlot> = readiness
-            .out_of_reach
-            .iter()
-            .filter_map(|(slot, since)| {
-                let rules = groups.get(slot)?;
-                (now >= *since + patience(rules)).then_some(*slot)
-            })
-            .collect();
-        let why = |slots: &[GroupSlot]| {
-            let names: Vec<&str> = slots
-                .iter()
-                .filter_map(|slot| groups.get(slot))
-                .map(|rules| &*rules.name)
-                .take(NAMES_MAX)
-                .collect();
-            let more = match slots.len() - names.len() {
-                0 => String::new(),
-                more => format!(" and {more} more groups"),
-            };
-            format!(
-                "reaches no backend of {}{more}, but others do",
-                names.join(", ")
-            )
-        };
-        let new: Vec<GroupSlot> = lasting
-            .iter()
-            .filter(|slot| !readiness.logged.contains(slot))
-            .copied()
-            .collect();
+    fn impairment(&mut self, table: &TrackedTable, now: Moment) -> Option<String> {
+        let reached_by_others = self.find_groups_out_of_reach(table, now);
+        let mut lasting = Vec::new();
+        for (slot, since) in &self.out_of_reach {
+            let group = table.groups.get(slot);
+            lasting.extend(
+                group
+                    .filter(|group| now >= *since + patience(group))
+                    .map(|_| *slot),
+            );
+        }
+        let mut new = lasting.clone();
+        new.retain(|slot| !self.logged.contains(slot));
         if !new.is_empty() {
-            tracing::warn!("this node {}", why(&new));
+            tracing::warn!("this node {}", describe(&new, table));
         }
         let is_cut_off = !lasting.is_empty() && 2 * lasting.len() >= reached_by_others;
-        let reason = is_cut_off.then(|| why(&lasting));
-        readiness.logged = lasting;
+        let reason = is_cut_off.then(|| describe(&lasting, table));
+        self.logged = lasting;
         reason.or_else(|| {
-            let is_deaf = self.reception.is_worse_than_elsewhere(now);
+            let is_deaf = table.reception.is_worse_than_elsewhere(now);
             is_deaf.then(|| "gets no heartbeats, but others do".to_owned())
         })
     }
 
     /// Updates which groups are out of reach. Returns the number of groups that others reach.
-    fn find_groups_out_of_reach(&mut self, now: Moment) -> usize {
+    fn find_groups_out_of_reach(&mut self, table: &TrackedTable, now: Moment) -> usize {
         // For each group, whether this node may reach one of the backends that others reach.
         let mut groups = BTreeMap::<GroupSlot, bool>::new();
-        let used = self.members.values().filter(|member| member.counts());
-        for member in used.filter(|member| member.opinions.check == Opinion::Up) {
-            *groups.entry(member.group).or_default() |= !member.fails_only_here();
+        for backend in table.backends.values().filter(|it| it.is_in_service()) {
+            if let Some(check) = backend
+                .check
+                .as_ref()
+                .filter(|it| *it.opinion() == Opinion::Up)
+            {
+                *groups.entry(backend.entry.group).or_default() |= !check.fails_here();
+            }
         }
-        let out_of_reach = &mut self.readiness.out_of_reach;
-        out_of_reach.retain(|slot, _| groups.get(slot) == Some(&false));
+        self.out_of_reach
+            .retain(|slot, _| groups.get(slot) == Some(&false));
         for (slot, _) in groups.iter().filter(|(_, is_reached)| !**is_reached) {
-            out_of_reach.entry(*slot).or_insert(now);
+            self.out_of_reach.entry(*slot).or_insert(now);
         }
         groups.len()
     }
@@ -170,16 +155,23 @@ impl HealthTracker {
 
 /// Returns how long a group must be out of reach of this node. When its backends fail for
 /// everybody, the other nodes are late by some fast checks.
-fn patience(rules: &GroupRules) -> Duration {
-    let detected = rules.pace.fast * rules.pace.fall + rules.check.timeout;
-    CUT_OFF_AFTER.max(detected)
+fn patience(group: &TrackedGroup) -> Duration {
+    CUT_OFF_AFTER.max(group.pace.fast * group.pace.fall + group.check().timeout)
 }
 
-impl TrackedBackend {
-    /// Reports whether the backend fails the checks of this node, given that it passes those of the
-    /// others.
-    fn fails_only_here(&self) -> bool {
-        let probe = self.probe.as_ref().filter(|_| self.is_checked_here());
-        probe.is_some_and(|probe| probe.opinion() == CheckState::Down)
-    }
+/// Returns the message that these groups are out of reach.
+fn describe(slots: &[GroupSlot], table: &TrackedTable) -> String {
+    let groups = slots.iter().filter_map(|slot| table.groups.get(slot));
+    let names: Vec<&str> = groups
+        .map(|it| &*it.compiled.name)
+        .take(NAMES_MAX)
+        .collect();
+    let more = match slots.len() - names.len() {
+        0 => String::new(),
+        more => format!(" and {more} more groups"),
+    };
+    format!(
+        "reaches no backend of {}{more}, but others do",
+        names.join(", ")
+    )
 }

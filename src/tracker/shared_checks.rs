@@ -1,5 +1,5 @@
 //! Health checks and agent polls that nodes share: which of them this node runs, and their combined
-//! result. Ejections are shared in the same way (`shared_ejections`).
+//! result. Ejections are shared in the same way (`backend/shared_ejection.rs`).
 //!
 //! Each checked backend and each agent is assigned to some of the nodes. Their combined verdict
 //! replaces the result of this node's own checks, and the newest reply of an agent replaces the
@@ -13,14 +13,11 @@ use weir_base::id::BackendSlot;
 use weir_cluster::key_of;
 use weir_cluster::shared_checks::{AgentTopics, Finding, Observer, SharedCheckState, Subject};
 use weir_health::Moment;
-use weir_health::probe::{CheckState, Probe};
-use weir_health::status::{HealthSource, Opinion};
+use weir_health::status::HealthSource;
 
-use super::HealthTracker;
-use super::check_queue::CheckTarget;
-use super::member::{StepContext, TrackedBackend};
-use super::readiness::readiness_key;
-use super::rules::GroupRules;
+use crate::backend::{StepContext, TrackedBackend};
+use crate::readiness::readiness_key;
+use crate::table::TrackedTable;
 
 /// The findings of all nodes about shared checks and agent polls, each identified by a key.
 pub trait CheckExchange: Send + Sync {
@@ -41,27 +38,27 @@ pub trait CheckExchange: Send + Sync {
     fn own(&self, key: u64) -> Finding;
 
     /// Returns the combined result.
-    fn case(&self, key: u64) -> Option<SharedCheckState>;
+    fn state(&self, key: u64) -> Option<SharedCheckState>;
 
     /// Returns a backend whose combined result has changed.
     fn poll_change(&self) -> Option<(u64, SharedCheckState)>;
 
     /// Returns the nodes that check a backend, and for how long each has disagreed with the others.
-    fn seats(&self, key: u64) -> Vec<(Observer, Option<Duration>)>;
+    fn observers(&self, key: u64) -> Vec<(Observer, Option<Duration>)>;
 
     /// Returns how many other nodes serve, and how many of them report this as down.
     fn others(&self, key: u64) -> [usize; 2];
 
     /// Returns the newest known report of a backend's agent.
-    fn word(&self, key: u64) -> Arc<AgentTopics> {
-        let verdict = self.case(key).map(|case| case.verdict);
-        let word = verdict.as_ref().and_then(Finding::word);
-        word.map_or_else(Arc::default, Arc::clone)
+    fn agent_topics(&self, key: u64) -> Arc<AgentTopics> {
+        let verdict = self.state(key).map(|state| state.verdict);
+        let topics = verdict.as_ref().and_then(Finding::word);
+        topics.map_or_else(Arc::default, Arc::clone)
     }
 }
 
-/// What a key of shared checks stands for.
-pub type SharedTarget = (CheckTarget, Subject);
+/// The backend and the subject that each key stands for.
+pub(crate) type SharedTargets = BTreeMap<u64, (BackendSlot, Subject)>;
 
 /// The assignment of a shared health check or agent poll.
 #[derive(Clone, Copy, Debug)]
@@ -69,211 +66,171 @@ pub struct CheckAssignment {
     /// Key of the check in the cluster.
     pub key: u64,
     /// Hash of the check's definition.
-    asked: u64,
+    definition: u64,
     /// True if this node runs the check.
     pub mine: bool,
 }
 
-impl HealthTracker {
-    /// Removes and returns the targets of a backend's shared checks.
-    pub(crate) fn take_targets(&mut self, slot: BackendSlot) -> BTreeMap<u64, SharedTarget> {
-        let Some(member) = self.members.get(&slot) else {
-            return BTreeMap::new();
-        };
-        let agent = member.agent.as_ref().and_then(|asked| asked.seat);
-        let seats = [member.seat, agent, member.ejection_seat];
-        let taken = seats.into_iter().flatten();
-        taken
-            .filter_map(|seat| self.seats.remove_entry(&seat.key))
+impl CheckAssignment {
+    /// Notes whether this node runs the check; returns whether it begins to.
+    pub(crate) fn takes_over(&mut self, shared: &SharedCheckState) -> bool {
+        !std::mem::replace(&mut self.mine, shared.mine) && shared.mine
+    }
+}
+
+/// Connects the backends of this node to the findings of all nodes.
+pub(crate) struct CheckSubscriptions {
+    pub(crate) exchange: Arc<dyn CheckExchange>,
+    targets: SharedTargets,
+}
+
+impl CheckSubscriptions {
+    pub(crate) fn new(exchange: Arc<dyn CheckExchange>) -> CheckSubscriptions {
+        let targets = SharedTargets::new();
+        CheckSubscriptions { exchange, targets }
+    }
+
+    /// Removes and returns the targets of these backends.
+    pub(crate) fn take(
+        &mut self,
+        table: &TrackedTable,
+        slots: impl Iterator<Item = BackendSlot>,
+    ) -> SharedTargets {
+        slots
+            .filter_map(|slot| table.backends.get(&slot))
+            .flat_map(|backend| {
+                let check = backend.check.as_ref().and_then(|it| it.assignment);
+                let agent = backend.agent.as_ref().and_then(|it| it.assignment);
+                [check, agent, backend.passive.shared.assignment]
+            })
+            .filter_map(|assignment| self.targets.remove_entry(&assignment?.key))
             .collect()
     }
 
     /// Shares the checks of these backends with the other nodes. `former` are the targets that they
     /// and removed backends had.
-    pub(crate) fn share_checks(
+    pub(crate) fn subscribe(
         &mut self,
-        backends: impl Iterator<Item = BackendSlot>,
-        mut former: BTreeMap<u64, SharedTarget>,
+        table: &mut TrackedTable,
+        slots: Vec<BackendSlot>,
+        mut former: SharedTargets,
         now: Moment,
     ) {
-        let Some(observing) = self.observing.clone() else {
-            return;
-        };
-        let mut backends: Vec<BackendSlot> = backends.collect();
-        if std::mem::take(&mut self.has_new_patience) {
-            former.append(&mut self.seats);
-            backends = self.members.keys().copied().collect();
-        }
         let mut new = Vec::new();
         let mut changed = BTreeMap::from([(readiness_key(), Some(Subject::Ejection))]);
-        for slot in backends {
-            let Some(member) = self.members.get_mut(&slot) else {
-                continue;
-            };
-            let Some(rules) = self.groups.get(&member.group) else {
-                continue;
-            };
-            let mut seats = Vec::new();
-            member.seat = rules.asked.map(|asked| {
-                let (seat, is_new) = member.seated(member.seat, asked);
-                new.extend(is_new.then_some(seat.key));
-                let subject = Subject::Backend(rules.patience());
-                seats.push((seat.key, (CheckTarget::Backend(slot), subject)));
-                seat
-            });
-            let agent = member.agent.as_ref().map(|asked| {
-                let (seat, is_new) = member.seated(asked.seat, rules.asked_of_agent(asked.port));
-                new.extend(is_new.then_some(seat.key));
-                seats.push((seat.key, (CheckTarget::Agent(slot), Subject::Agent)));
-                seat
-            });
-            if let Some(asked) = &mut member.agent {
-                asked.seat = agent;
-            }
-            let (seat, is_new) = member.seated(member.ejection_seat, 0);
-            new.extend(is_new.then_some(seat.key));
-            seats.push((seat.key, (CheckTarget::Backend(slot), Subject::Ejection)));
-            member.ejection_seat = Some(seat);
-            for (key, target) in seats {
-                if former.remove(&key) != Some(target) {
-                    changed.insert(key, Some(target.1));
+        for slot in slots {
+            for (key, subject, is_new) in table.update(slot, now, assign).into_iter().flatten() {
+                let before = former
+                    .remove(&key)
+                    .or(self.targets.insert(key, (slot, subject)));
+                if before != Some((slot, subject)) {
+                    changed.insert(key, Some(subject));
                 }
-                self.seats.insert(key, target);
+                new.extend(is_new.then_some((key, slot, subject)));
             }
         }
         changed.extend(former.into_keys().map(|key| (key, None)));
-        observing.adopt(&changed);
-        for key in new {
-            if let Some((CheckTarget::Agent(slot), _)) = self.seats.get(&key) {
-                self.restore_agent_reply(*slot, &*observing);
+        self.exchange.adopt(&changed);
+        for (key, slot, subject) in new {
+            let agent = table.backends.get(&slot).and_then(|it| it.agent.as_ref());
+            if let Some(agent) = agent.filter(|_| subject == Subject::Agent) {
+                agent.share_state(&*self.exchange);
             }
-            if let Some(case) = observing.case(key) {
-                self.observed(key, &case, now);
+            if let Some(shared) = self.exchange.state(key) {
+                self.apply(table, key, &shared, now);
             }
         }
     }
 
     /// Applies new results of shared checks.
-    pub(crate) fn follow_observers(&mut self, now: Moment) {
-        let Some(observing) = self.observing.clone() else {
-            return;
-        };
+    pub(crate) fn follow(&self, table: &mut TrackedTable, now: Moment) {
         let mut any = false;
-        while let Some((key, case)) = observing.poll_change() {
-            self.observed(key, &case, now);
+        while let Some((key, shared)) = self.exchange.poll_change() {
+            self.apply(table, key, &shared, now);
             any = true;
         }
         if any {
-            self.judge_panic();
+            table.judge_groups();
         }
     }
 
     /// Publishes the result of a check made here to the other nodes.
-    pub(crate) fn publish_check_result(&mut self, slot: BackendSlot, now: Moment) {
-        let Some(observing) = &self.observing else {
-            return;
-        };
-        let Some(member) = self.members.get(&slot) else {
-            return;
-        };
-        let Some(seat) = member.seat.filter(|seat| seat.mine) else {
-            return;
-        };
-        let own = observing.own(seat.key);
-        if let Some(finding) = member.finding(&own) {
-            observing.found(seat.key, finding);
+    pub(crate) fn publish(&self, backend: &TrackedBackend) {
+        if let Some(check) = &backend.check
+            && let Some(assignment) = check.assignment.filter(|it| it.mine)
+            && let Some(finding) = check.finding(&self.exchange.own(assignment.key))
+        {
+            self.exchange.found(assignment.key, finding);
         }
-        self.follow_observers(now);
     }
 
-    fn observed(&mut self, key: u64, case: &SharedCheckState, now: Moment) {
-        let Some((whom, subject)) = self.seats.get(&key).copied() else {
+    fn apply(&self, table: &mut TrackedTable, key: u64, shared: &SharedCheckState, now: Moment) {
+        let Some((slot, subject)) = self.targets.get(&key).copied() else {
             return;
         };
-        self.unqueue(whom);
-        match whom {
-            CheckTarget::Backend(slot) if subject == Subject::Ejection => {
-                self.ejected_elsewhere(slot, case, now);
-                self.queue_check(slot);
+        table.update(slot, now, |backend, context| match subject {
+            Subject::Agent => {
+                if backend
+                    .agent
+                    .as_mut()
+                    .is_some_and(|it| it.apply_shared(shared, context))
+                {
+                    backend.update_status(HealthSource::Agent, "reported by its agent", context);
+                }
             }
-            CheckTarget::Agent(slot) => {
-                self.with(slot, now, |member, rules, scene| {
-                    member.apply_agent_state(case, rules, scene);
-                });
-                self.queue_question(slot);
+            Subject::Backend(_) => {
+                if backend
+                    .check
+                    .as_mut()
+                    .is_some_and(|it| it.apply_shared(shared, context))
+                {
+                    backend.update_status(HealthSource::Check, "checks passed", context);
+                }
             }
-            CheckTarget::Backend(slot) => {
-                self.with(slot, now, |member, rules, scene| {
-                    member.observed(case, rules, scene);
-                });
-                self.queue_check(slot);
+            Subject::Ejection => {
+                if backend
+                    .passive
+                    .shared
+                    .apply_shared(&shared.verdict, &backend.entry, now)
+                {
+                    let why = "readmitted by the other node";
+                    backend.readmit(HealthSource::Ejection, why, context);
+                }
             }
-        }
+        });
     }
 }
 
-impl TrackedBackend {
-    /// Reports whether this node checks the backend.
-    pub fn is_checked_here(&self) -> bool {
-        self.probe.is_some() && self.seat.is_none_or(|seat| seat.mine || self.doubts)
+/// Gives the check, the agent and the ejections of a backend their keys. Returns each key with its
+/// subject, and whether it is new.
+fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, Subject, bool)> {
+    let (entry, group) = (&backend.entry, context.group);
+    let check = backend.check.as_mut().zip(group.check_hash);
+    let parts = [
+        check.map(|(it, hash)| (&mut it.assignment, hash, Subject::Backend(group.patience()))),
+        (backend.agent.as_mut()).map(|it| {
+            (
+                &mut it.assignment,
+                group.agent_hash(it.port),
+                Subject::Agent,
+            )
+        }),
+        Some((&mut backend.passive.shared.assignment, 0, Subject::Ejection)),
+    ];
+    let mut keys = Vec::new();
+    for (assignment, definition, subject) in parts.into_iter().flatten() {
+        assignment.take_if(|it| it.definition != definition);
+        let is_new = assignment.is_none();
+        let assigned = assignment.get_or_insert_with(|| {
+            let (address, number) = (entry.address.to_string(), format!("{definition:016x}"));
+            let key = key_of(&[&entry.group_name, &entry.id, &address, &number]);
+            CheckAssignment {
+                key,
+                definition,
+                mine: false,
+            }
+        });
+        keys.push((assigned.key, subject, is_new));
     }
-
-    /// Returns the assignment for a check with this hash, and whether it is new.
-    fn seated(&self, before: Option<CheckAssignment>, asked: u64) -> (CheckAssignment, bool) {
-        if let Some(seat) = before.filter(|seat| seat.asked == asked) {
-            return (seat, false);
-        }
-        let (address, number) = (self.address.to_string(), format!("{asked:016x}"));
-        let seat = CheckAssignment {
-            key: key_of(&[&self.group_name, &self.id, &address, &number]),
-            asked,
-            mine: false,
-        };
-        (seat, true)
-    }
-
-    /// Returns the result of this node's own checks; `None` if it is unknown or has not changed.
-    fn finding(&self, before: &Finding) -> Option<Finding> {
-        let finding = match (self.probe.as_ref()?.opinion(), &self.failure) {
-            (CheckState::Unknown, _) => return None,
-            (CheckState::Up, _) => Finding::Up,
-            (CheckState::Down, Some(reason)) => Finding::Down((&**reason).into()),
-            (CheckState::Down, None) if before.is_down() => return None,
-            (CheckState::Down, None) => Finding::Down("not enough checks passed".into()),
-        };
-        (finding != *before).then_some(finding)
-    }
-
-    /// Applies the combined result of the nodes that check the backend, and notes whether this node
-    /// is one of them.
-    fn observed(&mut self, case: &SharedCheckState, rules: &GroupRules, scene: StepContext<'_>) {
-        let Some(seat) = &mut self.seat else {
-            return;
-        };
-        if std::mem::replace(&mut seat.mine, case.mine) != case.mine && case.mine {
-            let known = match &case.verdict {
-                Finding::Down(_) => CheckState::Down,
-                Finding::Said(_) | Finding::Unknown => CheckState::Unknown,
-                Finding::Up => CheckState::Up,
-            };
-            let seed = self.identity ^ rules.salt;
-            self.probe = Some(Probe::taken_over(seed, known, &rules.pace, scene.now));
-            self.failure = None;
-        }
-        self.doubts &= !case.mine && !case.verdict.is_down();
-        if let Some(probe) = &mut self.probe
-            && case.look
-        {
-            probe.suspect(&rules.pace, scene.now);
-        }
-        let opinion = match &case.verdict {
-            Finding::Down(reason) => Opinion::Down(reason.to_string().into()),
-            Finding::Said(_) | Finding::Unknown => Opinion::Unknown,
-            Finding::Up => Opinion::Up,
-        };
-        if opinion != self.opinions.check {
-            self.opinions.check = opinion;
-            self.update_status(HealthSource::Check, "checks passed".into(), rules, scene);
-        }
-    }
+    keys
 }

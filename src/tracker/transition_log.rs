@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use weir_health::Moment;
 
-use super::HealthTracker;
-
 /// Time in which a group may have [`LINES_MAX`] lines.
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -15,7 +13,7 @@ const LINES_MAX: u32 = 50;
 
 /// The lines of a group in the present window.
 #[derive(Clone, Default)]
-pub struct TransitionLog {
+pub(crate) struct TransitionLog {
     ends: Cell<Moment>,
     lines: Cell<u32>,
     left_out: Cell<u32>,
@@ -44,19 +42,14 @@ impl TransitionLog {
         let is_due = left_out > 0 && now >= self.ends.get();
         is_due.then(|| self.left_out.take())
     }
-}
 
-impl HealthTracker {
     /// Logs how many backends have changed their status without a line of their own.
-    pub(crate) fn log_transitions(&self, now: Moment) {
-        for rules in self.groups.values() {
-            if let Some(count) = rules.transitions.take_left_out(now) {
-                tracing::warn!(
-                    "group {}: the status of its backends has changed {count} more times; see weir \
-                     ctl backend list",
-                    rules.name
-                );
-            }
+    pub(crate) fn log_left_out(&self, group: &str, now: Moment) {
+        if let Some(count) = self.take_left_out(now) {
+            tracing::warn!(
+                "group {group}: the status of its backends has changed {count} more times; see \
+                 weir ctl backend list"
+            );
         }
     }
 }

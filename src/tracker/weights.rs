@@ -1,22 +1,22 @@
-//! Dynamic weights, which follow the behaviour of backends once per interval of their group.
+//! Shares of traffic that follow the behaviour of backends: dynamic weights, and reported response
+//! times for the adaptive policy.
 //!
-//! They are percentages of the configured weights and reach the workers like those of a slow start,
-//! without a new table. Requests in flight and response times of other nodes count like those of
-//! this node, as far as the monitoring service knows them, so that all nodes find the same weights.
-//! They are not handed to a process that takes over, which finds them again.
+//! Dynamic weights are percentages of the configured weights and reach the workers like those of a
+//! slow start, without a new table. Requests in flight and response times of other nodes count like
+//! those of this node, as far as the monitoring service knows them, so that all nodes find the same
+//! weights. They are not handed to a process that takes over, which finds them again.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use weir_balance::table::Group;
+use weir_balance::latency::Decay;
 use weir_base::id::GroupSlot;
 use weir_health::Moment;
 use weir_health::dynamic_weight::{self, DynamicWeight};
-use weir_telemetry::stats::{BackendStats, PerWorker};
 
-use crate::HealthTracker;
-use crate::member::{StepContext, TrackedBackend};
+use crate::backend::TableBackend;
 use crate::outlier_inputs::BackendTotals;
-use crate::rules::GroupRules;
+use crate::table::TrackedTable;
+use crate::unix_micros;
 
 /// The dynamic part of a backend's weight.
 pub struct WeightAdjuster {
@@ -26,99 +26,98 @@ pub struct WeightAdjuster {
 }
 
 impl WeightAdjuster {
-    pub fn of(stats: &PerWorker<BackendStats>) -> WeightAdjuster {
+    pub(crate) fn new(entry: &TableBackend) -> WeightAdjuster {
         WeightAdjuster {
             portion: DynamicWeight::default(),
-            counted: BackendTotals::of(stats),
+            counted: BackendTotals::of(&entry.stats),
         }
     }
 
     /// Returns the percentage of its weight that the backend receives.
+    #[must_use]
     pub fn percent(&self) -> u8 {
         self.portion.percent()
     }
 }
 
-impl TrackedBackend {
-    /// Applies a new table. Without dynamic weights the backend has its full weight, and traffic
-    /// from before they were enabled is not compared.
-    pub(crate) fn carry_weighing_over(&mut self, before: Option<&GroupRules>, rules: &GroupRules) {
-        let moved = before.is_some_and(|before| before.weights.is_some());
-        if !moved || rules.weights.is_none() {
-            self.weighing = WeightAdjuster::of(&self.stats);
+/// Changes the dynamic weights of each group whose interval has passed.
+pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
+    let micros = unix_micros(table.origin + now);
+    for (group, interval) in table.select_groups(|group| {
+        let interval = group
+            .weight_interval()
+            .filter(|_| group.next_weighing <= now)?;
+        group.next_weighing = now + interval;
+        Some(interval)
+    }) {
+        let (mut slots, mut portions) = (Vec::new(), Vec::new());
+        for compiled in &group.backends {
+            let Some(backend) = table.backends.get_mut(&compiled.slot) else {
+                continue;
+            };
+            let (weight, entry) = (&mut backend.dynamic_weight, &backend.entry);
+            let before = weight.counted;
+            let own = weight.counted.advance(&entry.stats).latency_micros;
+            let (responses, _) = weight.counted.answered_since(before);
+            let took = backend
+                .reports
+                .remote
+                .mean_latency(own, responses, interval);
+            let others = entry.load.others().in_flight(micros).unwrap_or(0);
+            weight
+                .portion
+                .see(took, entry.load.in_flight().saturating_add(others));
+            slots.push(entry.slot);
+            portions.push(weight.portion);
         }
-    }
-
-    /// Evaluates the backend's traffic since the last change of weights.
-    fn weigh(&mut self, interval: Duration, unix_micros: u64) -> DynamicWeight {
-        let totals = BackendTotals::of(&self.stats);
-        let before = std::mem::replace(&mut self.weighing.counted, totals);
-        let sample = totals.since(before);
-        let (answers, _) = totals.answered_since(before);
-        let took = self
-            .remote
-            .mean_latency(sample.latency_micros, answers, interval);
-        let others = self.load.others().in_flight(unix_micros).unwrap_or(0);
-        let under_way = self.load.in_flight().saturating_add(others);
-        let portion = &mut self.weighing.portion;
-        portion.see(took, under_way);
-        *portion
-    }
-}
-
-impl GroupRules {
-    /// Continues the current interval if its length is unchanged.
-    pub(crate) fn carry_weights_over(&mut self, old: Option<&GroupRules>) {
-        if let Some(old) = old.filter(|old| old.weights == self.weights) {
-            self.weighed = old.weighed;
-        }
-    }
-}
-
-impl HealthTracker {
-    /// Changes the weights of each group whose interval has passed.
-    pub(crate) fn move_weights(&mut self, now: Moment) {
-        let Some(table) = self.table.clone() else {
-            return;
-        };
-        let mut due = Vec::new();
-        for rules in self.groups.values_mut() {
-            if let Some(interval) = rules.weights.filter(|_| rules.weighed <= now) {
-                rules.weighed = now + interval;
-                due.push((rules.slot, rules.index, interval));
-            }
-        }
-        for (slot, index, interval) in due {
-            self.move_weights_of(slot, &table.groups[index], interval, now);
-        }
-    }
-
-    fn move_weights_of(&mut self, slot: GroupSlot, group: &Group, interval: Duration, now: Moment) {
-        let slots = || group.backends.iter().map(|backend| backend.slot);
-        let micros = u64::try_from((self.unix + now).as_micros()).unwrap_or(u64::MAX);
-        let weighed = slots().filter_map(|slot| {
-            let member = self.members.get_mut(&slot)?;
-            Some(member.weigh(interval, micros))
-        });
-        let mut portions: Vec<DynamicWeight> = weighed.collect();
         dynamic_weight::balance(&mut portions);
-        let mut portions = portions.into_iter();
-        let scene = StepContext {
-            now,
-            unix: self.unix,
-            ignores_silence: self.reception.is_ignored(now),
-            stats: &self.stats.health,
+        for (slot, portion) in slots.into_iter().zip(portions) {
+            table.update(slot, now, |backend, context| {
+                backend.dynamic_weight.portion = portion;
+                backend.publish_availability(context);
+            });
+        }
+    }
+}
+
+/// Passes new response times that backends have reported to the adaptive policy, each as a ratio to
+/// the mean of its group. The times themselves cannot be compared with those that workers measure,
+/// because a backend does not measure the same interval.
+pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) {
+    if table
+        .groups
+        .values()
+        .all(|it| it.compiled.adaptive().is_none())
+    {
+        return;
+    }
+    let mut sums: BTreeMap<GroupSlot, (f64, u32)> = BTreeMap::new();
+    let mut new = Vec::new();
+    for slot in &table.changing {
+        let Some(backend) = table.backends.get_mut(slot) else {
+            continue;
         };
-        let Some(rules) = self.groups.get(&slot) else {
-            return;
-        };
-        for slot in slots() {
-            if let Some(member) = self.members.get_mut(&slot)
-                && let Some(portion) = portions.next()
-            {
-                member.weighing.portion = portion;
-                member.publish_availability(rules, scene);
-            }
+        let is_new = std::mem::take(&mut backend.reports.is_new);
+        if let Some(latency) = backend
+            .reports
+            .joined(now)
+            .latency_ms
+            .filter(|it| *it > 0.0)
+        {
+            let (sum, count) = sums.entry(backend.entry.group).or_default();
+            (*sum, *count) = (*sum + latency, *count + 1);
+            new.extend(is_new.then_some((slot, latency)));
+        }
+    }
+    for (slot, latency) in new {
+        let entry = &table.backends[slot].entry;
+        let (sum, count) = sums[&entry.group];
+        let group = table.groups.get(&entry.group).filter(|_| count > 1);
+        if let Some(adaptive) = group.and_then(|group| group.compiled.adaptive()) {
+            let pace = latency * f64::from(count) / sum;
+            let micros = unix_micros(table.origin + now);
+            let decay = Decay::new(micros, adaptive.decay.as_secs_f32() * 1e6);
+            entry.load.latency().observe_pace(pace as f32, decay);
         }
     }
 }

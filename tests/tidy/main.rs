@@ -133,7 +133,15 @@ const LONG_FUNCTIONS: [(&str, usize); 1] = [("src/ctl/top/screen/tests.rs::answe
 const IMPL_FILES_MAX: usize = 2;
 
 /// Modules with types that exceed `IMPL_FILES_MAX`.
-const SCATTERED_MODULES: [&str; 5] = ["balance", "config", "control", "sim", "tracker"];
+const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
+
+/// Maximum number of fields of a type in `CONTROL_MODULES`. A type with more has several parts.
+const FIELDS_MAX: usize = 15;
+
+/// The modules of the control side.
+const CONTROL_MODULES: [&str; 7] = [
+    "admin", "cluster", "control", "document", "health", "store", "tracker",
+];
 
 /// Files outside `src/runtime` that may use `unsafe`.
 const UNSAFE_FILES: [&str; 1] = [
@@ -344,6 +352,33 @@ fn types_stay_together() {
     report(
         &breaches,
         "at most two files may hold `impl` blocks of a type",
+    );
+}
+
+#[test]
+fn types_of_the_control_side_have_few_fields() {
+    let mut fields = BTreeMap::<String, usize>::new();
+    for source in sources()
+        .iter()
+        .filter(|it| CONTROL_MODULES.contains(&it.module()) && !it.is_tests())
+    {
+        let mut open = None;
+        for (_, line) in source.body() {
+            if !line.starts_with(' ') {
+                open =
+                    declared_type(line).filter(|_| has_word(line, "struct") && line.ends_with('{'));
+            } else if let Some(name) = open.as_ref().filter(|_| line.contains(": ")) {
+                *fields
+                    .entry(format!("{}::{name}", source.path))
+                    .or_default() += 1;
+            }
+        }
+    }
+    assert!(fields.len() > 100, "types not found");
+    let breaches = ratchet(fields.into_iter(), &[], FIELDS_MAX);
+    report(
+        &breaches,
+        "a type of the control side may have at most 15 fields",
     );
 }
 

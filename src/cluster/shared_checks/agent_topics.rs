@@ -90,12 +90,6 @@ impl AgentTopics {
         word
     }
 
-    /// Returns the encoded size.
-    pub(super) fn size(&self) -> usize {
-        let each = self.0.iter().map(|topic| 9 + topic.text.len());
-        each.sum()
-    }
-
     pub(super) fn put(&self, to: &mut Vec<u8>) {
         for AgentTopic { count, text } in &self.0 {
             to.extend_from_slice(&count.to_be_bytes());

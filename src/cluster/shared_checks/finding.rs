@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::agent_topics::AgentTopics;
+use crate::facts::{Fact, Topic};
+use crate::wire::{MalformedValue, WireReader, put_text};
+
+/// Maximum length of a reason in a message, in bytes.
+const REASON_BYTES_MAX: usize = 64;
 
 /// What a finding is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +67,45 @@ impl Finding {
     }
 }
 
+impl Fact for Finding {
+    const TOPIC: Topic = Topic::Findings;
+
+    fn put(&self, to: &mut Vec<u8>) {
+        match self {
+            Finding::Unknown => to.push(1),
+            Finding::Up => to.push(2),
+            Finding::Down(reason) => {
+                to.push(3);
+                put_text(cut(reason), to);
+            }
+            Finding::Said(topics) => {
+                to.push(4);
+                topics.put(to);
+            }
+        }
+    }
+
+    fn read(
+        _: u64,
+        kind: u8,
+        from: &mut WireReader<'_>,
+        count_max: u64,
+    ) -> Result<Finding, MalformedValue> {
+        Ok(match kind {
+            1 => Finding::Unknown,
+            2 => Finding::Up,
+            3 => Finding::Down(from.text(REASON_BYTES_MAX)?.into()),
+            4 => Finding::Said(Arc::new(AgentTopics::read(from, count_max)?)),
+            _ => return Err(MalformedValue),
+        })
+    }
+}
+
+/// Cuts a reason to the maximum length, because it may quote a long text from a backend.
+fn cut(reason: &str) -> &str {
+    &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]
+}
+
 /// Returns the newest answers of an agent among these findings, topic by topic.
 pub(super) fn newest<'a>(findings: impl Iterator<Item = &'a Finding>) -> Finding {
     let words = findings.filter_map(Finding::word);
@@ -71,4 +115,60 @@ pub(super) fn newest<'a>(findings: impl Iterator<Item = &'a Finding>) -> Finding
         Some(all) => Some(Arc::new(all.joined(word))),
     });
     all.map_or(Finding::Unknown, Finding::Said)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::FindingsMessage;
+    use super::super::agent_topics::tests::word;
+    use super::*;
+
+    fn finding() -> impl Strategy<Value = Option<Finding>> {
+        prop_oneof![
+            Just(None),
+            Just(Some(Finding::Unknown)),
+            Just(Some(Finding::Up)),
+            "\\PC{0,16}".prop_map(|reason| Some(Finding::Down(reason.into()))),
+            word().prop_map(|word| Some(Finding::Said(Arc::new(word)))),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn messages_decode_to_what_was_encoded(
+            since: u64, more in 0_u64..9,
+            entries in prop::collection::vec((any::<u64>(), finding()), 0..20),
+        ) {
+            for words in [
+                FindingsMessage::Pull { since },
+                FindingsMessage::Page { from: since, to: since.saturating_add(more), entries },
+            ] {
+                let bytes = words.bytes();
+                prop_assert_eq!(FindingsMessage::read(&mut WireReader(&bytes), 4), Ok(words));
+            }
+        }
+
+        #[test]
+        fn corrupted_message_is_rejected_or_encodes_to_the_same_bytes(
+            entries in prop::collection::vec((any::<u64>(), finding()), 0..6),
+            at: prop::sample::Index, byte: u8, cut in 0_usize..9,
+        ) {
+            let mut bytes = FindingsMessage::Page { from: 1, to: 9, entries }.bytes();
+            let at = at.index(bytes.len());
+            bytes[at] = byte;
+            bytes.truncate(bytes.len() - cut);
+            if let Ok(words) = FindingsMessage::read(&mut WireReader(&bytes), u64::MAX) {
+                prop_assert_eq!(words.bytes(), bytes);
+            }
+        }
+    }
+
+    #[test]
+    fn long_reason_is_cut_between_characters() {
+        let reason = "\u{e4}".repeat(40);
+        assert_eq!(cut(&reason).len(), 64);
+        assert_eq!(cut(&format!("x{reason}")).len(), 63);
+    }
 }

@@ -27,36 +27,30 @@
 //! reports its ejections as findings. There is no vote: for each node, the verdict is an ejection
 //! while any other node reports one. In the same way each node reports that it cannot serve itself.
 //!
-//! Findings have versions (`own_findings`). Changes are sent to all nodes at once, but at most
-//! every [`PUSH_EVERY`]. Every report of a node names its newest version, so a node that lacks
-//! changes can request them. This module does no I/O: it is given findings, messages and times,
-//! and returns the verdicts, the backends that this node must check, and the messages to send.
+//! Findings reach the other nodes through a [`FactTable`]. This module does no I/O: it is given
+//! findings, messages and times, and returns the verdicts and the checks that this node must run.
 
 mod agent_topics;
 mod backend;
 mod choice;
 mod finding;
-mod messages;
-mod own_findings;
-mod peer_findings;
 mod quorum;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Moment;
+pub use super::facts::PresentNode;
+use super::facts::{FactMessage, FactTable, UNKNOWN_MAX};
 use super::member::NodeIdentity;
 pub use agent_topics::{AgentTopics, TOPICS};
 use backend::CheckedBackend;
 use choice::{Bidders, bidder, ranked};
 use finding::newest;
 pub use finding::{Finding, Subject};
-pub use messages::FindingsMessage;
-use own_findings::OwnFindings;
-use peer_findings::PeerFindings;
 pub use quorum::{judge, quorum};
 
 /// A node that was silent for this long is replaced as an observer. It has missed three reports by
@@ -66,36 +60,13 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Time in which a new observer must report its first finding, or another node replaces it.
 const TAKE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Shortest interval between two messages with news.
-const PUSH_EVERY: Duration = Duration::from_millis(50);
-
-/// Longest wait for the rest of another node's findings before it is requested again.
-const PULL_AGAIN: Duration = Duration::from_millis(250);
-
-/// Minimum interval between two answers to one node's requests for findings. An answer may have
-/// thousands of times as many bytes as the request, so frequent requests would cause much traffic.
-const ANSWER_EVERY: Duration = PULL_AGAIN.checked_div(2).expect("not by zero");
-
-/// Interval between two removals of old entries.
-const FORGET_EVERY: Duration = Duration::from_secs(1);
-
 /// If a node has not run for this long, its process was suspended.
 const STOPPED_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum number of backends with shared checks.
 const KEYS_MAX: usize = 131_072;
 
-/// Another node that is present.
-#[derive(Clone, Copy, Debug)]
-pub struct PresentNode<'a> {
-    pub member: &'a NodeIdentity,
-    /// Time of the last datagram received from it.
-    pub heard: Option<Moment>,
-    /// True if it serves; only such nodes are observers.
-    pub serves: bool,
-    /// The newest version of its findings, as it has reported.
-    pub version: u64,
-}
+pub type FindingsMessage = FactMessage<Finding>;
 
 /// Whether this node must check a backend, and the common verdict on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,17 +111,14 @@ pub struct SharedChecks {
     backends: BTreeMap<u64, CheckedBackend>,
     /// Those for which there is no room.
     left_out: BTreeMap<u64, Subject>,
-    ledger: OwnFindings,
-    peer_findings: BTreeMap<Arc<str>, PeerFindings>,
+    /// The findings of all nodes, with the messages to send.
+    pub findings: FactTable<Finding>,
     /// Backends to recompute, and when.
     waiting: BTreeSet<(Moment, u64)>,
     changed: BTreeSet<u64>,
-    output: VecDeque<(Option<Arc<str>>, Vec<u8>)>,
     looked: Moment,
     /// The time until which no node counts as silent.
     lenient_until: Moment,
-    push_at: Moment,
-    forget_at: Moment,
 }
 
 impl SharedChecks {
@@ -164,15 +132,11 @@ impl SharedChecks {
             observers_max: observers_max.max(1),
             backends: BTreeMap::new(),
             left_out: BTreeMap::new(),
-            ledger: OwnFindings::default(),
-            peer_findings: BTreeMap::new(),
+            findings: FactTable::default(),
             waiting: BTreeSet::new(),
             changed: BTreeSet::new(),
-            output: VecDeque::new(),
             looked: Moment::ZERO,
             lenient_until: Moment::ZERO,
-            push_at: Moment::ZERO,
-            forget_at: Moment::ZERO,
         }
     }
 
@@ -183,7 +147,7 @@ impl SharedChecks {
             match (subject, known) {
                 (Some(subject), Some(known)) => known.subject = *subject,
                 (Some(subject), None) => drop(self.left_out.insert(*key, *subject)),
-                (None, Some(_)) => self.remove(*key, now),
+                (None, Some(_)) => self.remove(*key),
                 (None, None) => drop(self.left_out.remove(key)),
             }
         }
@@ -198,23 +162,19 @@ impl SharedChecks {
                 }
                 let (last, subject) = (*last, backend.subject);
                 self.left_out.insert(last, subject);
-                self.remove(last, now);
+                self.remove(last);
             }
             self.backends.insert(key, CheckedBackend::new(subject));
             self.changed.insert(key);
             self.refresh(key, now);
         }
-        for peer in self.peer_findings.values_mut() {
-            peer.request_skipped();
-        }
+        self.findings.request_skipped();
     }
 
-    fn remove(&mut self, key: u64, now: Moment) {
+    fn remove(&mut self, key: u64) {
         self.backends.remove(&key);
         self.changed.remove(&key);
-        if self.ledger.finding(key).is_some() {
-            self.ledger.note(key, None, now);
-        }
+        self.findings.set(key, None);
     }
 
     /// Restores the verdict that an earlier process of this node had on a backend, or that this
@@ -239,10 +199,6 @@ impl SharedChecks {
         let mut bidders = Bidders::new();
         for present in there {
             let name = &present.member.name;
-            self.note_generation(present.member, now);
-            if let Some(peer) = self.peer_findings.get_mut(name) {
-                peer.newest = peer.newest.max(present.version);
-            }
             let was_there = self.bidders.contains_key(name);
             let silent = present.heard.is_none_or(|at| now > at + SILENT_AFTER);
             let forgiven = was_there && now < self.lenient_until;
@@ -253,13 +209,14 @@ impl SharedChecks {
         if serves || bidders.is_empty() {
             bidders.insert(Arc::clone(&self.me), bidder(&self.me));
         }
-        self.peer_findings
-            .retain(|name, _| there.iter().any(|present| present.member.name == *name));
-        if self.bidders != bidders {
-            self.bidders = bidders;
-            let keys: Vec<u64> = self.backends.keys().copied().collect();
-            keys.into_iter().for_each(|key| self.refresh(key, now));
-        }
+        let ended = self.findings.look_around(there);
+        let keys: Vec<u64> = if self.bidders == bidders {
+            ended.into_iter().map(|(key, _)| key).collect()
+        } else {
+            self.backends.keys().copied().collect()
+        };
+        self.bidders = bidders;
+        keys.into_iter().for_each(|key| self.refresh(key, now));
     }
 
     /// Records a finding of this node: the result of a check, or an ejection. The result of a check
@@ -269,10 +226,10 @@ impl SharedChecks {
         match self.backends.get(&key) {
             Some(backend) if backend.subject == Subject::Ejection => {
                 let finding = Some(finding).filter(Finding::is_down);
-                self.ledger.note(key, finding, now);
+                self.findings.set(key, finding);
             }
             Some(backend) if backend.mine => {
-                self.ledger.note(key, Some(finding), now);
+                self.findings.set(key, Some(finding));
                 self.refresh(key, now);
             }
             _ => {}
@@ -282,33 +239,20 @@ impl SharedChecks {
     /// Returns the result of this node's own checks.
     #[must_use]
     pub fn own(&self, key: u64) -> Finding {
-        self.ledger.finding(key).cloned().unwrap_or_default()
+        self.findings.own(key).cloned().unwrap_or_default()
     }
 
     /// Processes a message of another node.
-    pub fn handle(&mut self, from: &NodeIdentity, words: FindingsMessage, now: Moment) {
-        self.note_generation(from, now);
-        let peer = self.peer_findings.get_mut(&from.name);
-        let Some(peer) = peer.filter(|peer| peer.generation == from.generation) else {
-            return;
-        };
-        match words {
-            FindingsMessage::Pull { since } => {
-                if peer.answered.is_some_and(|at| now < at + ANSWER_EVERY) {
-                    return;
-                }
-                peer.answered = Some(now);
-                for page in self.ledger.since(since) {
-                    let to = Some(Arc::clone(&from.name));
-                    self.output.push_back((to, page.bytes()));
-                }
-            }
-            page @ FindingsMessage::Page { .. } => {
-                for key in peer.take(page, &self.backends) {
-                    self.follow_news(&from.name, key);
-                    self.refresh(key, now);
-                }
-            }
+    pub fn handle(&mut self, from: &NodeIdentity, message: FindingsMessage, now: Moment) {
+        let room = self.backends.len() + UNKNOWN_MAX;
+        for (key, _) in self.findings.handle(
+            from,
+            message,
+            |key, _, kept| kept < room || self.backends.contains_key(&key),
+            now,
+        ) {
+            self.follow_news(&from.name, key);
+            self.refresh(key, now);
         }
     }
 
@@ -320,32 +264,7 @@ impl SharedChecks {
             self.waiting.remove(&(at, key));
             self.refresh(key, now);
         }
-        if now >= self.push_at {
-            let news = self.ledger.news();
-            if !news.is_empty() {
-                self.push_at = now + PUSH_EVERY;
-            }
-            let news = news.into_iter().map(|page| (None, page.bytes()));
-            self.output.extend(news);
-        }
-        for (name, peer) in &mut self.peer_findings {
-            let waits = peer.requested.is_some_and(|at| now < at + PULL_AGAIN);
-            if peer.have() < peer.newest && !waits {
-                peer.requested = Some(now);
-                let since = peer.have();
-                let pull = FindingsMessage::Pull { since }.bytes();
-                self.output.push_back((Some(Arc::clone(name)), pull));
-            }
-        }
-        if now >= self.forget_at {
-            self.forget_at = now + FORGET_EVERY;
-            self.ledger.forget(now);
-        }
-    }
-
-    /// Returns the next message and the node it is for; without a name it is for all present nodes.
-    pub fn poll_output(&mut self) -> Option<(Option<Arc<str>>, Vec<u8>)> {
-        self.output.pop_front()
+        self.findings.step(now);
     }
 
     /// Returns the next backend whose state has changed, with its new state.
@@ -405,12 +324,6 @@ impl SharedChecks {
         })
     }
 
-    /// Returns the newest version of this node's findings.
-    #[must_use]
-    pub fn version(&self) -> u64 {
-        self.ledger.version()
-    }
-
     /// Returns how many backends this node checks, how many agents it polls, and on how many
     /// backends each observer has contradicted the verdict for too long.
     #[must_use]
@@ -432,7 +345,7 @@ impl SharedChecks {
 
     /// Asserts the invariants.
     pub fn check(&self) {
-        self.ledger.check();
+        self.findings.check();
         for (key, backend) in &self.backends {
             if backend.subject == Subject::Ejection {
                 assert!(backend.observers.is_empty() && !backend.mine);
@@ -440,28 +353,16 @@ impl SharedChecks {
             }
             assert!(backend.observers.len() <= self.observers_max);
             assert_eq!(backend.mine, backend.observers.contains(&self.me));
-            assert_eq!(backend.mine, self.ledger.finding(*key).is_some());
+            assert_eq!(backend.mine, self.findings.own(*key).is_some());
         }
     }
 
     fn finding(&self, name: &Arc<str>, key: u64) -> Option<&Finding> {
         if *name == self.me {
-            self.ledger.finding(key)
+            self.findings.own(key)
         } else {
-            self.peer_findings.get(name)?.finding(key)
+            self.findings.of(name, key)
         }
-    }
-
-    /// Drops a node's findings when a new generation of it appears.
-    fn note_generation(&mut self, member: &NodeIdentity, now: Moment) {
-        let known = self.peer_findings.get(&member.name);
-        if known.is_some_and(|peer| peer.generation >= member.generation) {
-            return;
-        }
-        let fresh = PeerFindings::new(member.generation);
-        let before = self.peer_findings.insert(Arc::clone(&member.name), fresh);
-        let keys: Vec<u64> = before.iter().flat_map(PeerFindings::keys).collect();
-        keys.into_iter().for_each(|key| self.refresh(key, now));
     }
 
     /// Requests an early check if another node's finding contradicts this node's.
@@ -489,7 +390,7 @@ impl SharedChecks {
         if backend.mine != mine {
             backend.mine = mine;
             self.changed.insert(key);
-            self.ledger.note(key, mine.then(Finding::default), now);
+            self.findings.set(key, mine.then(Finding::default));
         }
         let verdict = self.verdict(key, &backend);
         if backend.verdict != verdict {
@@ -497,7 +398,7 @@ impl SharedChecks {
             self.changed.insert(key);
         }
         if mine && backend.subject == Subject::Agent {
-            self.ledger.note(key, Some(backend.verdict.clone()), now);
+            self.findings.set(key, Some(backend.verdict.clone()));
         }
         self.compare(key, &mut backend, now);
         self.backends.insert(key, backend);
@@ -507,11 +408,11 @@ impl SharedChecks {
     /// received.
     fn verdict(&self, key: u64, backend: &CheckedBackend) -> Finding {
         match backend.subject {
-            Subject::Agent => {
-                let own = self.ledger.finding(key);
-                let of_peers = (self.peer_findings.values()).filter_map(|peer| peer.finding(key));
-                newest([&backend.verdict].into_iter().chain(own).chain(of_peers))
-            }
+            Subject::Agent => newest(
+                [&backend.verdict]
+                    .into_iter()
+                    .chain(self.findings.of_all(key)),
+            ),
             Subject::Ejection => self.ejection_elsewhere(key),
             Subject::Backend(_) => {
                 let unknown = Finding::Unknown;

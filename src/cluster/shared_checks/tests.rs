@@ -10,7 +10,6 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::super::wire::WireReader;
-use super::peer_findings::UNKNOWN_MAX;
 use super::*;
 
 mod agents;
@@ -216,8 +215,9 @@ impl World {
         node.ask(&says, ticks + 7 * index as u64, now);
         node.observers.step(now);
         node.observers.check();
-        let version = node.observers.version();
-        let messages: Vec<_> = std::iter::from_fn(|| node.observers.poll_output()).collect();
+        let version = node.observers.findings.version();
+        let messages: Vec<_> =
+            std::iter::from_fn(|| node.observers.findings.poll_output()).collect();
         let reports = (ticks + index as u64).is_multiple_of(REPORT);
         for other in (0..all).filter(|other| *other != index) {
             if reports {
@@ -450,13 +450,13 @@ fn findings_on_unknown_backends_are_limited_and_requested_again_after_a_change()
         entries: (0..5000).map(|it| (key(it), Some(down()))).collect(),
     };
     observers.handle(&other, page.clone(), now);
-    let kept = observers.peer_findings["n1"].keys().count();
+    let kept = observers.findings.count_of("n1");
     assert_eq!(kept, UNKNOWN_MAX + 2);
     assert_eq!(observers.finding(&other.name, key(4000)), Some(&down()));
     observers.adopt(&subjects(&[4000, 4999]), now);
     observers.step(now);
     let request = FindingsMessage::Pull { since: 0 }.bytes();
-    let mut sent = std::iter::from_fn(|| observers.poll_output());
+    let mut sent = std::iter::from_fn(|| observers.findings.poll_output());
     assert!(sent.any(|(to, bytes)| to == Some("n1".into()) && bytes == request));
     observers.handle(&other, page, now);
     assert_eq!(observers.finding(&other.name, key(4999)), Some(&down()));

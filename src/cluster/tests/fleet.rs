@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use weir_base::epoch::Epoch;
 
-use crate::shared_checks::{Finding, PresentNode, SharedChecks, Subject};
+use crate::facts::Topic;
+use crate::shared_checks::{Finding, SharedChecks, Subject};
 use crate::{
-    ClusterKeys, Membership, Moment, NodeIdentity, NodePhase, NodeSettings, NodeState, PeerStatus,
+    ClusterKeys, Membership, Moment, NodeIdentity, NodePhase, NodeSettings, NodeState, PeerMessage,
+    PeerStatus,
 };
 
 const NODES: usize = 50;
@@ -138,7 +140,7 @@ impl Fleet {
     fn deliver(&mut self, to: usize, datagram: &[u8]) {
         let (now, node) = (self.now, &mut self.nodes[to]);
         let _ = node.circle.handle(datagram, now);
-        while let Some((from, words)) = node.circle.poll_findings() {
+        while let Some((from, PeerMessage::Findings(words))) = node.circle.poll_message() {
             node.observers.handle(&from, words, now);
         }
     }
@@ -170,14 +172,9 @@ impl Fleet {
             observers,
             mine,
         } = &mut self.nodes[number];
-        let there = circle.peers().filter(|peer| peer.standing.is_there());
-        let there = there.map(|peer| PresentNode {
-            member: &peer.member,
-            heard: peer.heard,
-            serves: true,
-            version: peer.state.as_ref().map_or(0, |state| state.findings),
-        });
-        observers.look_around(&there.collect::<Vec<_>>(), true, now);
+        let mut there = circle.present(Topic::Findings);
+        there.iter_mut().for_each(|node| node.serves = true);
+        observers.look_around(&there, true, now);
         while let Some((backend, case)) = observers.poll_change() {
             if case.mine {
                 mine.insert(backend);
@@ -194,10 +191,7 @@ impl Fleet {
             observers.found(backend, finding, now);
         }
         observers.step(now);
-        while let Some((to, words)) = observers.poll_output() {
-            circle.say_findings(to.as_deref(), &words);
-        }
-        circle.found(observers.version());
+        circle.say_facts(&mut observers.findings);
     }
 
     /// Returns how many datagrams and bytes each node sends per second, measured over `seconds`.

@@ -8,10 +8,11 @@ use weir_base::epoch::Epoch;
 use weir_fixtures::simulated::{NetworkFaults, SeededRng, SimulatedNetwork, for_seeds};
 
 use crate::crypto::DecryptedDatagram;
+use crate::facts::FactTable;
 use crate::wire::put_member;
 use crate::{
-    ClusterKeys, DatagramRejection, Membership, Moment, NodeIdentity, NodePhase, NodeSettings,
-    NodeState, Peer, PeerStatus, StatsMessage, TrafficMessage,
+    ClusterKeys, DatagramRejection, Measurement, Membership, Moment, NodeIdentity, NodePhase,
+    NodeSettings, NodeState, Peer, PeerStatus,
 };
 
 const SEEDS: u64 = 6;
@@ -278,10 +279,12 @@ fn node_returns_after_others_have_heard_a_forged_generation_of_it() {
 
 /// Sends one datagram of each kind that a node does not send by itself.
 fn speak(circle: &mut Membership) {
-    circle.say_figures(&StatsMessage::default());
-    circle.say_traffic(&TrafficMessage::default());
+    let mut table = FactTable::default();
+    table.set(1, Some(Measurement::Traffic(Box::default())));
+    table.step(Moment::ZERO);
+    circle.say_facts(&mut table);
+    circle.say_counted_requests(&[]);
     circle.say_slots("n1", &[0; 25]);
-    circle.say_findings(None, &[0; 9]);
 }
 
 #[test]
@@ -316,8 +319,7 @@ fn replayed_datagrams_change_nothing_at_any_node() {
     };
     let before = seen(&world);
     for node in world.nodes.iter_mut().flatten() {
-        while node.poll_quota_messages().is_some() || node.poll_findings().is_some() {}
-        while node.poll_stats().is_some() {}
+        while node.poll_message().is_some() {}
     }
     for _ in 0..3 {
         for datagram in &recorded {
@@ -325,8 +327,7 @@ fn replayed_datagrams_change_nothing_at_any_node() {
                 let now = world.now;
                 let circle = world.nodes[node].as_mut().unwrap();
                 let _ = circle.handle(datagram, now);
-                assert!(circle.poll_quota_messages().is_none() && circle.poll_findings().is_none());
-                assert!(circle.poll_stats().is_none());
+                assert!(circle.poll_message().is_none());
                 world.send_all(node);
             }
         }

@@ -93,15 +93,16 @@ impl CertificateOrders {
         hosts.retain(|host| files.self_signed.has(host));
         let (mut wanted, mut obsolete) = (Vec::new(), Vec::new());
         for (position, certificate) in config.certificates.iter().enumerate() {
-            let source = sources.get(position);
             // A certificate without a source has not been read yet. It may exist, so it is not
             // ordered.
-            let source = source.filter(|it| *it.place == place_of(certificate));
+            let source = sources
+                .get(position)
+                .filter(|it| *it.place == place_of(certificate));
             let name = certificate.name.as_deref().unwrap_or_default();
-            let is_host = hosts.contains(name);
-            let is_needed = || is_host && files.certificates.covered_until(name) <= now;
+            let is_obsolete = certificate.automatic
+                && !(hosts.contains(name) && files.certificates.covered_until(name) <= now);
             match source.map(|source| source.certificate.clone()) {
-                Some(present) if certificate.automatic && !is_needed() => {
+                Some(present) if is_obsolete => {
                     let until = present.map_or(Duration::ZERO, |it| state::renewal_of(&it));
                     obsolete.push((name.into(), until));
                 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use weir_cluster::facts::Topic;
 use weir_cluster::shared_checks::{
-    CheckTotals, Finding, FindingsMessage, Observer, PresentNode, SharedCheckState, SharedChecks,
-    Subject,
+    CheckTotals, Finding, FindingsMessage, Observer, SharedCheckState, SharedChecks, Subject,
 };
 use weir_cluster::{Membership, Moment, NodeIdentity, NodePhase};
 use weir_tracker::shared_checks::CheckExchange;
@@ -40,10 +40,10 @@ impl CheckSharing {
         CheckSharing::new(&name_of(Some(settings)), settings.checking_nodes as usize)
     }
 
-    /// Creates the state for the node of this name, where `seats` nodes check each backend.
-    pub(crate) fn new(me: &Arc<str>, seats: usize) -> CheckSharing {
+    /// Creates the state for the node of this name, where `observers` nodes check each backend.
+    pub(crate) fn new(me: &Arc<str>, observers: usize) -> CheckSharing {
         CheckSharing(Arc::new(Shared {
-            observers: Mutex::new(SharedChecks::new(Arc::clone(me), seats)),
+            observers: Mutex::new(SharedChecks::new(Arc::clone(me), observers)),
             origin: Instant::now(),
             salt: xxh3_64(me.as_bytes()),
             found: Notify::new(),
@@ -58,7 +58,7 @@ impl CheckSharing {
 
     pub(super) fn sums(&self) -> CheckTotals {
         let now = self.now();
-        self.observers().sums(now)
+        self.lock().sums(now)
     }
 
     /// Waits until there are findings to send.
@@ -73,43 +73,29 @@ impl CheckSharing {
 
     /// Updates which nodes are present, and whether this node serves.
     pub(super) fn look_around(&self, circle: &Membership, now: Moment) {
-        let there = circle.peers().filter(|peer| peer.standing.is_there());
-        let there: Vec<PresentNode<'_>> = there
-            .map(|peer| PresentNode {
-                member: &peer.member,
-                heard: peer.heard,
-                serves: peer
-                    .state
-                    .as_ref()
-                    .is_some_and(|state| state.phase == NodePhase::Serving),
-                version: peer.state.as_ref().map_or(0, |state| state.findings),
-            })
-            .collect();
+        let there = circle.present(Topic::Findings);
         let serves = circle.state().phase == NodePhase::Serving;
-        self.observers().look_around(&there, serves, now);
+        self.lock().look_around(&there, serves, now);
     }
 
     /// Lets this process check all backends, because another one gets the findings of the other
     /// nodes from now on.
     pub(crate) fn check_alone(&self) {
         let now = self.now();
-        self.observers().look_around(&[], true, now);
+        self.lock().look_around(&[], true, now);
         self.0.heard.notify_one();
     }
 
     /// Handles findings of another node.
     pub(super) fn handle(&self, from: &NodeIdentity, words: FindingsMessage, now: Moment) {
-        self.observers().handle(from, words, now);
+        self.lock().handle(from, words, now);
     }
 
     /// Runs what is due, and sends findings.
     pub(super) fn step(&self, circle: &mut Membership, now: Moment) {
-        let mut observers = self.observers();
+        let mut observers = self.lock();
         observers.step(now);
-        while let Some((to, words)) = observers.poll_output() {
-            circle.say_findings(to.as_deref(), &words);
-        }
-        circle.found(observers.version());
+        circle.say_facts(&mut observers.findings);
         if observers.has_changed() {
             self.0.heard.notify_one();
         }
@@ -119,13 +105,13 @@ impl CheckSharing {
     #[cfg(test)]
     pub(crate) fn hear_in_test(&self, nodes: &[NodeIdentity], words: &[FindingsMessage]) {
         let now = self.now();
-        let there = nodes.iter().map(|member| PresentNode {
+        let there = nodes.iter().map(|member| weir_cluster::facts::PresentNode {
             member,
             heard: Some(now),
             serves: true,
             version: 0,
         });
-        let mut observers = self.observers();
+        let mut observers = self.lock();
         observers.look_around(&there.collect::<Vec<_>>(), true, now);
         for (from, words) in nodes.iter().zip(words) {
             observers.handle(from, words.clone(), now);
@@ -136,7 +122,7 @@ impl CheckSharing {
         self.0.origin.elapsed()
     }
 
-    fn observers(&self) -> MutexGuard<'_, SharedChecks> {
+    fn lock(&self) -> MutexGuard<'_, SharedChecks> {
         let observers = self.0.observers.lock();
         observers.unwrap_or_else(PoisonError::into_inner)
     }
@@ -149,40 +135,40 @@ impl CheckExchange for CheckSharing {
 
     fn adopt(&self, changed: &BTreeMap<u64, Option<Subject>>) {
         let now = self.now();
-        self.observers().adopt(changed, now);
+        self.lock().adopt(changed, now);
         self.0.found.notify_one();
     }
 
     fn restore(&self, key: u64, verdict: Finding) {
         let now = self.now();
-        self.observers().restore(key, verdict, now);
+        self.lock().restore(key, verdict, now);
     }
 
     fn found(&self, key: u64, finding: Finding) {
         let now = self.now();
-        self.observers().found(key, finding, now);
+        self.lock().found(key, finding, now);
         self.0.found.notify_one();
     }
 
     fn own(&self, key: u64) -> Finding {
-        self.observers().own(key)
+        self.lock().own(key)
     }
 
-    fn case(&self, key: u64) -> Option<SharedCheckState> {
-        self.observers().case(key)
+    fn state(&self, key: u64) -> Option<SharedCheckState> {
+        self.lock().case(key)
     }
 
     fn poll_change(&self) -> Option<(u64, SharedCheckState)> {
-        self.observers().poll_change()
+        self.lock().poll_change()
     }
 
     fn others(&self, key: u64) -> [usize; 2] {
-        self.observers().others(key)
+        self.lock().others(key)
     }
 
-    fn seats(&self, key: u64) -> Vec<(Observer, Option<Duration>)> {
+    fn observers(&self, key: u64) -> Vec<(Observer, Option<Duration>)> {
         let now = self.now();
-        let observers = self.observers().observers(key, now).into_iter();
+        let observers = self.lock().observers(key, now).into_iter();
         observers
             .map(|observer| {
                 let since = observer.against_since;

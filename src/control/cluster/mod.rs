@@ -5,7 +5,6 @@
 //! next.
 
 mod check_sharing;
-mod facts;
 mod limit_sharing;
 mod own_state;
 mod rate_sharing;
@@ -13,13 +12,13 @@ mod result_sharing;
 mod seeds;
 mod socket;
 mod task;
+mod view;
 mod waiting;
 mod warnings;
 
 use std::sync::Arc;
 
 pub(crate) use check_sharing::CheckSharing;
-pub use facts::UNHEARD;
 pub(crate) use limit_sharing::{HandedLimits, LimitSharing, backend_key};
 pub use own_state::OwnState;
 pub(crate) use result_sharing::ResultSharing;
@@ -29,12 +28,12 @@ pub use socket::{
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+pub use view::UNHEARD;
 pub use waiting::LaggingNode;
-use weir_cluster::{Moment, NodeIdentity, NodeState, Peer};
-use weir_config::ClusterAddresses;
+use weir_cluster::{NodeIdentity, NodeState, Peer};
 use weir_telemetry::cluster::ClusterStats;
 
-use weir_store::{Registered, RegisteredNodes};
+use weir_store::RegisteredNodes;
 
 /// The members of the cluster, as this node sees them.
 #[derive(Clone, Debug)]
@@ -47,14 +46,6 @@ pub struct ClusterView {
     pub peers: Vec<Peer>,
     /// Other nodes that are registered in the shared store; `None` if there is none.
     pub registered: Option<RegisteredNodes>,
-}
-
-impl ClusterView {
-    /// Returns the other nodes that are registered in the shared store.
-    pub(crate) fn registered(&self) -> &[Registered] {
-        let registered = self.registered.as_ref();
-        registered.map_or(&[], |registered| &registered.nodes)
-    }
 }
 
 /// A handle to the state of the cluster; clones share it.
@@ -72,23 +63,4 @@ pub struct ClusterHandle {
     wanted: Arc<Notify>,
     /// Start of the clock that moments are read from.
     origin: Instant,
-}
-
-impl ClusterHandle {
-    /// Returns the addresses by which the nodes know each other.
-    pub(crate) fn addresses(&self) -> ClusterAddresses {
-        let roll = self.roll.borrow();
-        let others = roll.peers.iter().map(|peer| peer.member.address);
-        ClusterAddresses {
-            own: Some(roll.me.address.ip().to_canonical()),
-            others: others.map(|address| address.ip().to_canonical()).collect(),
-        }
-    }
-
-    /// Returns the age of a moment in milliseconds.
-    #[must_use]
-    pub fn age_millis(&self, moment: Moment) -> u64 {
-        let age = self.origin.elapsed().saturating_sub(moment);
-        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
-    }
 }

@@ -43,7 +43,7 @@ impl OwnState {
                 .as_ref()
                 .map(|view| load(view, progress.workers.len()))
                 .unwrap_or_default(),
-            findings: 0,
+            versions: [0; 2],
             store: store.as_ref().map_or(0, |feed| feed.store),
             is_cut_off: store.is_some_and(|feed| feed.sight != Reachability::Current),
             unix_millis: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),

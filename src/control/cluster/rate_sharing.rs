@@ -45,14 +45,12 @@ impl RateSharing {
         self.pacer.sent(self.nodes, now);
     }
 
-    /// Counts the requests that other nodes have reported.
-    pub(super) fn receive(&self, from: &mut Membership) {
-        while let Some(requests) = from.poll_counted_requests() {
-            let Some(limits) = &self.limits else { continue };
-            let now = unix_micros();
-            for request in &requests {
-                limits.count_reported(request, now);
-            }
+    /// Counts the requests that another node has reported.
+    pub(super) fn receive(&self, requests: &[CountedRequest]) {
+        let Some(limits) = &self.limits else { return };
+        let now = unix_micros();
+        for request in requests {
+            limits.count_reported(request, now);
         }
     }
 }

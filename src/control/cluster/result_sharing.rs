@@ -1,13 +1,15 @@
 //! Shares the results of external health checks among nodes without a common store.
 //!
 //! A node applies a result of another node as if it had been reported here: as a change of its own
-//! configuration. It checks that again whenever it repeats the result, so a change that was refused
-//! is made later. Results for backends that this node does not have are ignored, which also bounds
-//! their number.
+//! configuration. It reviews all results again and again, so a change that was refused is made
+//! later. Results for backends that this node does not have are not applied.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use weir_cluster::{ExternalResults, GroupAndBackend, Membership, Moment};
+use weir_cluster::facts::{FactMessage, Topic};
+use weir_cluster::{
+    ExternalResult, ExternalResults, GroupAndBackend, Membership, Moment, NodeIdentity,
+};
 use weir_document::{HEALTH_KEY, ObjectPath};
 use weir_runtime::clock::unix_micros;
 
@@ -32,34 +34,32 @@ impl ResultSharing {
         }
     }
 
-    /// Applies the results that other nodes have sent.
-    pub(super) fn receive(&self, from: &mut Membership, handle: &Handle) {
-        while let Some(page) = from.poll_external_results() {
-            let (mut results, snapshot) = (self.lock(), handle.snapshot());
-            let Some(results) = &mut *results else {
-                continue;
-            };
-            for (backend, result) in page {
-                if has_failed(&snapshot, &backend).is_some() && results.merge(&backend, result) {
-                    apply(handle, &backend, result.has_failed);
-                }
-            }
+    /// Applies the results that another node has sent.
+    pub(super) fn receive(
+        &self,
+        from: &NodeIdentity,
+        message: FactMessage<ExternalResult>,
+        handle: &Handle,
+        now: Moment,
+    ) {
+        if let Some(results) = &mut *self.lock() {
+            let snapshot = handle.snapshot();
+            apply(
+                handle,
+                results.handle(from, message, &|it| has_failed(&snapshot, it), now),
+            );
         }
     }
 
-    /// Sends the results that are due.
-    pub(super) fn send(&self, to: &mut Membership, handle: &Handle, now: Moment) {
-        let (mut results, snapshot) = (self.lock(), handle.snapshot());
-        let Some(results) = &mut *results else { return };
-        for page in results.step(now) {
-            for (backend, result) in &page {
-                match has_failed(&snapshot, backend) {
-                    None => results.remove(backend),
-                    Some(has_failed) if has_failed == result.has_failed => {}
-                    Some(_) => apply(handle, backend, result.has_failed),
-                }
-            }
-            to.say_external_results(&page);
+    /// Reviews some results, and sends those that are due.
+    pub(super) fn step(&self, membership: &mut Membership, handle: &Handle, now: Moment) {
+        if let Some(results) = &mut *self.lock() {
+            let snapshot = handle.snapshot();
+            results
+                .table
+                .look_around(&membership.present(Topic::ExternalResults));
+            apply(handle, results.step(&|it| has_failed(&snapshot, it), now));
+            membership.say_facts(&mut results.table);
         }
     }
 
@@ -74,9 +74,11 @@ fn has_failed(snapshot: &Snapshot, backend: &GroupAndBackend) -> Option<bool> {
     Some(value.contains_key(HEALTH_KEY))
 }
 
-fn apply(handle: &Handle, backend: &GroupAndBackend, has_failed: bool) {
-    let patch = health_patch(&path_of(backend), !has_failed);
-    drop(handle.verdicts.queue_up(patch));
+fn apply(handle: &Handle, results: Vec<ExternalResult>) {
+    for result in results {
+        let patch = health_patch(&path_of(&result.backend), !result.has_failed);
+        drop(handle.verdicts.queue_up(patch));
+    }
 }
 
 fn path_of(backend: &GroupAndBackend) -> ObjectPath {

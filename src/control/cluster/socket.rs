@@ -12,6 +12,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use weir_cluster::facts::FactTable;
 use weir_cluster::{
     ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, derived_keys,
 };
@@ -104,6 +105,7 @@ impl ClusterSocket {
             sharing,
             observing,
             monitor,
+            measurements: FactTable::default(),
             registered: None,
             warnings: Warnings::default(),
         };

@@ -9,9 +9,11 @@ use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use weir_cluster::facts::{FactTable, Topic};
 use weir_cluster::quota::OtherNodes;
 use weir_cluster::{
-    DATAGRAM_BYTES_MAX, Membership, Moment, NodeIdentity, NodePhase, Peer, PeerStatus,
+    DATAGRAM_BYTES_MAX, Measurement, Membership, Moment, NodeIdentity, NodePhase, Peer,
+    PeerMessage, PeerStatus,
 };
 use weir_store::RegisteredNodes;
 use weir_telemetry::cluster::ClusterStats;
@@ -51,6 +53,7 @@ pub(super) struct ClusterTask {
     pub(super) rates: RateSharing,
     pub(super) observing: CheckSharing,
     pub(super) monitor: Monitor,
+    pub(super) measurements: FactTable<Measurement>,
     /// Other nodes that are registered in the shared store.
     pub(super) registered: Option<watch::Receiver<RegisteredNodes>>,
     pub(super) warnings: Warnings,
@@ -189,72 +192,55 @@ impl ClusterTask {
         );
     }
 
-    /// Handles the messages that have arrived.
+    /// Handles the messages that have arrived, and sends what follows from them.
     fn handle_messages(&mut self) {
-        self.rates.receive(&mut self.circle);
-        let handle = &self.own.handle;
-        handle.shared_results.receive(&mut self.circle, handle);
-        self.handle_quota_messages();
-        self.handle_findings();
-        self.handle_measurements();
-    }
-
-    /// Handles measurements of other nodes, and heartbeats that they have received.
-    fn handle_measurements(&mut self) {
-        while let Some((from, figures)) = self.circle.poll_stats() {
-            self.monitor.record(&from, &figures);
+        let (handle, now) = (&self.own.handle, self.now());
+        let mut has_quotas = false;
+        while let Some((from, message)) = self.circle.poll_message() {
+            match message {
+                PeerMessage::Findings(message) => self.observing.handle(&from, message, now),
+                PeerMessage::ExternalResults(message) => {
+                    handle.shared_results.receive(&from, message, handle, now);
+                }
+                PeerMessage::Measurements(message) => {
+                    let new = self
+                        .measurements
+                        .handle(&from, message, |_, _, _| true, now);
+                    self.monitor
+                        .record(&from, new.into_iter().filter_map(|(_, it)| it));
+                }
+                PeerMessage::CountedRequests(requests) => self.rates.receive(&requests),
+                PeerMessage::Quota(message) => {
+                    if let Some(sharing) = &self.sharing {
+                        sharing.handle(&from, message, now);
+                        has_quotas = true;
+                    }
+                }
+            }
         }
-        while let Some((from, traffic)) = self.circle.poll_traffic() {
-            self.monitor.record_traffic(&from, traffic);
+        if let Some(sharing) = &self.sharing {
+            if has_quotas {
+                sharing.answer(now);
+            }
+            for (to, message) in sharing.messages() {
+                self.circle.say_slots(&to, &message);
+            }
         }
-        while let Some(heartbeats) = self.circle.poll_heartbeats() {
-            self.own.handle.health().accept_relayed(&heartbeats);
-        }
+        self.observing.step(&mut self.circle, now);
     }
 
     /// Sends the measurements of this node, and the heartbeats and external results that it has
     /// received.
     fn send_measurements(&mut self) {
         let (handle, now) = (&self.own.handle, self.now());
-        handle.shared_results.send(&mut self.circle, handle, now);
-        for figures in self.monitor.messages() {
-            self.circle.say_figures(&figures);
+        handle.shared_results.step(&mut self.circle, handle, now);
+        self.measurements
+            .look_around(&self.circle.present(Topic::Measurements));
+        for measurement in self.monitor.measurements() {
+            self.measurements.set(measurement.key(), Some(measurement));
         }
-        if let Some(traffic) = self.monitor.traffic_message() {
-            self.circle.say_traffic(&traffic);
-        }
-        for heartbeats in self.own.handle.health().relayed_heartbeats() {
-            self.circle.say_heartbeats(&heartbeats);
-        }
-    }
-
-    /// Handles quota messages of other nodes, and sends those of this one.
-    fn handle_quota_messages(&mut self) {
-        let now = self.now();
-        let mut is_any = false;
-        while let Some((from, message)) = self.circle.poll_quota_messages() {
-            if let Some(sharing) = &self.sharing {
-                sharing.handle(&from, message, now);
-                is_any = true;
-            }
-        }
-        if let Some(sharing) = self.sharing.as_ref().filter(|_| is_any) {
-            sharing.answer(now);
-        }
-        let messages = self.sharing.iter().flat_map(LimitSharing::messages);
-        for (to, message) in messages.collect::<Vec<_>>() {
-            self.circle.say_slots(&to, &message);
-        }
-    }
-
-    /// Handles findings of other nodes, and sends those of this one.
-    fn handle_findings(&mut self) {
-        let now = self.now();
-        while let Some((from, words)) = self.circle.poll_findings() {
-            self.observing.handle(&from, words, now);
-        }
-        let observing = self.observing.clone();
-        observing.step(&mut self.circle, now);
+        self.measurements.step(now);
+        self.circle.say_facts(&mut self.measurements);
     }
 
     fn send_all(&mut self) {

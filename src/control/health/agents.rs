@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use weir_base::address::Address;
 use weir_health::agent::LINE_BYTES_MAX;
 use weir_health::status::HealthReason;
-use weir_tracker::agents::AgentReply;
+use weir_tracker::backend::agent::AgentReply;
 
 use crate::health::checks::not_connected;
 use crate::health::fetch::open;
@@ -21,18 +21,20 @@ pub(super) async fn ask(address: &Address, send: Option<&str>, within: Duration)
 }
 
 async fn converse(address: &Address, send: Option<&str>) -> AgentReply {
-    let broken =
-        |error: std::io::Error| HealthReason::from(format!("connection failed: {}", error.kind()));
     let mut stream = open(address).await.map_err(not_connected)?;
     if let Some(send) = send {
         stream.write_all(send.as_bytes()).await.map_err(broken)?;
     }
     let mut answer = Vec::with_capacity(LINE_BYTES_MAX);
-    let is_line = |answer: &[u8]| answer.iter().any(|byte| matches!(byte, b'\r' | b'\n'));
-    while answer.len() < LINE_BYTES_MAX && !is_line(&answer) {
+    while answer.len() < LINE_BYTES_MAX && !answer.iter().any(|byte| matches!(byte, b'\r' | b'\n'))
+    {
         if stream.read_buf(&mut answer).await.map_err(broken)? == 0 {
             break;
         }
     }
     Ok(answer)
+}
+
+fn broken(error: std::io::Error) -> HealthReason {
+    format!("connection failed: {}", error.kind()).into()
 }

@@ -54,11 +54,6 @@ impl HealthCheck {
             ProxyProtocol::V1 => write_proxy_header(ProxyVersion::V1, None),
             ProxyProtocol::V2 => write_proxy_header(ProxyVersion::V2, None),
         });
-        // The expressions were already compiled when the configuration was validated.
-        let compile = |pattern: &str| {
-            let mut builder = RegexBuilder::new(pattern);
-            builder.size_limit(REGEX_BYTES_MAX).build().ok()
-        };
         let dialogue = check.dialogue.iter().map(|step| {
             let secret = step.secret.as_ref().map(|secret| &*secret.0);
             let sent = [step.send.as_deref(), secret].map(Option::unwrap_or_default);
@@ -96,7 +91,7 @@ impl HealthCheck {
             _ if backend == address => self.protocol,
             _ => GroupProtocol::Http1,
         };
-        let asked = self.ask((address, protocol), tls.map(|tls| &**tls));
+        let asked = self.ask(address, protocol, tls.map(|tls| &**tls));
         match timeout(within, asked).await {
             Ok(Ok(())) => Ok(began.elapsed()),
             Ok(Err(reason)) => Err(reason),
@@ -106,21 +101,22 @@ impl HealthCheck {
 
     async fn ask(
         &self,
-        (address, protocol): (&Address, GroupProtocol),
+        address: &Address,
+        protocol: GroupProtocol,
         tls: Option<&BackendTls>,
     ) -> Result<(), HealthReason> {
         let mut stream = open(address).await.map_err(not_connected)?;
         let sent = stream.write_all(&self.proxy_header).await;
         sent.map_err(|_| "connection closed")?;
         let Some(tls) = tls else {
-            return self.talk(stream, protocol, ("http", address)).await;
+            return self.talk(stream, protocol, "http", address).await;
         };
         let connector = TlsConnector::from(tls.client.config_with_system_time());
         let stream = connector
             .connect(tls.name.clone(), stream)
             .await
             .map_err(|error| not_secured(&error))?;
-        self.talk(stream, protocol, ("https", address)).await
+        self.talk(stream, protocol, "https", address).await
     }
 
     /// Sends the request, if there is one, and verifies the response.
@@ -128,7 +124,8 @@ impl HealthCheck {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         protocol: GroupProtocol,
-        (scheme, address): (&str, &Address),
+        scheme: &str,
+        address: &Address,
     ) -> Result<(), HealthReason> {
         let check = &self.check;
         let host = match &check.host {
@@ -137,10 +134,10 @@ impl HealthCheck {
         };
         let request = match check.kind {
             CheckKind::None | CheckKind::Tcp => return converse(stream, &self.dialogue).await,
-            CheckKind::Http => request(check, protocol, (scheme, &host)),
+            CheckKind::Http => request(check, protocol, scheme, &host),
             CheckKind::Grpc => {
                 let service = check.service.as_deref().unwrap_or_default();
-                grpc_check::request(service, (scheme, &host))
+                grpc_check::request(service, scheme, &host)
             }
         };
         let request = request.map_err(|_| "cannot build the request")?;
@@ -248,15 +245,16 @@ async fn exchange_http2(
 fn request(
     check: &Check,
     protocol: GroupProtocol,
-    (scheme, host): (&str, &str),
+    scheme: &str,
+    host: &str,
 ) -> Result<Request<Body>, axum::http::Error> {
-    let request = Request::builder().method(&*check.method);
+    let builder = Request::builder().method(&*check.method);
     let mut request = match protocol {
-        GroupProtocol::Http1 => request
+        GroupProtocol::Http1 => builder
             .uri(&*check.path)
             .header(header::HOST, host)
             .header(header::CONNECTION, "close"),
-        GroupProtocol::Http2 => request.uri(format!("{scheme}://{host}{}", check.path)),
+        GroupProtocol::Http2 => builder.uri(format!("{scheme}://{host}{}", check.path)),
     };
     if !check
         .headers
@@ -269,6 +267,14 @@ fn request(
         request = request.header(&*line.name, line.fixed_value());
     }
     request.body(Body::empty())
+}
+
+/// Compiles an expression. That cannot fail: the configuration was validated in the same way.
+fn compile(pattern: &str) -> Option<Regex> {
+    RegexBuilder::new(pattern)
+        .size_limit(REGEX_BYTES_MAX)
+        .build()
+        .ok()
 }
 
 fn is_expected(status: StatusCode, expect: &[StatusRange]) -> bool {
@@ -301,8 +307,8 @@ async fn look_for(regex: &Regex, mut body: Incoming) -> Result<(), HealthReason>
 }
 
 fn not_secured(error: &std::io::Error) -> HealthReason {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    let cause = cause.map(|cause: &rustls::Error| TlsError::from(cause.clone()));
+    let inner = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let cause = inner.map(|cause: &rustls::Error| TlsError::from(cause.clone()));
     match cause.and_then(|cause| cause.peer_mistake()) {
         Some(mistake) => mistake.backend_problem().into(),
         None => format!("TLS: {error}").into(),

@@ -56,7 +56,8 @@ impl OpenConnection {
     /// Requests `path` with additional header fields.
     pub(super) async fn ask(
         &mut self,
-        (address, path): (&Address, &str),
+        address: &Address,
+        path: &str,
         fields: &[(HeaderName, &'static str)],
     ) -> Result<Response<Incoming>, FetchError> {
         let mut request = Request::builder()
@@ -117,7 +118,7 @@ pub(crate) async fn fetch(
             (header::ACCEPT, "text/plain; version=0.0.4"),
             (header::CONNECTION, "close"),
         ];
-        let response = open.ask((address, path), &fields).await?;
+        let response = open.ask(address, path, &fields).await?;
         match response.status() {
             StatusCode::OK => body_of(response.into_body(), bytes_max).await,
             _ => Err(FetchError),

@@ -28,7 +28,8 @@ struct HealthCheckResponse {
 /// Returns the request for the health of a service; an empty name stands for the whole server.
 pub(super) fn request(
     service: &str,
-    (scheme, host): (&str, &str),
+    scheme: &str,
+    host: &str,
 ) -> Result<Request<Body>, axum::http::Error> {
     let service = service.to_owned();
     let message = HealthCheckRequest { service }.encode_to_vec();

@@ -21,8 +21,8 @@ use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};
 use weir_base::limits::PROBES_MAX;
 use weir_config::LoadProbe;
 use weir_health::load_probe_schedule::LoadProbeSchedule;
-use weir_health::load_report::{REPORT_BYTES_MAX, parse};
-use weir_health::report::BackendReport;
+use weir_health::load_report::LoadReport;
+use weir_health::orca::{REPORT_BYTES_MAX, parse};
 use weir_telemetry::stats::ControlStats;
 
 use super::fetch::{FetchError, OpenConnection, body_of, connect};
@@ -238,13 +238,13 @@ impl LoadProber {
 
     /// Passes a report to the policy. `took` is the duration of the probe. It is added to the
     /// reported latency to account for the network, because a probe needs no work at the backend.
-    fn record_report(&self, due: &Due, report: BackendReport, took: Duration) {
+    fn record_report(&self, due: &Due, report: LoadReport, took: Duration) {
         let group: &Group = &due.table.groups[due.group];
         let Some(in_flight) = report.active else {
             return;
         };
         let latency = report.latency_ms.filter(|latency| *latency > 0.0);
-        let said = ProbedLoad {
+        let load = ProbedLoad {
             in_flight: in_flight as u32,
             latency_micros: latency
                 .map(|latency| (latency * 1000.0) as u64)
@@ -252,7 +252,7 @@ impl LoadProber {
         };
         let unix = SystemTime::now().duration_since(UNIX_EPOCH);
         let micros = u64::try_from(unix.unwrap_or_default().as_micros()).unwrap_or(0);
-        group.record_probe(due.backend, said, micros);
+        group.record_probe(due.backend, load, micros);
     }
 
     fn state(&self) -> MutexGuard<'_, ProbeState> {
@@ -268,11 +268,11 @@ async fn converse(due: &mut Due) -> Result<String, FetchError> {
     let open = due.open.as_mut().ok_or(FetchError)?;
     open.sender.ready().await.map_err(|_| FetchError)?;
     let response = open
-        .ask((&due.address, &due.probe.path), &[(FORMAT, "TEXT")])
+        .ask(&due.address, &due.probe.path, &[(FORMAT, "TEXT")])
         .await?;
-    let said = response.headers().get(REPORT);
-    let said = said.and_then(|said| Some(said.to_str().ok()?.to_owned()));
+    let header = response.headers().get(REPORT);
+    let report = header.and_then(|it| Some(it.to_str().ok()?.to_owned()));
     // The body is always read to its end, or the connection could not be reused.
     let body = body_of(response.into_body(), REPORT_BYTES_MAX).await?;
-    Ok(said.unwrap_or(body))
+    Ok(report.unwrap_or(body))
 }

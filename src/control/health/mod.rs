@@ -11,7 +11,6 @@ mod grpc_check;
 mod loads;
 mod overview;
 mod pages;
-mod reports;
 mod udp_listener;
 
 use std::collections::BTreeMap;
@@ -27,18 +26,22 @@ use tokio::time::{Instant, sleep_until};
 pub(super) use udp_listener::HeartbeatSocket;
 use weir_balance::attempt::HealthReport;
 use weir_balance::table::{Backend, BackendState, Group, Table};
-use weir_base::id::GroupSlot;
+use weir_base::id::{BackendSlot, GroupSlot};
+use weir_cluster::{FACT_BYTES_MAX, Measurement, ReportedStats};
 use weir_config::{CheckKind, Cluster, Config, HeartbeatConfig};
 use weir_health::Moment;
 use weir_health::heartbeat::HeartbeatRejection;
+use weir_health::load_report::LoadReport;
 use weir_health::signature::HeartbeatSecret;
 use weir_health::status::{HealthSource, OperatorState, Opinion};
 use weir_telemetry::stats::ControlStats;
 use weir_tracker::HealthTracker;
+use weir_tracker::backend::DeclaredState;
+use weir_tracker::backend::load_reports::RemoteStats;
+pub(crate) use weir_tracker::backend::snapshot::BackendSnapshot;
 use weir_tracker::check_queue::{CheckRequest, DueCheck};
 pub use weir_tracker::heartbeats::{AcceptedReport, Heartbeat};
 use weir_tracker::shared_checks::CheckExchange;
-pub(crate) use weir_tracker::snapshot::BackendSnapshot;
 
 use crate::cluster::{CheckSharing, name_of};
 use crate::health::checks::HealthCheck;
@@ -63,8 +66,6 @@ struct Shared {
     /// Shares checks with other nodes; `None` if this node has no cluster.
     observing: Option<CheckSharing>,
     origin: Instant,
-    /// Time since 1970 at which the tracker's clock started.
-    unix: Duration,
     /// When wrong signatures were last logged.
     warned_at: Mutex<Option<Moment>>,
     /// True once another process has the state of the backends, which later changes here do not
@@ -82,7 +83,7 @@ impl HealthHandle {
     /// Creates a tracker without backends.
     #[must_use]
     pub fn new(stats: &Arc<ControlStats>) -> HealthHandle {
-        HealthHandle::since(stats, monotonic(), None, (None, None))
+        HealthHandle::since(stats, monotonic(), None, None, None)
     }
 
     /// Creates a tracker without backends. `origin` is the time on the machine's clock at which the
@@ -93,7 +94,8 @@ impl HealthHandle {
         stats: &Arc<ControlStats>,
         origin: Duration,
         observing: Option<CheckSharing>,
-        (heartbeat, cluster): (Option<&HeartbeatConfig>, Option<&Cluster>),
+        heartbeat: Option<&HeartbeatConfig>,
+        cluster: Option<&Cluster>,
     ) -> HealthHandle {
         let secret = heartbeat.and_then(|config| config.secret.clone());
         let (now, machine) = (Instant::now(), monotonic());
@@ -114,7 +116,6 @@ impl HealthHandle {
             changed: Notify::new(),
             observing,
             origin,
-            unix,
             warned_at: Mutex::default(),
             is_handed_over: AtomicBool::new(false),
             secret: secret.map(|secret| HeartbeatSecret::new(secret.0)),
@@ -171,8 +172,7 @@ impl HealthHandle {
 
     /// Prepares for a table that is about to be published. No worker has it before this returns.
     pub(super) fn adopt(&self, table: &Arc<Table>, document: &Document) {
-        let said = |group: &Group, backend: &Backend| said(document, group, backend);
-        let before = self.tracker().table.clone();
+        let before = self.tracker().table.routing.clone();
         let changes = table.changed_groups(before.as_deref());
         let changed = changes.clone().filter_map(|change| change.after);
         let checked = changed.filter(|group| group.config.check.kind != CheckKind::None);
@@ -181,7 +181,12 @@ impl HealthHandle {
             .collect();
         let now = self.now();
         let mut tracker = self.tracker();
-        tracker.adopt(table, &said, now, &mut yield_to_workers);
+        tracker.adopt(
+            table,
+            &|group, backend| configured(document, group, backend),
+            now,
+            &mut yield_to_workers,
+        );
         // Before the lock is released, because another thread then begins to check new backends.
         let mut checks = self.checks();
         for group in changes.filter_map(|change| change.before) {
@@ -205,7 +210,7 @@ impl HealthHandle {
             let groups = config.groups.iter().filter(|it| it.name == *group);
             let mut named = groups.flat_map(|group| group.backends.iter());
             if let Some(backend) = named.find(|backend| backend.id == *id) {
-                tracker.set_state((group, id), &stated(value), backend.drain(), now);
+                tracker.set_state(group, id, &declared_in(value), backend.drain(), now);
             }
         }
         drop(tracker);
@@ -222,7 +227,7 @@ impl HealthHandle {
     /// Ends the ejection of a backend, because of an external health check or an operator.
     pub fn readmit(&self, group: &str, id: &str, source: HealthSource) {
         let now = self.now();
-        self.tracker().readmit((group, id), source, now);
+        self.tracker().readmit(group, id, source, now);
     }
 
     /// Sets the state of a backend on this node only. Returns its state in the configuration, or
@@ -234,29 +239,33 @@ impl HealthHandle {
         state: OperatorState,
     ) -> Option<OperatorState> {
         let now = self.now();
-        self.tracker().set_node_state((group, id), state, now)
+        self.tracker().set_node_state(group, id, state, now)
     }
 
     /// Returns the state that was set for a backend on this node only.
     pub fn node_state(&self, group: &str, id: &str) -> OperatorState {
-        self.tracker().opinions_here(group, id).0
+        self.tracker().table.local_state(group, id).state
     }
 
     /// Applies the result of an external health check to this node only. Returns whether it has an
     /// effect.
     pub(super) fn judge_here(&self, group: &str, id: &str, passed: bool) -> bool {
-        let verdict = if passed {
-            Opinion::Unknown
-        } else {
-            Opinion::Down("health_check_failed".into())
-        };
+        let verdict = external_verdict(!passed);
         let now = self.now();
-        self.tracker().set_node_verdict((group, id), verdict, now)
+        self.tracker().set_node_verdict(group, id, &verdict, now)
     }
 
     /// Returns group and id of the backends whose failed health check applies to this node only.
     pub(super) fn failed_here(&self) -> Vec<(Arc<str>, Arc<str>)> {
-        self.tracker().failed_here()
+        let tracker = self.tracker();
+        let failed = tracker
+            .table
+            .backends
+            .values()
+            .filter(|it| it.local.verdict.is_down());
+        failed
+            .map(|it| (Arc::clone(&it.entry.group_name), Arc::clone(&it.entry.id)))
+            .collect()
     }
 
     /// Returns why this node should get no clients, if another one serves them better.
@@ -359,6 +368,66 @@ impl HealthHandle {
         }
     }
 
+    /// Returns what backends report about themselves by heartbeat, metrics or agent.
+    #[must_use]
+    pub(crate) fn claims(&self) -> BTreeMap<BackendSlot, ReportedStats> {
+        let (tracker, now) = (self.tracker(), self.now());
+        let backends = tracker.table.backends.iter();
+        backends
+            .filter_map(|(slot, it)| Some((*slot, compact(it.load_report(now))?)))
+            .collect()
+    }
+
+    /// Returns the capacities that backends report.
+    #[must_use]
+    pub(crate) fn capacities(&self) -> BTreeMap<BackendSlot, u32> {
+        self.tracker().capacities(self.now())
+    }
+
+    /// Records the result of reading a backend's metrics.
+    pub(crate) fn scraped(
+        &self,
+        slot: BackendSlot,
+        read: bool,
+        report: Option<LoadReport>,
+        interval: Duration,
+    ) {
+        let result = if read { "read" } else { "unreachable" };
+        self.0.stats.health.scrapes.inc(result);
+        if let Some(report) = report {
+            self.tracker().scraped(slot, report, interval, self.now());
+        }
+    }
+
+    /// Returns the heartbeats received since the last call, for the other nodes.
+    pub(crate) fn relayed_heartbeats(&self) -> impl Iterator<Item = Measurement> {
+        let relayed = self.tracker().take_relayed(self.now());
+        relayed.into_iter().filter_map(|heartbeat| {
+            let (key, json) = (heartbeat.key(), serde_json::to_vec(&heartbeat).ok()?);
+            (json.len() <= FACT_BYTES_MAX).then_some(Measurement::Heartbeat { key, json })
+        })
+    }
+
+    /// Handles a heartbeat that another node has received, if this version can read it.
+    pub(crate) fn accept_relayed(&self, json: &[u8]) {
+        if let Ok(relayed) = serde_json::from_slice(json) {
+            self.tracker()
+                .accept_relayed(&relayed, self.now(), unix_time());
+        }
+    }
+
+    /// Sets what other nodes measure at the backends; `unheard` applies to those that are not in
+    /// `heard`.
+    pub(crate) fn set_remote_stats(
+        &self,
+        heard: &BTreeMap<BackendSlot, RemoteStats>,
+        unheard: RemoteStats,
+    ) {
+        for (slot, backend) in &mut self.tracker().table.backends {
+            backend.reports.remote = heard.get(slot).copied().unwrap_or(unheard);
+        }
+    }
+
     async fn live(&self) {
         loop {
             let now = self.now();
@@ -384,8 +453,8 @@ impl HealthHandle {
             match check.what {
                 CheckRequest::Agent(send) => {
                     let answer = agents::ask(&check.asked, send.as_deref(), within).await;
-                    let (whom, now) = ((address, check.asked.port()), health.now());
-                    health.tracker().answered(slot, whom, answer, now);
+                    let (port, now) = (check.asked.port(), health.now());
+                    health.tracker().answered(slot, address, port, answer, now);
                 }
                 CheckRequest::Check(group) => {
                     let ask = health.checks().get(&group).map(Arc::clone);
@@ -425,29 +494,60 @@ fn exchange_of(sharing: CheckSharing) -> Arc<dyn CheckExchange> {
 /// Returns the state set by the operator and the result of external health checks. The table does
 /// not distinguish them: a backend that failed externally is in maintenance there. The document has
 /// the operator's own setting.
-fn said(document: &Document, group: &Group, backend: &Backend) -> (OperatorState, Opinion) {
+fn configured(document: &Document, group: &Group, backend: &Backend) -> DeclaredState {
     match backend.state {
-        BackendState::Ready => return (OperatorState::Ready, Opinion::Unknown),
-        BackendState::Drain => return (OperatorState::Drain, Opinion::Unknown),
+        BackendState::Ready => return OperatorState::Ready.into(),
+        BackendState::Drain => return OperatorState::Drain.into(),
         BackendState::Maint => {}
     }
     let family = Family::Backends(Arc::clone(&group.name));
     let value = document.value(&family.member(&backend.id));
     // A backend from a file is not in the document.
-    value.map_or((OperatorState::Maint, Opinion::Unknown), stated)
+    value.map_or(OperatorState::Maint.into(), declared_in)
 }
 
 /// Returns the state set by the operator and the result of external health checks, from the section
 /// of a backend.
-fn stated(backend: &Section) -> (OperatorState, Opinion) {
-    let text = |key| backend.get(key).and_then(|value| value.as_str());
-    let operator = text("state").and_then(OperatorState::named);
-    let verdict = if text(HEALTH_KEY) == Some("failed") {
+fn declared_in(backend: &Section) -> DeclaredState {
+    let state = backend
+        .get("state")
+        .and_then(|it| OperatorState::named(it.as_str()?));
+    DeclaredState {
+        state: state.unwrap_or_default(),
+        verdict: external_verdict(backend.get(HEALTH_KEY).is_some_and(|it| it == "failed")),
+    }
+}
+
+fn external_verdict(has_failed: bool) -> Opinion {
+    if has_failed {
         Opinion::Down("health_check_failed".into())
     } else {
         Opinion::Unknown
+    }
+}
+
+/// Converts a report to the few bytes that nodes exchange and keep a history of; `None` if it is
+/// empty. Memory is a share up to 1, and a number of bytes above.
+fn compact(report: LoadReport) -> Option<ReportedStats> {
+    let [active, capacity, memory_mib] = [
+        report.active,
+        report.capacity,
+        report
+            .memory
+            .filter(|it| *it > 1.0)
+            .map(|bytes| bytes / f64::from(1 << 20)),
+    ]
+    .map(|count| Some(count?.clamp(0.0, 65_534.0) as u16));
+    let [cpu_percent, memory_percent] = [report.cpu, report.memory.filter(|it| *it <= 1.0)]
+        .map(|share| Some((share? * 100.0).clamp(0.0, 254.0) as u8));
+    let stats = ReportedStats {
+        active,
+        capacity,
+        cpu_percent,
+        memory_percent,
+        memory_mib,
     };
-    (operator.unwrap_or_default(), verdict)
+    (report != LoadReport::default()).then_some(stats)
 }
 
 /// Waits until other nodes have new findings.

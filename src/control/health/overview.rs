@@ -1,14 +1,15 @@
-//! The health of all backends in short, and its latest changes.
+//! What the API shows about health: all backends in short, the latest changes, and details.
 
 use std::collections::BTreeMap;
 
-use weir_base::id::BackendSlot;
+use weir_base::id::{BackendSlot, GroupSlot};
 use weir_health::Moment;
-use weir_health::status::{HealthReason, HealthSource, HealthStatus, OperatorState, Transition};
-use weir_state::HealthEvent;
-use weir_tracker::member::TrackedBackend;
+use weir_health::status::{HealthReason, HealthSource, HealthStatus, OperatorState};
+use weir_state::{BackendDetails, HealthEvent};
+use weir_tracker::backend::TrackedBackend;
 
 use crate::health::HealthHandle;
+use crate::health::pages::{self, millis, transition};
 
 /// The health of a backend, in short.
 #[derive(Clone, Debug, Default)]
@@ -31,21 +32,25 @@ impl HealthHandle {
     #[must_use]
     pub fn briefs(&self) -> BTreeMap<BackendSlot, HealthBrief> {
         let tracker = self.tracker();
-        let members = tracker.members.iter();
-        members
-            .map(|(slot, member)| {
-                let (status, reason) = member.shown_status();
-                let rules = tracker.groups.get(&member.group);
-                let panics = rules.is_some_and(|rules| rules.panicking);
-                let until = member.rotation.ejection().until();
+        let table = &tracker.table;
+        table
+            .backends
+            .iter()
+            .map(|(slot, backend)| {
+                let (status, reason) = backend.shown_status();
+                let panics = table
+                    .groups
+                    .get(&backend.entry.group)
+                    .is_some_and(|it| it.is_panicking);
+                let until = backend.passive.circuit.ejection().until();
                 let brief = HealthBrief {
-                    operator: member.opinions.operator,
+                    operator: backend.configured.state,
                     status,
-                    source: member.record.judgement().source.map(HealthSource::name),
+                    source: backend.record.judgement().source.map(HealthSource::name),
                     reason,
-                    since_ms: self.unix_ms(member.record.since()),
-                    ejected_until_ms: until.map(|until| self.unix_ms(until)),
-                    used_in_panic: panics && member.seen().0.ejected > 0,
+                    since_ms: millis(table.origin + backend.record.since()),
+                    ejected_until_ms: until.map(|until| millis(table.origin + until)),
+                    used_in_panic: panics && backend.health_counts().ejected > 0,
                 };
                 (*slot, brief)
             })
@@ -56,50 +61,54 @@ impl HealthHandle {
     #[must_use]
     pub fn statuses(&self) -> BTreeMap<BackendSlot, HealthStatus> {
         let tracker = self.tracker();
-        let members = tracker.members.iter();
-        let each = members.map(|(slot, member)| (*slot, member.record.judgement().status));
-        each.collect()
+        let backends = tracker.table.backends.iter();
+        backends.map(|(slot, it)| (*slot, it.status())).collect()
     }
 
     /// Returns the last `most` transitions of all backends, the latest first.
     #[must_use]
     pub fn events(&self, most: usize) -> Vec<HealthEvent> {
         let tracker = self.tracker();
-        let changed = tracker.members.values();
-        let mut changed: Vec<(Moment, &TrackedBackend)> = changed
-            .filter_map(|member| Some((member.record.history().next_back()?.at, member)))
+        let mut changed: Vec<(Moment, &TrackedBackend)> = tracker
+            .table
+            .backends
+            .values()
+            .filter_map(|backend| Some((backend.record.history().next_back()?.at, backend)))
             .collect();
         // The last `most` transitions belong to the `most` backends that changed last.
         changed.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
         changed.truncate(most);
         let mut events: Vec<_> = changed
             .into_iter()
-            .flat_map(|(_, member)| {
-                let history = member.record.history();
-                history.map(move |was| (member, was))
+            .flat_map(|(_, backend)| {
+                let history = backend.record.history();
+                history.map(move |was| (backend, was))
             })
             .collect();
         events.sort_by_key(|(_, was)| std::cmp::Reverse(was.at));
         events.truncate(most);
-        let events = events.into_iter().map(|(member, was)| HealthEvent {
-            group: member.group_name.to_string(),
-            id: member.id.to_string(),
-            change: self.transition(was),
+        let events = events.into_iter().map(|(backend, was)| HealthEvent {
+            group: backend.entry.group_name.to_string(),
+            id: backend.entry.id.to_string(),
+            change: transition(was, tracker.table.origin),
         });
         events.collect()
     }
 
-    pub(super) fn transition(&self, was: &Transition) -> weir_state::Transition {
-        weir_state::Transition {
-            at_ms: self.unix_ms(was.at),
-            from: was.from.name().into(),
-            to: was.to.name().into(),
-            source: was.source.name().into(),
-            reason: was.reason.to_string(),
-        }
+    /// Returns all details of the backend in a slot, without its configuration and figures.
+    #[must_use]
+    pub fn details(&self, slot: BackendSlot) -> Option<BackendDetails> {
+        pages::details(&self.tracker(), slot, self.now())
     }
 
-    pub(super) fn unix_ms(&self, moment: Moment) -> u64 {
-        u64::try_from((self.0.unix + moment).as_millis()).unwrap_or(u64::MAX)
+    /// Reports whether a group is in panic mode, because too few of its backends are healthy.
+    #[must_use]
+    pub fn is_panicking(&self, group: GroupSlot) -> bool {
+        let tracker = self.tracker();
+        tracker
+            .table
+            .groups
+            .get(&group)
+            .is_some_and(|it| it.is_panicking)
     }
 }

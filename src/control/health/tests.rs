@@ -8,13 +8,13 @@ use weir_base::id::WorkerId;
 use weir_base::limits::CHECKS_MAX;
 use weir_document::split;
 use weir_health::heartbeat::HeartbeatRejection;
-use weir_health::report::BackendReport;
+use weir_health::load_report::LoadReport;
 use weir_health::status::{HealthSource, HealthStatus};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 use weir_tracker::TICK;
-use weir_tracker::check_queue::CheckPlace;
-use weir_tracker::member::TrackedBackend;
+use weir_tracker::backend::TrackedBackend;
+use weir_tracker::check_queue::{CheckPlace, CheckTarget};
 
 use super::*;
 use crate::health::Heartbeat;
@@ -87,7 +87,7 @@ impl World {
         if let Some(before) = &self.table {
             share(&mut planned.table, before);
         }
-        let said = |group: &Group, backend: &Backend| said(&document, group, backend);
+        let said = |group: &Group, backend: &Backend| configured(&document, group, backend);
         self.tracker
             .adopt(&planned.table, &said, self.now, &mut || ());
         self.table = Some(planned.table);
@@ -103,7 +103,7 @@ impl World {
 
     fn status(&self, at: usize) -> HealthStatus {
         let slot = self.group().backends[at].slot;
-        self.tracker.members[&slot].record.judgement().status
+        self.tracker.table.backends[&slot].record.judgement().status
     }
 
     /// Advances the time. A due check passes if `ends` returns true for its address. Returns the
@@ -116,10 +116,11 @@ impl World {
             for due in self.tracker.turn(self.now) {
                 if let CheckRequest::Agent(_) = due.what {
                     self.questions += 1;
-                    let whom = (due.address, due.asked.port());
+                    let (address, port) = (due.address, due.asked.port());
                     let answer = self.agents.map(|line| line.as_bytes().to_vec());
                     let answer = answer.ok_or_else(|| "timed out".into());
-                    self.tracker.answered(due.slot, whom, answer, self.now);
+                    self.tracker
+                        .answered(due.slot, address, port, answer, self.now);
                     continue;
                 }
                 checks += 1;
@@ -205,7 +206,14 @@ fn checks_take_a_backend_out_and_bring_it_back() {
     world.pass(interval_down, |address| !is_second(address));
     world.pass(interval_down + SECOND, |_| true);
     assert_eq!(world.status(1), HealthStatus::Up);
-    let transitions: BTreeMap<_, _> = world.tracker.stats.health.transitions.iter().collect();
+    let transitions: BTreeMap<_, _> = world
+        .tracker
+        .table
+        .stats
+        .health
+        .transitions
+        .iter()
+        .collect();
     assert_eq!(transitions["check"], 2);
     world.pass(11 * SECOND, |_| true);
     assert_eq!(
@@ -242,7 +250,7 @@ fn members_that_stay_keep_what_is_known_and_new_ones_ramp_up() {
     assert!(!world.standing(1).available);
     assert_eq!(world.standing(3).ramp, 10);
     world.publish(&format!("{THREE}{check}"));
-    assert_eq!(world.tracker.members.len(), 3);
+    assert_eq!(world.tracker.table.backends.len(), 3);
 }
 
 #[test]
@@ -368,8 +376,8 @@ fn requests_of_other_nodes_take_no_room_although_their_figures_are_missing() {
         active: 4.0,
         ..claim(1, 4.0)
     };
-    let member = world.tracker.members.get_mut(&slot).unwrap();
-    member.remote.in_flight = None;
+    let member = world.tracker.table.backends.get_mut(&slot).unwrap();
+    member.reports.remote.in_flight = None;
     world.hear_claim(&busy).unwrap();
     assert_eq!(world.standing(0).capacity, Some(4));
     let capacities = world.tracker.capacities(world.now);
@@ -380,10 +388,10 @@ fn requests_of_other_nodes_take_no_room_although_their_figures_are_missing() {
 fn request_for_the_metrics_page_takes_no_room() {
     let mut world = World::new(THREE);
     let slot = world.group().backends[0].slot;
-    let report = BackendReport {
+    let report = LoadReport {
         active: Some(1.0),
         capacity: Some(1.0),
-        ..BackendReport::default()
+        ..LoadReport::default()
     };
     world.tracker.scraped(slot, report, SECOND, world.now);
     assert_eq!(world.standing(0).capacity, Some(1));
@@ -475,10 +483,9 @@ fn half_open_probes_readmit_or_eject_for_longer() {
     world.pass(7 * SECOND, |_| true);
     tried(&mut world, false);
     assert!(standing.is_ejected() && !standing.has_half_open_permits());
-    let backend = ("app", "127.0.0.1:9002");
     world
         .tracker
-        .readmit(backend, HealthSource::Operator, world.now);
+        .readmit("app", "127.0.0.1:9002", HealthSource::Operator, world.now);
     assert!(!standing.is_ejected());
     assert_eq!(world.status(1), HealthStatus::Up);
 }

@@ -35,11 +35,11 @@ impl HeartbeatSocket {
         config: &HeartbeatConfig,
         handed: Option<(SocketAddr, OwnedFd)>,
     ) -> io::Result<HeartbeatSocket> {
-        let socket = match handed {
+        let bound = match handed {
             Some((at, fd)) if at == config.udp => UdpSocket::from_std(fd.into()),
             _ => UdpSocket::bind(config.udp).await,
         };
-        let socket = socket.map_err(|error| {
+        let socket = bound.map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!("heartbeat.udp {}: {error}", config.udp),
@@ -58,8 +58,7 @@ impl HeartbeatSocket {
         let Some(socket) = self.waiting.take() else {
             return;
         };
-        let health = health.clone();
-        self.listening = Some(tokio::spawn(async move { health.receive(&socket).await }));
+        self.listening = Some(tokio::spawn(receive(socket, health.clone())));
     }
 
     /// Returns a duplicate for another process.
@@ -79,31 +78,29 @@ impl Drop for HeartbeatSocket {
     }
 }
 
-impl HealthHandle {
-    async fn receive(&self, socket: &UdpSocket) {
-        // One byte more than allowed: a datagram that fills the buffer is too long.
-        let mut room = vec![0; HEARTBEAT_BYTES_MAX + 1];
-        loop {
-            match socket.recv_from(&mut room).await {
-                Ok((length, sender)) => self.datagram(&room[..length], sender),
-                Err(error) => tracing::debug!(%error, "heartbeat not received"),
-            }
+async fn receive(socket: UdpSocket, health: HealthHandle) {
+    // One byte more than allowed: a datagram that fills the buffer is too long.
+    let mut room = vec![0; HEARTBEAT_BYTES_MAX + 1];
+    loop {
+        match socket.recv_from(&mut room).await {
+            Ok((length, sender)) => accept(&room[..length], sender, &health),
+            Err(error) => tracing::debug!(%error, "heartbeat not received"),
         }
     }
+}
 
-    fn datagram(&self, bytes: &[u8], sender: SocketAddr) {
-        let (signature, report) = parts(bytes);
-        let claim = if bytes.len() <= HEARTBEAT_BYTES_MAX {
-            self.parse_heartbeat(report, signature)
-        } else {
-            Err(HeartbeatRejection::Malformed)
-        };
-        match claim {
-            Ok(claim) => {
-                let _ = self.accept_heartbeat(&claim, Some(sender.ip().to_canonical()));
-            }
-            Err(rejection) => self.count_rejection(rejection),
+fn accept(datagram: &[u8], sender: SocketAddr, health: &HealthHandle) {
+    let (signature, report) = parts(datagram);
+    let claim = if datagram.len() <= HEARTBEAT_BYTES_MAX {
+        health.parse_heartbeat(report, signature)
+    } else {
+        Err(HeartbeatRejection::Malformed)
+    };
+    match claim {
+        Ok(claim) => {
+            let _ = health.accept_heartbeat(&claim, Some(sender.ip().to_canonical()));
         }
+        Err(rejection) => health.count_rejection(rejection),
     }
 }
 
@@ -140,8 +137,8 @@ mod tests {
             secret: secret.map(|secret| Secret(secret.into())),
             allow_unsigned: false,
         };
-        let heartbeats = (Some(&config), None);
-        let health = HealthHandle::since(&Arc::default(), Duration::ZERO, None, heartbeats);
+        let health =
+            HealthHandle::since(&Arc::default(), Duration::ZERO, None, Some(&config), None);
         let (signature, report) = parts(datagram.as_bytes());
         health.parse_heartbeat(report, signature)
     }

@@ -10,8 +10,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use weir_base::id::{BackendSlot, WorkerId};
-use weir_cluster::{BACKENDS_MAX, Moment, NodeStats, StatsMessage};
-use weir_tracker::reports::RemoteStats;
+use weir_cluster::{Measurement, Moment, NodeStats};
+use weir_tracker::backend::load_reports::RemoteStats;
 
 use super::collect::Sampler;
 use super::history::MonitorHistory;
@@ -22,6 +22,9 @@ pub(crate) const TELL_EVERY: Duration = Duration::from_millis(100);
 /// The requests in flight of other nodes are used only if at least this many updates arrive within
 /// one usual response time.
 const OFTEN: f32 = 4.0;
+
+/// Number of backends that fit into one message.
+const BACKENDS_MAX: usize = 48;
 
 /// Maximum number of messages to each node in one round.
 const MESSAGES_MAX: usize = 4;
@@ -36,8 +39,10 @@ pub(super) struct StatsExchange {
     /// Backends that are sent often.
     pub(super) quick: SendingOrder,
     pub(super) slow: SendingOrder,
-    node: Option<NodeStats>,
-    heard: BTreeSet<u64>,
+    /// The measurements of this node, which are sent in the next round.
+    pub(super) node: Option<NodeStats>,
+    /// The backends for which another node has sent statistics.
+    pub(super) heard: BTreeSet<u64>,
     turns: u64,
 }
 
@@ -72,16 +77,6 @@ impl StatsExchange {
                 None => continue,
             };
         }
-    }
-
-    /// Sets the measurements of this node, which are sent in the next round.
-    pub(super) fn node_is(&mut self, figures: NodeStats) {
-        self.node = Some(figures);
-    }
-
-    /// Notes the backends for which another node has sent statistics.
-    pub(super) fn heard(&mut self, keys: Vec<u64>) {
-        self.heard.extend(keys);
     }
 
     /// Passes the other nodes' requests in flight to the policies, for the backends with new data.
@@ -123,40 +118,26 @@ impl StatsExchange {
         }
     }
 
-    /// Returns the messages of this round.
-    pub(super) fn messages(
+    /// Returns the measurements of this round.
+    pub(super) fn measurements(
         &mut self,
         book: &MonitorHistory,
         measuring: &Sampler,
-    ) -> Vec<StatsMessage> {
+    ) -> Vec<Measurement> {
         self.turns += 1;
         let mut keys = self.quick.take(MESSAGES_MAX * BACKENDS_MAX);
         if self.turns.is_multiple_of(SLOW_EVERY) {
             keys.extend(self.slow.take(BACKENDS_MAX));
         }
-        let backends: Vec<_> = keys
-            .iter()
+        keys.iter()
             .filter_map(|key| {
                 let mut figures = book.backends.get(key)?.own;
                 let under_way = measuring.backends.get(key)?.load.in_flight();
                 figures.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
-                Some(figures)
+                Some(Measurement::Backend(figures))
             })
-            .collect();
-        let mut messages: Vec<StatsMessage> = backends
-            .chunks(BACKENDS_MAX)
-            .map(|some| StatsMessage {
-                node: None,
-                backends: some.to_vec(),
-            })
-            .collect();
-        if let Some(node) = self.node.take() {
-            if messages.is_empty() {
-                messages.push(StatsMessage::default());
-            }
-            messages[0].node = Some(node);
-        }
-        messages
+            .chain(self.node.take().map(Measurement::Node))
+            .collect()
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::address::Address;
-use weir_cluster::{Moment, NodeStats, ReportedStats, SharedBackendStats, StatsMessage};
+use weir_cluster::{Moment, NodeStats, ReportedStats, SharedBackendStats};
 
 use super::series::{SERIES_MAX, Series, room_for};
 
@@ -101,17 +101,13 @@ impl BackendStatistics {
     /// Returns the number of responses that the other nodes received from this backend in the last
     /// second, and their mean time in microseconds.
     pub(super) fn latency_elsewhere(&self, now: Moment) -> Option<(u32, f64)> {
-        let (answers, micros) = self.reported(now).fold((0, 0.0), added);
+        let (answers, micros) = response_sums(self.reported(now));
         (answers > 0).then(|| (answers, micros / f64::from(answers)))
     }
 
     /// Returns the current statistics over all nodes.
     pub(super) fn sample(&self, now: Moment) -> MonitorSample {
-        let own = (
-            u32::from(self.own.answers),
-            f64::from(self.own.answers) * f64::from(self.own.latency_micros),
-        );
-        let (answers, micros) = self.reported(now).fold(own, added);
+        let (answers, micros) = response_sums([&self.own].into_iter().chain(self.reported(now)));
         let mut claims = self.reported(now).filter_map(|figures| figures.claimed);
         MonitorSample {
             in_flight: u32::from(self.own.in_flight) + self.others(now).unwrap_or(0),
@@ -135,9 +131,12 @@ impl BackendStatistics {
     }
 }
 
-fn added((answers, micros): (u32, f64), figures: &SharedBackendStats) -> (u32, f64) {
-    let more = f64::from(figures.answers) * f64::from(figures.latency_micros);
-    (answers + u32::from(figures.answers), micros + more)
+/// Returns the number of responses, and the sum of their times in microseconds.
+fn response_sums<'f>(all: impl Iterator<Item = &'f SharedBackendStats>) -> (u32, f64) {
+    all.fold((0, 0.0), |(answers, micros), figures| {
+        let more = f64::from(figures.answers) * f64::from(figures.latency_micros);
+        (answers + u32::from(figures.answers), micros + more)
+    })
 }
 
 impl MonitorHistory {
@@ -157,25 +156,16 @@ impl MonitorHistory {
             });
     }
 
-    /// Stores statistics received from a node. Ignores backends that are unknown here, because the
-    /// other node may have a newer table. Returns the known backends.
+    /// Stores a node's statistics of a backend. Returns false if the backend is unknown here; the
+    /// other node may have a newer table.
     pub(super) fn record(
         &mut self,
         node: &Arc<str>,
-        figures: &StatsMessage,
+        figures: SharedBackendStats,
         now: Moment,
-    ) -> Vec<u64> {
-        if let Some(figures) = figures.node {
-            self.see(node, figures, now);
-        }
-        let mut known = Vec::with_capacity(figures.backends.len());
-        for figures in &figures.backends {
-            if let Some(backend) = self.backends.get_mut(&figures.key) {
-                backend.record(node, *figures, now);
-                known.push(figures.key);
-            }
-        }
-        known
+    ) -> bool {
+        let backend = self.backends.get_mut(&figures.key);
+        backend.map(|it| it.record(node, figures, now)).is_some()
     }
 
     /// Returns the number of nodes, this one included, that have reported lately.
@@ -241,16 +231,13 @@ mod tests {
         book
     }
 
-    fn said(key: u64, in_flight: u16, answers: u16, latency_micros: u32) -> StatsMessage {
-        StatsMessage {
-            node: None,
-            backends: vec![SharedBackendStats {
-                key,
-                in_flight,
-                answers,
-                latency_micros,
-                claimed: None,
-            }],
+    fn said(key: u64, in_flight: u16, answers: u16, latency_micros: u32) -> SharedBackendStats {
+        SharedBackendStats {
+            key,
+            in_flight,
+            answers,
+            latency_micros,
+            claimed: None,
         }
     }
 
@@ -259,9 +246,9 @@ mod tests {
         let mut book = book(&["a", "b"]);
         let (one, two): (Arc<str>, Arc<str>) = ("one".into(), "two".into());
         assert_eq!(book.backends[&0].others(SECOND), None);
-        assert_eq!(book.record(&one, &said(0, 3, 10, 1000), SECOND), [0]);
-        assert_eq!(book.record(&two, &said(0, 4, 30, 2000), SECOND), [0]);
-        assert!(book.record(&two, &said(9, 4, 30, 2000), SECOND).is_empty());
+        assert!(book.record(&one, said(0, 3, 10, 1000), SECOND));
+        assert!(book.record(&two, said(0, 4, 30, 2000), SECOND));
+        assert!(!book.record(&two, said(9, 4, 30, 2000), SECOND));
         let backend = &book.backends[&0];
         assert_eq!(backend.others(SECOND), Some(7));
         assert_eq!(backend.latency_elsewhere(SECOND), Some((40, 1750.0)));
@@ -271,7 +258,7 @@ mod tests {
             "no node has reported it"
         );
         // Only the latest report of each node counts, and only for a while.
-        book.record(&one, &said(0, 1, 0, 0), 3 * SECOND);
+        book.record(&one, said(0, 1, 0, 0), 3 * SECOND);
         let backend = &book.backends[&0];
         assert_eq!(backend.others(3 * SECOND), Some(1), "two has expired");
         assert_eq!(backend.latency_elsewhere(3 * SECOND), Some((30, 2000.0)));
@@ -283,13 +270,13 @@ mod tests {
     fn burst_of_another_node_counts_although_later_samples_find_nothing() {
         let mut book = book(&["a"]);
         let (one, two): (Arc<str>, Arc<str>) = ("one".into(), "two".into());
-        book.record(&one, &said(0, 4, 0, 0), SECOND);
-        book.record(&one, &said(0, 0, 0, 0), 2 * SECOND);
+        book.record(&one, said(0, 4, 0, 0), SECOND);
+        book.record(&one, said(0, 0, 0, 0), 2 * SECOND);
         assert_eq!(book.backends[&0].most_elsewhere(1, 2 * SECOND), Some(4));
         assert_eq!(book.backends[&0].most_elsewhere(2, 2 * SECOND), None);
-        book.record(&two, &said(0, 3, 0, 0), 2 * SECOND);
+        book.record(&two, said(0, 3, 0, 0), 2 * SECOND);
         assert_eq!(book.backends[&0].most_elsewhere(2, 2 * SECOND), Some(7));
-        book.record(&one, &said(0, 0, 0, 0), 3 * SECOND);
+        book.record(&one, said(0, 0, 0, 0), 3 * SECOND);
         assert_eq!(book.backends[&0].most_elsewhere(2, 3 * SECOND), Some(3));
         assert_eq!(book.backends[&0].most_elsewhere(2, 5 * SECOND), None);
     }
@@ -335,8 +322,8 @@ mod tests {
             capacity: Some(9),
             ..ReportedStats::default()
         };
-        figures.backends[0].claimed = Some(claimed);
-        book.record(&"one".into(), &figures, SECOND);
+        figures.claimed = Some(claimed);
+        book.record(&"one".into(), figures, SECOND);
         assert_eq!(book.backends[&0].sample(SECOND).claimed, claimed);
     }
 }

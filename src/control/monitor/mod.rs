@@ -26,7 +26,7 @@ pub use page::MonitorQuery;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use weir_balance::table::Table;
-use weir_cluster::{Moment, NodeIdentity, StatsMessage, TrafficMessage};
+use weir_cluster::{Measurement, Moment, NodeIdentity};
 use weir_state::{History, SystemTraffic};
 use weir_telemetry::stats::WorkerStats;
 
@@ -147,7 +147,7 @@ impl Monitor {
         telling.adopt(measuring, &changed);
         let figures = measuring.measure(book, &claims, now);
         book.see(&Arc::clone(me), figures, now);
-        telling.node_is(figures);
+        telling.node = Some(figures);
         *measured += 1;
         let is_kept = measured.is_multiple_of(KEEP_EVERY);
         traffic.measure(me, measuring.traffic(now), is_kept);
@@ -159,40 +159,53 @@ impl Monitor {
         self.0.health.set_remote_stats(&others, unheard);
     }
 
-    /// Returns the messages to send to the other nodes now, and passes their statistics to the
-    /// policies.
-    pub(crate) fn messages(&self) -> Vec<StatsMessage> {
+    /// Returns the measurements and heartbeats to send to the other nodes now, and passes their
+    /// statistics to the policies.
+    pub(crate) fn measurements(&self) -> Vec<Measurement> {
+        let mut all: Vec<_> = self.0.health.relayed_heartbeats().collect();
         let now = self.now();
         let mut state = self.state();
         let State {
             book,
             measuring,
             telling,
+            traffic,
             ..
         } = &mut *state;
         let micros = u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX);
         telling.feed(book, measuring, now, micros);
-        telling.messages(book, measuring)
+        all.extend(telling.measurements(book, measuring));
+        all.extend(
+            traffic
+                .take_unsent()
+                .map(|it| Measurement::Traffic(Box::new(it))),
+        );
+        all
     }
 
-    /// Handles statistics from another node.
-    pub(crate) fn record(&self, from: &NodeIdentity, figures: &StatsMessage) {
-        let now = self.now();
+    /// Handles measurements of another node. Heartbeats are passed to the health tracker.
+    pub(crate) fn record(
+        &self,
+        from: &NodeIdentity,
+        measurements: impl Iterator<Item = Measurement>,
+    ) {
+        let (node, now, mut heartbeats) = (&from.name, self.now(), Vec::new());
         let mut state = self.state();
-        let known = state.book.record(&from.name, figures, now);
-        state.telling.heard(known);
-    }
-
-    /// Returns this node's requests of the last minute, to be sent to the other nodes. Returns each
-    /// count only once, then `None` until the next one.
-    pub(crate) fn traffic_message(&self) -> Option<TrafficMessage> {
-        self.state().traffic.take_unsent()
-    }
-
-    /// Handles a report of another node about its requests.
-    pub(crate) fn record_traffic(&self, from: &NodeIdentity, report: TrafficMessage) {
-        let now = self.now();
-        self.state().traffic.record(&from.name, report, now);
+        for measurement in measurements {
+            match measurement {
+                Measurement::Node(figures) => state.book.see(node, figures, now),
+                Measurement::Traffic(report) => state.traffic.record(node, *report, now),
+                Measurement::Backend(figures) => {
+                    let is_known = state.book.record(node, figures, now);
+                    state.telling.heard.extend(is_known.then_some(figures.key));
+                }
+                Measurement::Heartbeat { json, .. } => heartbeats.push(json),
+            }
+        }
+        drop(state);
+        for json in heartbeats {
+            self.0.health.accept_relayed(&json);
+        }
     }
 
     /// Returns the requests of the whole cluster. `others` are the names of the other nodes.

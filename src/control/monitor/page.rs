@@ -43,19 +43,17 @@ impl MonitorHistory {
         second: u64,
     ) -> History {
         let since = second.saturating_sub(query.seconds.unwrap_or(PAST).into());
-        let is = |wanted: &Option<String>, name: &str| {
-            wanted.as_ref().is_none_or(|wanted| **wanted == *name)
-        };
         let nodes = self
             .nodes
             .iter()
-            .filter(|(name, _)| is(&query.node, name))
+            .filter(|(name, _)| is_wanted(query.node.as_deref(), name))
             .map(|(name, node)| node_part(name, node, *name == *me, now, since));
         let mut backends: Vec<&BackendStatistics> = self
             .backends
             .values()
             .filter(|backend| {
-                is(&query.group, &backend.place.group) && is(&query.backend, &backend.place.id)
+                is_wanted(query.group.as_deref(), &backend.place.group)
+                    && is_wanted(query.backend.as_deref(), &backend.place.id)
             })
             .collect();
         backends.sort_by_key(|backend| (&backend.place.group, &backend.place.id));
@@ -107,11 +105,14 @@ fn samples<T: Copy, S>(series: &Series<T>, since: u64, shown: impl Fn(T) -> S) -
     Samples { at, samples }
 }
 
+fn is_wanted(wanted: Option<&str>, name: &str) -> bool {
+    wanted.is_none_or(|wanted| wanted == name)
+}
+
 fn node_sample(figures: NodeStats) -> NodeSample {
-    let share = |permille: u16| f64::from(permille) / 1000.0;
     NodeSample {
-        cpu: figures.cpu_permille.map(share),
-        memory: figures.memory_permille.map(share),
+        cpu: figures.cpu_permille.map(|it| f64::from(it) / 1000.0),
+        memory: figures.memory_permille.map(|it| f64::from(it) / 1000.0),
         connections: figures.connections,
         capacity: figures.capacity,
         in_flight: figures.in_flight,
@@ -121,15 +122,17 @@ fn node_sample(figures: NodeStats) -> NodeSample {
 }
 
 fn backend_sample(sample: MonitorSample) -> BackendSample {
-    let share = |percent: u8| f64::from(percent) / 100.0;
     BackendSample {
         in_flight: sample.in_flight,
         answers_per_second: sample.answers,
         latency_ms: milliseconds(sample.latency_micros),
         active: sample.claimed.active,
         capacity: sample.claimed.capacity,
-        cpu: sample.claimed.cpu_percent.map(share),
-        memory: sample.claimed.memory_percent.map(share),
+        cpu: sample.claimed.cpu_percent.map(|it| f64::from(it) / 100.0),
+        memory: sample
+            .claimed
+            .memory_percent
+            .map(|it| f64::from(it) / 100.0),
         memory_mib: sample.claimed.memory_mib,
     }
 }

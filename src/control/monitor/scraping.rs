@@ -16,8 +16,8 @@ use weir_base::id::BackendSlot;
 use weir_base::limits::{PROBES_MAX, SCRAPE_BYTES_MAX};
 use weir_cluster::Moment;
 use weir_config::Scrape;
+use weir_health::load_report::LoadReport;
 use weir_health::metrics::{MetricNames, MetricsPage, MetricsReader, is_counter, read};
-use weir_health::report::BackendReport;
 
 use super::Monitor;
 use crate::health::fetch::{FetchError, fetch};
@@ -118,7 +118,7 @@ impl ScrapePlan {
     }
 
     /// Evaluates a page; returns `None` if the slot has another target by now.
-    fn take(&mut self, due: &DueScrape, page: MetricsPage, now: Moment) -> Option<BackendReport> {
+    fn take(&mut self, due: &DueScrape, page: MetricsPage, now: Moment) -> Option<LoadReport> {
         let target = self.targets.get_mut(&due.slot)?;
         if target.address != due.address || *target.scrape != *due.scrape {
             return None;
@@ -130,7 +130,7 @@ impl ScrapePlan {
 
 /// Returns the values of a page. It may have megabytes, so it is parsed on another thread.
 async fn parse(text: String, scrape: Arc<Scrape>) -> Option<MetricsPage> {
-    let parse = move || {
+    let parsing = tokio::task::spawn_blocking(move || {
         let names = MetricNames {
             active: scrape.active.as_deref(),
             capacity: scrape.capacity.as_deref(),
@@ -139,8 +139,8 @@ async fn parse(text: String, scrape: Arc<Scrape>) -> Option<MetricsPage> {
             latency: scrape.latency.as_deref(),
         };
         read(&text, &names)
-    };
-    tokio::task::spawn_blocking(parse).await.ok()
+    });
+    parsing.await.ok()
 }
 
 /// Reads metrics until the runtime stops.

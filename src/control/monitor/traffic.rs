@@ -58,7 +58,6 @@ impl TrafficTotals {
 
     /// Returns what has been served since `before`.
     fn since(&self, before: &TrafficTotals) -> TrafficMessage {
-        let cut = |number| u32::try_from(number).unwrap_or(u32::MAX);
         let millis = self.at.saturating_sub(before.at).as_millis();
         TrafficMessage {
             millis: u32::try_from(millis).unwrap_or(u32::MAX),
@@ -69,6 +68,10 @@ impl TrafficTotals {
             to_client: grown(&self.to_client, &before.to_client),
         }
     }
+}
+
+fn cut(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 fn add(to: &LatencyHistogram, more: &LatencyHistogram) {
@@ -140,9 +143,6 @@ impl ClusterTraffic {
             failures += u64::from(report.failures);
             rate += f64::from(report.requests) * 1e3 / f64::from(report.millis.max(1));
         }
-        let all = |durations: fn(&TrafficMessage) -> &Durations| {
-            percentiles(current.values().map(|report| durations(report)))
-        };
         let millis = current.values().map(|report| report.millis).max();
         let missing = others.iter().filter(|node| !current.contains_key(node));
         let added_by_node = current.iter().map(|(node, report)| AddedLatency {
@@ -158,9 +158,9 @@ impl ClusterTraffic {
             availability: (requests.saturating_sub(failures) * 100_000)
                 .checked_div(requests)
                 .map(|share| share as f64 / 1e5),
-            latency_ms: all(|report| &report.latency),
-            added_to_requests_ms: all(|report| &report.to_backend),
-            added_to_responses_ms: all(|report| &report.to_client),
+            latency_ms: percentiles(current.values().map(|it| &it.latency)),
+            added_to_requests_ms: percentiles(current.values().map(|it| &it.to_backend)),
+            added_to_responses_ms: percentiles(current.values().map(|it| &it.to_client)),
             added_by_node: added_by_node.collect(),
         }
     }
@@ -177,12 +177,11 @@ fn percentiles<'d>(all: impl Iterator<Item = &'d Durations>) -> Option<TrafficPe
         merged.record_many(micros, count);
     }
     let of = quantiles([&merged].into_iter());
-    let millis = |micros: u64| micros as f64 / 1e3;
     (of.count > 0).then(|| TrafficPercentiles {
-        mean: millis(merged.sum_micros() / of.count),
-        p50: millis(of.p50),
-        p95: millis(of.p95),
-        p99: millis(of.p99),
+        mean: (merged.sum_micros() / of.count) as f64 / 1e3,
+        p50: of.p50 as f64 / 1e3,
+        p95: of.p95 as f64 / 1e3,
+        p99: of.p99 as f64 / 1e3,
     })
 }
 

@@ -14,7 +14,7 @@ fn report(incarnation: u64, sequence: u64) -> HeartbeatReport {
     HeartbeatReport {
         incarnation,
         sequence,
-        load: BackendReport {
+        load: LoadReport {
             active: Some(3.0),
             capacity: Some(100.0),
             latency_ms: Some(1.5),
@@ -55,7 +55,7 @@ fn reports_are_believed_in_their_order_only() {
 
 #[test]
 fn what_cannot_be_true_is_refused_and_no_sign_of_life() {
-    type Change = fn(&mut BackendReport);
+    type Change = fn(&mut LoadReport);
     let changes: [Change; 8] = [
         |load| load.active = Some(f64::NAN),
         |load| load.active = Some(-1.0),
@@ -240,7 +240,7 @@ proptest! {
         let report = HeartbeatReport {
             incarnation,
             sequence,
-            load: BackendReport {
+            load: LoadReport {
                 active: Some(active),
                 capacity: Some(capacity),
                 latency_ms: Some(latency),

@@ -46,7 +46,7 @@ pub(super) async fn run(shared: Weak<Shared>) {
             read = shared.refresh().await;
         }
         // Writing the local copy is retried soon: an export may have the file open for a moment.
-        let (_, is_kept) = shared.keep().await;
+        let (_, is_kept) = super::kept::keep(&shared).await;
         let pause = match read {
             Err(ReadError::Untrusted(_)) => rejected,
             Ok(()) if is_kept => VERIFY_EVERY,

@@ -30,61 +30,59 @@ pub(super) struct Kept {
     pub(super) logged: Option<Instant>,
 }
 
-impl Shared {
-    /// Writes the newest state to the local copy, unless it is there already. Returns the state,
-    /// and whether the copy has it.
-    ///
-    /// A state is announced only after this attempt. Otherwise a node could serve a revision, be
-    /// killed, start again while etcd is unavailable, and then serve an older state than its
-    /// clients have seen. A failure to write delays the announcement only briefly, is logged, and
-    /// is retried.
-    pub(super) async fn keep(&self) -> (Arc<Content>, bool) {
-        let mut kept = self.kept.lock().await;
-        let (store, content) = {
-            let seen = self.lock();
-            (seen.store, Arc::clone(&seen.content))
+/// Writes the newest state to the local copy, unless it is there already. Returns the state,
+/// and whether the copy has it.
+///
+/// A state is announced only after this attempt. Otherwise a node could serve a revision, be
+/// killed, start again while etcd is unavailable, and then serve an older state than its
+/// clients have seen. A failure to write delays the announcement only briefly, is logged, and
+/// is retried.
+pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
+    let mut kept = shared.kept.lock().await;
+    let (store, content) = {
+        let seen = shared.lock();
+        (seen.store, Arc::clone(&seen.content))
+    };
+    let verified = shared.stats.verified_unix_millis.read();
+    let since = Duration::from_millis(verified.saturating_sub(kept.verified_unix_millis));
+    let served = shared.served.load_full();
+    let revision_served = served.as_ref().map(|served| served.revision);
+    let is_kept = (content.revision, revision_served) == (kept.content.revision, kept.served)
+        && since < KEEP_VERIFIED_EVERY;
+    if is_kept || store == 0 {
+        return (content, true);
+    }
+    let (path, copied) = (shared.settings.path.clone(), Arc::clone(&content));
+    let written = Arc::clone(&kept.content);
+    let writing = tokio::task::spawn_blocking(move || {
+        let origin = CopyOrigin {
+            store,
+            verified_unix_millis: verified,
         };
-        let verified = self.stats.verified_unix_millis.read();
-        let since = Duration::from_millis(verified.saturating_sub(kept.verified_unix_millis));
-        let served = self.served.load_full();
-        let revision_served = served.as_ref().map(|served| served.revision);
-        let is_kept = (content.revision, revision_served) == (kept.content.revision, kept.served)
-            && since < KEEP_VERIFIED_EVERY;
-        if is_kept || store == 0 {
+        copy::write(&path, origin, &copied, served.as_deref(), Some(&written))
+    });
+    let error = match tokio::time::timeout(KEEP_WITHIN, writing).await {
+        Ok(Ok(Ok(()))) => {
+            *kept = Kept {
+                content: Arc::clone(&content),
+                served: revision_served,
+                verified_unix_millis: verified,
+                logged: kept.logged,
+            };
+            shared.faults.copy.store(None);
             return (content, true);
         }
-        let (path, copied) = (self.settings.path.clone(), Arc::clone(&content));
-        let written = Arc::clone(&kept.content);
-        let writing = tokio::task::spawn_blocking(move || {
-            let origin = CopyOrigin {
-                store,
-                verified_unix_millis: verified,
-            };
-            copy::write(&path, origin, &copied, served.as_deref(), Some(&written))
-        });
-        let error = match tokio::time::timeout(KEEP_WITHIN, writing).await {
-            Ok(Ok(Ok(()))) => {
-                *kept = Kept {
-                    content: Arc::clone(&content),
-                    served: revision_served,
-                    verified_unix_millis: verified,
-                    logged: kept.logged,
-                };
-                self.faults.copy.store(None);
-                return (content, true);
-            }
-            Ok(Ok(Err(error))) => error.to_string(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("timed out after {KEEP_WITHIN:?}"),
-        };
-        self.stats.copy_failures.inc();
-        let path = self.settings.path.display();
-        if kept.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            kept.logged = Some(Instant::now());
-            tracing::error!(%path, error, "cannot write this node's copy of the store");
-        }
-        let fault = format!("{path}: {error}");
-        self.faults.copy.store(Some(Arc::new(fault)));
-        (content, false)
+        Ok(Ok(Err(error))) => error.to_string(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("timed out after {KEEP_WITHIN:?}"),
+    };
+    shared.stats.copy_failures.inc();
+    let path = shared.settings.path.display();
+    if kept.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+        kept.logged = Some(Instant::now());
+        tracing::error!(%path, error, "cannot write this node's copy of the store");
     }
+    let fault = format!("{path}: {error}");
+    shared.faults.copy.store(Some(Arc::new(fault)));
+    (content, false)
 }

@@ -351,7 +351,7 @@ impl Shared {
 
     /// Publishes the known state, and the reachability of the store if that has changed.
     async fn tell(&self, sight: Option<Reachability>) {
-        let (content, _) = self.keep().await;
+        let (content, _) = kept::keep(self).await;
         let store = self.lock().store;
         self.feed.send_if_modified(|feed| {
             let newer = feed.content.revision < content.revision;

@@ -323,7 +323,7 @@ async fn store_restored_from_an_old_backup_is_followed_by_no_node_until_an_opera
     let one = store(&server, "one").await;
     commit(&one, vec![write("key", "1")]).await;
     let old = store(&server, "old").await;
-    old.shared.keep().await;
+    kept::keep(&old.shared).await;
     drop(old);
     server.back_up(false);
     store(&server, "ready").await;

@@ -233,7 +233,12 @@ fn next_answer_of_an_agent_replaces_a_forged_one() {
         let forged = Finding::Said(Arc::new(AgentTopics::of([(count, "maint")])));
         let page = FindingsMessage::Page {
             from: 0,
-            to: world.nodes[1].as_ref().unwrap().observers.version(),
+            to: world.nodes[1]
+                .as_ref()
+                .unwrap()
+                .observers
+                .findings
+                .version(),
             entries: vec![(key(0), Some(forged))],
         };
         world.send(1, 0, Packet::Words(page.bytes()));

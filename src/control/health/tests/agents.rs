@@ -13,11 +13,11 @@ impl World {
     }
 
     fn member(&self, at: usize) -> &TrackedBackend {
-        &self.tracker.members[&self.group().backends[at].slot]
+        &self.tracker.table.backends[&self.group().backends[at].slot]
     }
 
     fn agent_keys(&self) -> Vec<u64> {
-        let seat = |at| self.member(at).agent.as_ref().unwrap().seat;
+        let seat = |at| self.member(at).agent.as_ref().unwrap().assignment;
         (0..3).map(|at| seat(at).unwrap().key).collect()
     }
 
@@ -130,9 +130,11 @@ fn reply_to_an_older_poll_is_ignored() {
     observing.hear_in_test(&others, &pages);
     world.tracker.turn(world.now);
     assert_eq!(world.statuses(), [HealthStatus::Drain; 3]);
-    let whom = (due.address, due.asked.port());
+    let (address, port) = (due.address, due.asked.port());
     let late = Ok(b"ready\n".to_vec());
-    world.tracker.answered(due.slot, whom, late, world.now);
+    world
+        .tracker
+        .answered(due.slot, address, port, late, world.now);
     assert_eq!(world.statuses(), [HealthStatus::Drain; 3]);
     // The reply to the next poll is newer, so it counts.
     world.pass(SECOND, |_| true);
@@ -163,7 +165,7 @@ fn agent_state_survives_a_takeover() {
             (member.agent_percent(), member.agent_capacity()),
             (30, Some(7))
         );
-        assert_eq!(member.opinions.agent, Opinion::Down("disk".into()));
+        assert_eq!(member.opinions().agent, Opinion::Down("disk".into()));
         // An agent at another port is a different agent.
         let mut other = begin();
         other.publish(&format!("{THREE}{}", AGENT.replace("9777", "9778")));

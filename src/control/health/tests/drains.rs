@@ -86,12 +86,11 @@ fn an_agent_that_drains_its_backend_lets_go_in_time_too() {
     let says = |world: &mut World, line: &str| {
         let backend = &world.group().backends[0];
         let (slot, address) = (backend.slot, backend.address.clone());
-        let asking = |member: &mut TrackedBackend| member.agent.as_mut().unwrap().asking = true;
-        world.tracker.members.get_mut(&slot).map(asking);
+        let asking =
+            |member: &mut TrackedBackend| member.agent.as_mut().unwrap().is_in_flight = true;
+        world.tracker.table.backends.get_mut(&slot).map(asking);
         let answer = Ok(line.as_bytes().to_vec());
-        world
-            .tracker
-            .answered(slot, (address, 9), answer, world.now);
+        world.tracker.answered(slot, address, 9, answer, world.now);
     };
     says(&mut world, "drain\n");
     world.pass(at(59), |_| true);
@@ -109,7 +108,7 @@ fn drain_for_this_node_has_an_end_after_a_takeover() {
     let mut old = World::new(&group);
     let now = old.now;
     old.tracker
-        .set_node_state(("app", "a"), OperatorState::Drain, now);
+        .set_node_state("app", "a", OperatorState::Drain, now);
     let known = old.tracker.known();
     let mut new = World::new(&group);
     new.tracker.restore(&known, new.now);

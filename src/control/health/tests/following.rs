@@ -13,9 +13,9 @@ fn state_of(world: &World) -> (Vec<String>, Moment) {
         group.backends.iter().map(move |it| (group, it, panicking))
     });
     let states = backends.map(|(group, backend, panicking)| {
-        let member = &world.tracker.members[&backend.slot];
+        let member = &world.tracker.table.backends[&backend.slot];
         let (word, status) = (backend.standing.get(), member.shown_status());
-        let due = member.probe.as_ref().map(|probe| probe.due());
+        let due = member.check.as_ref().map(|check| check.probe.due());
         let (group, id) = (&group.name, &backend.id);
         format!("{group}/{id} {word:?} {status:?} {due:?} panic: {panicking}")
     });
@@ -48,7 +48,7 @@ fn simulated_changes_have_the_same_effect_if_only_changed_groups_are_looked_into
             assert_eq!(state_of(&worlds[0]), state_of(&worlds[1]), "{text}");
             let table = worlds[1].table.as_ref().unwrap();
             let backends: usize = table.whole_groups().map(|group| group.backends.len()).sum();
-            assert_eq!(worlds[1].tracker.members.len(), backends);
+            assert_eq!(worlds[1].tracker.table.backends.len(), backends);
         }
     });
 }

@@ -27,12 +27,20 @@ impl World {
 
     fn keys(&self) -> Vec<u64> {
         let backends = self.group().backends.iter();
-        let seat = |slot| self.tracker.members[&slot].seat.unwrap().key;
+        let seat = |slot| {
+            self.tracker.table.backends[&slot]
+                .check
+                .as_ref()
+                .unwrap()
+                .assignment
+                .unwrap()
+                .key
+        };
         backends.map(|backend| seat(backend.slot)).collect()
     }
 
     fn page(&self, at: usize) -> serde_json::Value {
-        let member = &self.tracker.members[&self.group().backends[at].slot];
+        let member = &self.tracker.table.backends[&self.group().backends[at].slot];
         serde_json::to_value(pages::observers(&self.tracker, member)).unwrap()
     }
 }
@@ -63,7 +71,7 @@ fn single_node_checks_all_backends_itself() {
     world.pass(3 * SECOND, |address| !is_second(address));
     assert_eq!(world.status(0), HealthStatus::Up);
     assert_eq!(world.status(1), HealthStatus::Down);
-    let reason = world.tracker.members[&world.group().backends[1].slot]
+    let reason = world.tracker.table.backends[&world.group().backends[1].slot]
         .record
         .judgement();
     assert_eq!(reason.reason, "connection refused");
@@ -113,7 +121,7 @@ fn majority_of_checking_nodes_decides_and_dissent_is_flagged() {
     observing.hear_in_test(&others, &[FindingsMessage::Pull { since: 9 }, more]);
     world.pass(SECOND, |_| true);
     assert_eq!(world.status(0), HealthStatus::Down);
-    let judged = world.tracker.members[&world.group().backends[0].slot]
+    let judged = world.tracker.table.backends[&world.group().backends[0].slot]
         .record
         .judgement();
     assert_eq!(judged.reason, "refused (2 of 3 observers)");
@@ -166,8 +174,8 @@ fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
     let (mut world, observing) = World::sharing_of(3, &group);
     let slots: Vec<_> = world.group().backends.iter().map(|it| it.slot).collect();
     let keys = slots.iter().map(|slot| {
-        let member = &world.tracker.members[slot];
-        member.ejection_seat.unwrap().key
+        let member = &world.tracker.table.backends[slot];
+        member.passive.shared.assignment.unwrap().key
     });
     let keys: Vec<u64> = keys.collect();
     let failed = Finding::Down("consecutive_5xx".into());
@@ -178,11 +186,14 @@ fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
     world.pass(SECOND / 2, |_| true);
     assert_eq!(world.status(0), HealthStatus::Up);
     let disputed = |world: &World| {
-        let member = &world.tracker.members[&slots[0]];
-        member.shared_ejection.disputed().map(str::to_owned)
+        let member = &world.tracker.table.backends[&slots[0]];
+        member.passive.shared.disputed().map(str::to_owned)
     };
     assert!(world.is_ejected(1) && !world.is_ejected(2));
-    let why = &world.tracker.members[&slots[1]].record.judgement().reason;
+    let why = &world.tracker.table.backends[&slots[1]]
+        .record
+        .judgement()
+        .reason;
     assert_eq!(why, "consecutive_5xx on a");
     assert_eq!(
         observing.own(keys[1]),

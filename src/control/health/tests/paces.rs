@@ -47,7 +47,12 @@ fn a_failed_connect_of_traffic_is_looked_into_at_once() {
     checks(&mut world, 220 * SECOND, MILLI);
     let due = |world: &World| {
         let slot = world.group().backends[1].slot;
-        world.tracker.members[&slot].probe.as_ref().unwrap().due()
+        world.tracker.table.backends[&slot]
+            .check
+            .as_ref()
+            .unwrap()
+            .probe
+            .due()
     };
     while due(&world) < world.now + 5 * SECOND {
         checks(&mut world, SECOND, MILLI);

@@ -18,8 +18,10 @@ impl World {
         finding: &Finding,
         is_impaired: bool,
     ) {
-        let members = self.tracker.members.values();
-        let keys: Vec<u64> = members.map(|member| member.seat.unwrap().key).collect();
+        let members = self.tracker.table.backends.values();
+        let keys: Vec<u64> = members
+            .map(|member| member.check.as_ref().unwrap().assignment.unwrap().key)
+            .collect();
         let names: Vec<_> = (0..count).map(|at| node(&format!("n{at}"))).collect();
         let mut report = says(&keys, finding);
         if let FindingsMessage::Page { entries, .. } = &mut report

@@ -138,7 +138,7 @@ impl Model {
             };
             document = document.apply(&[op]).unwrap();
         }
-        let said = |group: &Group, backend: &Backend| said(&document, group, backend);
+        let said = |group: &Group, backend: &Backend| configured(&document, group, backend);
         let world = &mut self.world;
         world.epoch += 1;
         let planned = plan(
@@ -176,7 +176,7 @@ impl Model {
             Step::Passed => {
                 let now = self.world.now;
                 let source = HealthSource::Verdict;
-                self.world.tracker.readmit(("app", "b9002"), source, now);
+                self.world.tracker.readmit("app", "b9002", source, now);
             }
             Step::Suspended(cause) => {
                 // Ejects the backend as a worker does: within the maximum ejection percentage, and
@@ -210,11 +210,13 @@ impl Model {
         // Begin a poll, because a reply without one is ignored. If a poll is in flight already, the
         // reply ends that.
         let place = CheckPlace::default();
-        world.tracker.begin_question(slot, place);
+        world
+            .tracker
+            .begin(CheckTarget::Agent(slot), place, world.now);
         let answer = Ok(line.as_bytes().to_vec());
         world
             .tracker
-            .answered(slot, (address, 9777), answer, world.now);
+            .answered(slot, address, 9777, answer, world.now);
     }
 
     fn beat(&mut self, healthy: bool) {
@@ -278,14 +280,14 @@ impl Model {
             BackendState::Ready
         };
         prop_assert_eq!(word.state(), wished);
-        let member = &self.world.tracker.members[&self.world.group().backends[MEMBER].slot];
+        let member = &self.world.tracker.table.backends[&self.world.group().backends[MEMBER].slot];
         let up = word.is_up() && wished == BackendState::Ready;
         prop_assert_eq!(
-            member.is_up(),
+            member.status() == HealthStatus::Up,
             up && !self.failed,
             "pages and workers agree"
         );
-        prop_assert_eq!(word.is_ejected(), member.rotation.is_out());
+        prop_assert_eq!(word.is_ejected(), !member.passive.circuit.is_closed());
         Ok(())
     }
 

@@ -90,9 +90,11 @@ fn agent_is_polled_at_its_own_port() {
         let second = asked.iter().find(|due| due.address.port() == 9002);
         assert_eq!(second.unwrap().asked.port(), expected, "{said}");
         for due in &asked {
-            let whom = (due.address.clone(), due.asked.port());
+            let (address, port) = (due.address.clone(), due.asked.port());
             let answer = Ok(b"up\n".to_vec());
-            world.tracker.answered(due.slot, whom, answer, world.now);
+            world
+                .tracker
+                .answered(due.slot, address, port, answer, world.now);
         }
     }
 }
@@ -126,14 +128,14 @@ fn panic_mode_is_off_unless_configured_and_is_for_backends_ejected_for_responses
 fn panic_mode_is_logged_with_its_reason() {
     let half = "[group.outlier]\npanic_threshold = 50\n";
     let mut world = World::new(&format!("{THREE}{half}"));
-    let rules = world.tracker.groups.values_mut().next().unwrap();
+    let rules = world.tracker.table.groups.values_mut().next().unwrap();
     let mut message = |healthy, ejected| {
         let counts = HealthCounts {
             total: 3,
             healthy,
             ejected,
         };
-        rules.panic(counts);
+        rules.judge_panic(counts);
         rules.panic_message(counts)
     };
     let all = "group app: only 1 of 3 backends healthy, sending to all (panic_threshold = 50)";
@@ -169,7 +171,7 @@ fn checks_of_new_backends_have_their_settings() {
     // As the thread that runs the checks does.
     let wait = || loop {
         let tracker = health.tracker();
-        if tracker.table.is_some() {
+        if tracker.table.routing.is_some() {
             return health.checks().len();
         }
         drop(tracker);
@@ -188,7 +190,7 @@ fn state_for_this_node_applies_to_a_new_address_of_the_backend() {
     let at = |port: u16| format!("[[group.backend]]\nid = \"a\"\naddress = \"127.0.0.1:{port}\"\n");
     let mut world = World::new(&at(1));
     let set = |world: &mut World, state| {
-        let known = world.tracker.set_node_state(("app", "a"), state, world.now);
+        let known = world.tracker.set_node_state("app", "a", state, world.now);
         assert_eq!(known, Some(OperatorState::Ready));
     };
     set(&mut world, OperatorState::Maint);

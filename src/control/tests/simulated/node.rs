@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::epoch::Epoch;
+use weir_cluster::facts::Topic;
 use weir_cluster::quota::{Limit, LimitedSlots, OtherNodes, Quotas};
-use weir_cluster::shared_checks::{Finding, PresentNode, SharedChecks, Subject};
+use weir_cluster::shared_checks::{Finding, SharedChecks, Subject};
 use weir_cluster::{
-    ClusterKeys, Membership, Moment, NodeIdentity, NodePhase, NodeSettings, NodeState,
+    ClusterKeys, Membership, Moment, NodeIdentity, NodePhase, NodeSettings, NodeState, PeerMessage,
 };
 use weir_document::Section;
 use weir_fixtures::simulated::SeededRng;
@@ -272,19 +273,7 @@ impl Node {
 
     /// Checks the backends assigned to this node, and publishes its findings.
     pub(super) fn observe(&mut self, up: &[bool], now: Moment) {
-        let there = self.circle.peers();
-        let there = there.filter(|peer| peer.standing.is_there());
-        let there: Vec<PresentNode<'_>> = there
-            .map(|peer| {
-                let state = peer.state.as_ref();
-                PresentNode {
-                    member: &peer.member,
-                    heard: peer.heard,
-                    serves: state.is_some_and(|state| state.phase == NodePhase::Serving),
-                    version: state.map_or(0, |state| state.findings),
-                }
-            })
-            .collect();
+        let there = self.circle.present(Topic::Findings);
         let serves = self.circle.state().phase == NodePhase::Serving;
         self.observers.look_around(&there, serves, now);
         for (key, up) in (0..).zip(up) {
@@ -306,10 +295,7 @@ impl Node {
             }
         }
         self.observers.step(now);
-        while let Some((to, words)) = self.observers.poll_output() {
-            self.circle.say_findings(to.as_deref(), &words);
-        }
-        self.circle.found(self.observers.version());
+        self.circle.say_facts(&mut self.observers.findings);
         self.observers.check();
     }
 
@@ -330,12 +316,15 @@ impl Node {
         // Stale and repeated datagrams are rejected, as they must be.
         let _ = self.circle.handle(datagram, now);
         self.circle.check();
-        while let Some((from, words)) = self.circle.poll_findings() {
-            self.observers.handle(&from, words, now);
-        }
-        while let Some((from, words)) = self.circle.poll_quota_messages() {
-            self.quotas.handle(&from, words, now, &mut self.backend);
-            self.quotas.step(now, &mut self.backend);
+        while let Some((from, message)) = self.circle.poll_message() {
+            match message {
+                PeerMessage::Findings(message) => self.observers.handle(&from, message, now),
+                PeerMessage::Quota(message) => {
+                    self.quotas.handle(&from, message, now, &mut self.backend);
+                    self.quotas.step(now, &mut self.backend);
+                }
+                _ => {}
+            }
         }
         while let Some((to, bytes)) = self.quotas.poll_output() {
             self.circle.say_slots(&to, &bytes);

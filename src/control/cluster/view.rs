@@ -1,9 +1,10 @@
-//! Summaries of the other nodes for metrics.
+//! What this node knows about the others, for pages, warnings and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_cluster::{Moment, Peer, PeerStatus};
+use weir_config::ClusterAddresses;
 use weir_runtime::clock::unix_time;
 use weir_store::Registered;
 use weir_telemetry::exposition::ClusterFacts;
@@ -18,6 +19,12 @@ pub const UNHEARD: &str = "unheard";
 const CLOCKS_DIFFER_BY: i64 = 5;
 
 impl ClusterView {
+    /// Returns the other nodes that are registered in the shared store.
+    pub(crate) fn registered(&self) -> &[Registered] {
+        let registered = self.registered.as_ref();
+        registered.map_or(&[], |registered| &registered.nodes)
+    }
+
     /// Returns the other nodes that are present.
     pub(crate) fn there(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().filter(|peer| peer.standing.is_there())
@@ -76,6 +83,23 @@ impl ClusterView {
 }
 
 impl ClusterHandle {
+    /// Returns the addresses by which the nodes know each other.
+    pub(crate) fn addresses(&self) -> ClusterAddresses {
+        let roll = self.roll.borrow();
+        let others = roll.peers.iter().map(|peer| peer.member.address);
+        ClusterAddresses {
+            own: Some(roll.me.address.ip().to_canonical()),
+            others: others.map(|address| address.ip().to_canonical()).collect(),
+        }
+    }
+
+    /// Returns the age of a moment in milliseconds.
+    #[must_use]
+    pub fn age_millis(&self, moment: Moment) -> u64 {
+        let age = self.origin.elapsed().saturating_sub(moment);
+        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Returns the nodes whose clocks differ from that of this node, and by how many seconds they
     /// are ahead.
     pub fn other_clocks(&self) -> Vec<(Arc<str>, i64)> {

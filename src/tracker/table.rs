@@ -1,0 +1,227 @@
+//! All backends and groups of the current routing table, and the one way to change a backend.
+//!
+//! `TrackedTable::update` notes what follows from each change: the checks to queue, the groups to
+//! judge again, and the backends that need a tick. So no caller can forget one of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_balance::availability::Return;
+use weir_balance::table::{Group, Table};
+use weir_base::address::Address;
+use weir_base::id::{BackendSlot, GroupSlot};
+use weir_health::Moment;
+use weir_health::panic::HealthCounts;
+use weir_telemetry::stats::ControlStats;
+
+use crate::backend::{DeclaredState, StepContext, TrackedBackend};
+use crate::check_queue::{CheckQueue, NextChecks};
+use crate::group::TrackedGroup;
+use crate::heartbeats::HeartbeatReception;
+use crate::outlier_inputs::EjectionReason;
+use crate::unix_millis;
+
+#[derive(Default)]
+pub struct TrackedTable {
+    pub stats: Arc<ControlStats>,
+    /// Start of the tracker's clock, since 1970.
+    pub origin: Duration,
+    pub routing: Option<Arc<Table>>,
+    pub backends: BTreeMap<BackendSlot, TrackedBackend>,
+    pub groups: BTreeMap<GroupSlot, TrackedGroup>,
+    /// The id, the group and the slot of each backend. All addresses of one name have the same id.
+    names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
+    /// Indexes of the groups that have backends in maintenance.
+    pub(crate) in_maintenance: BTreeSet<usize>,
+    /// Backends whose state may change without any event, just because time passes.
+    pub(crate) changing: BTreeSet<BackendSlot>,
+    /// Groups in which a backend has changed since they were last judged.
+    pub(crate) unjudged: BTreeSet<GroupSlot>,
+    pub(crate) queue: CheckQueue,
+    pub(crate) reception: HeartbeatReception,
+    /// Time of the last tick.
+    pub(crate) ticked: Moment,
+}
+
+impl TrackedTable {
+    pub(crate) fn new(stats: Arc<ControlStats>, origin: Duration) -> TrackedTable {
+        TrackedTable {
+            stats,
+            origin,
+            ..TrackedTable::default()
+        }
+    }
+
+    /// Changes a backend, if there is one in the slot.
+    pub(crate) fn update<R>(
+        &mut self,
+        slot: BackendSlot,
+        now: Moment,
+        change: impl FnOnce(&mut TrackedBackend, StepContext<'_>) -> R,
+    ) -> Option<R> {
+        let backend = self.backends.get_mut(&slot)?;
+        let group = self.groups.get(&backend.entry.group)?;
+        let context = StepContext {
+            now,
+            unix: self.origin + now,
+            ignores_silence: self.reception.is_ignored(now),
+            stats: &self.stats.health,
+            group,
+        };
+        let (before, checks) = (
+            (backend.health_counts(), backend.returns_at()),
+            backend.next_checks(),
+        );
+        let result = change(backend, context);
+        if before != (backend.health_counts(), backend.returns_at()) {
+            self.unjudged.insert(backend.entry.group);
+        }
+        self.queue
+            .reschedule(backend.entry.group, checks, backend.next_checks());
+        if backend.changes_with_time(group) {
+            self.changing.insert(slot);
+        } else {
+            self.changing.remove(&slot);
+        }
+        Some(result)
+    }
+
+    /// Changes all addresses of a backend, and judges their group.
+    pub(crate) fn update_named(
+        &mut self,
+        group: &str,
+        id: &str,
+        now: Moment,
+        change: impl Fn(&mut TrackedBackend, StepContext<'_>),
+    ) {
+        let slots: Vec<_> = self
+            .named(Some(group), id)
+            .map(|it| it.entry.slot)
+            .collect();
+        for slot in slots {
+            self.update(slot, now, &change);
+        }
+        self.judge_groups();
+    }
+
+    /// Returns the backends with this id, in one group or in all.
+    pub(crate) fn named(
+        &self,
+        group: Option<&str>,
+        id: &str,
+    ) -> impl Iterator<Item = &TrackedBackend> {
+        let first = (
+            Arc::from(id),
+            Arc::from(group.unwrap_or_default()),
+            BackendSlot(0),
+        );
+        self.names
+            .range(first..)
+            .take_while(move |it| *it.0 == *id && group.is_none_or(|group| *it.1 == *group))
+            .filter_map(|(_, _, slot)| self.backends.get(slot))
+    }
+
+    pub(crate) fn slot_of(&self, group: &str, id: &str, address: &Address) -> Option<BackendSlot> {
+        let mut entries = self.named(Some(group), id).map(|it| &it.entry);
+        entries.find(|it| it.address == *address).map(|it| it.slot)
+    }
+
+    /// Returns what applies to a backend on this node only.
+    #[must_use]
+    pub fn local_state(&self, group: &str, id: &str) -> DeclaredState {
+        let first = self.named(Some(group), id).next();
+        first.map(|it| it.local.clone()).unwrap_or_default()
+    }
+
+    /// Returns the groups for which `select` returns a value, each with that value.
+    pub(crate) fn select_groups<T>(
+        &mut self,
+        select: impl Fn(&mut TrackedGroup) -> Option<T>,
+    ) -> Vec<(Arc<Group>, T)> {
+        self.groups
+            .values_mut()
+            .filter_map(|group| select(group).map(|value| (Arc::clone(&group.compiled), value)))
+            .collect()
+    }
+
+    /// Ejects a backend. `cause` is shown as the reason, and is the label in metrics.
+    pub(crate) fn eject(
+        &mut self,
+        slot: BackendSlot,
+        cause: &'static str,
+        kind: EjectionReason,
+        now: Moment,
+    ) {
+        self.update(slot, now, |backend, context| {
+            backend.eject(cause, cause.into(), kind, context)
+        });
+    }
+
+    /// Starts or ends panic mode in every group that has changed, and publishes when the first of
+    /// its unavailable backends returns. That takes time in a large group, so for checks it is left
+    /// to the next tick.
+    pub(crate) fn judge_groups(&mut self) {
+        for slot in std::mem::take(&mut self.unjudged) {
+            let Some(group) = self.groups.get_mut(&slot) else {
+                continue;
+            };
+            let compiled = Arc::clone(&group.compiled);
+            let (mut counts, mut first) = (HealthCounts::default(), None);
+            for backend in compiled
+                .backends
+                .iter()
+                .filter_map(|it| self.backends.get(&it.slot))
+            {
+                counts = counts.and(backend.health_counts());
+                first = backend.returns_at().into_iter().chain(first).min();
+            }
+            let returns = first.map_or(0, |at| unix_millis(self.origin + at));
+            compiled.standing.set_returns(Return::Backend, returns);
+            group.judge_panic(counts);
+            if !group.outage_begins(counts) {
+                continue;
+            }
+            for backend in &compiled.backends {
+                self.update(backend.slot, self.ticked, |backend, context| {
+                    if let Some(check) = &mut backend.check {
+                        check.probe.change_pace(&context.group.pace, context.now);
+                    }
+                });
+            }
+        }
+    }
+
+    /// Adds a backend in place of the previous one in its slot.
+    pub(crate) fn insert(&mut self, backend: TrackedBackend) {
+        let (slot, group) = (backend.entry.slot, backend.entry.group);
+        self.remove(slot);
+        self.names.insert((
+            Arc::clone(&backend.entry.id),
+            Arc::clone(&backend.entry.group_name),
+            slot,
+        ));
+        self.queue
+            .reschedule(group, NextChecks::default(), backend.next_checks());
+        if self
+            .groups
+            .get(&group)
+            .is_some_and(|it| backend.changes_with_time(it))
+        {
+            self.changing.insert(slot);
+        }
+        self.unjudged.insert(group);
+        self.backends.insert(slot, backend);
+    }
+
+    pub(crate) fn remove(&mut self, slot: BackendSlot) {
+        if let Some(backend) = self.backends.remove(&slot) {
+            let (checks, entry) = (backend.next_checks(), backend.entry);
+            self.queue
+                .reschedule(entry.group, checks, NextChecks::default());
+            self.changing.remove(&slot);
+            self.unjudged.insert(entry.group);
+            self.names.remove(&(entry.id, entry.group_name, slot));
+        }
+    }
+}
