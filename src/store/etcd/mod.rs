@@ -167,7 +167,7 @@ impl Etcd {
                 content: Arc::clone(&known),
                 served: served.as_ref().map(|served| served.revision),
                 verified_unix_millis: origin.verified_unix_millis,
-                logged: None,
+                ..Kept::default()
             };
             // A copy that an older version of weir has written does not contain this time.
             if origin.verified_unix_millis > 0 {
@@ -363,7 +363,7 @@ impl Shared {
 
     /// Publishes the known state, and the reachability of the store if that has changed.
     async fn tell(&self, sight: Option<Reachability>) {
-        let (content, _) = self.keep().await;
+        let (content, _) = kept::keep(self).await;
         let store = self.lock().store;
         self.feed.send_if_modified(|feed| {
             let newer = feed.content.revision < content.revision;
