@@ -110,7 +110,9 @@ pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response
         | ChangeError::NoBackend(_)
         | ChangeError::NoHandover(_)
         | ChangeError::NoMapEntry(..) => StatusCode::NOT_FOUND,
-        ChangeError::Conflict(_) | ChangeError::Machine(_) => StatusCode::CONFLICT,
+        ChangeError::Conflict(_) | ChangeError::Machine(_) | ChangeError::Trial(_) => {
+            StatusCode::CONFLICT
+        }
         ChangeError::Exists(_) | ChangeError::NotAt(_) => StatusCode::PRECONDITION_FAILED,
         ChangeError::Busy
         | ChangeError::Ending

@@ -44,3 +44,4 @@ pub mod table;
 pub mod table_changes;
 #[cfg(test)]
 mod tests;
+pub mod trial;

@@ -28,6 +28,7 @@ pub use weir_config::{OnDown, Reuse};
 use weir_hashing::hash_key;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};
 use weir_tls::{Challenges, ClientTls, ServerTls, VerifiedName};
+use weir_trial::LiveTrial;
 
 use crate::access::{AccessRules, ClientConnections, Denial};
 use crate::availability::{Availability, AvailabilityBits, BackendAvailability, GroupStanding};
@@ -49,6 +50,7 @@ use crate::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 use crate::site::{Route, RouteAccount, RoutePosition, Site};
 use crate::source_addresses::SourceAddresses;
 use crate::sticky::Sticky;
+use crate::trial::ListenerTrial;
 
 /// The routing table of one epoch; empty by default.
 #[derive(Default)]
@@ -68,6 +70,8 @@ pub struct Table {
     pub backend_slots: u32,
     /// One past the highest group slot in use.
     pub group_slots: u32,
+    /// The change that is on trial, if there is one.
+    pub trial: Option<Arc<LiveTrial>>,
 }
 
 impl Table {
@@ -134,6 +138,10 @@ pub struct Listener {
     pub access: Option<AccessRules>,
     /// True if the listener or one of its sites has access rules or authentication.
     pub has_access_rules: bool,
+    /// The sites that have a version on trial; `None` if none has.
+    pub trial: Option<ListenerTrial>,
+    /// True with access rules or a trial, so that a request tests for both at once.
+    pub looks_at_clients: bool,
     /// True if one of its sites has rules for messages.
     pub has_rules: bool,
     /// The limit on the open connections of each client.
@@ -209,12 +217,19 @@ impl Listener {
     #[must_use]
     pub fn choose<R: RequestView>(&self, request: &R) -> Option<RoutePosition> {
         let site = self.hosts.site_of(request.host())?;
+        Some(self.choose_in(site, request))
+    }
+
+    /// Returns the route of a request in the site at this position.
+    #[inline(always)]
+    #[must_use]
+    pub fn choose_in<R: RequestView>(&self, site: u32, request: &R) -> RoutePosition {
         let found = &self.sites[site as usize];
         let to_https = unlikely(self.https_redirects.as_ref())
             .filter(|redirects| redirects.apply_to(request))
             .and(found.to_https);
         let route = to_https.unwrap_or_else(|| found.choose(request));
-        Some(RoutePosition { site, route })
+        RoutePosition { site, route }
     }
 
     /// Reports whether weir itself responds to this path.

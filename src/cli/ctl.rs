@@ -11,7 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use serde_json::Value;
 
-use super::LogArgs;
+use super::{LogArgs, TrialArgs, TrialCommand};
 
 /// The exit codes of commands that send requests to a node.
 pub const CTL_EXIT_CODES: &str = "\
@@ -90,6 +90,9 @@ pub struct Ctl {
     /// Apply the change only if the node is at this epoch
     #[arg(long, global = true, value_name = "EPOCH", help_heading = "Changes")]
     pub if_epoch: Option<u64>,
+    /// The trial of the change.
+    #[command(flatten)]
+    pub trial: TrialArgs,
     /// The command.
     #[command(subcommand)]
     pub command: CtlCommand,
@@ -185,6 +188,9 @@ pub enum CtlCommand {
         /// JSON or TOML file with a list of operations (op, path and value); - is stdin
         file: PathBuf,
     },
+    /// Show or end the change that --trial has given to a share of the clients
+    #[command(subcommand)]
+    Trial(TrialCommand),
 }
 
 /// Settings to change; the others stay.

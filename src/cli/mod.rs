@@ -17,6 +17,7 @@ pub mod output;
 mod plan_explain;
 mod sim;
 pub mod stderr;
+mod trial;
 
 pub use bench::{Bench, BenchHttp, BenchKind, BenchLoad, BenchServe, BenchTcp};
 pub use check_machine::CheckMachine;
@@ -31,6 +32,7 @@ pub use import::ImportArgs;
 pub use log::{LogArgs, Since, StatusFilter};
 pub use plan_explain::{Explain, HeaderField, PlanArgs, Top, Url};
 pub use sim::Sim;
+pub use trial::{TrialArgs, TrialCommand};
 
 /// The exit codes of weir. Scripts and service managers rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

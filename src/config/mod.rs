@@ -59,6 +59,7 @@ mod template;
 mod tests;
 mod text;
 mod tls;
+mod trial;
 mod units;
 mod unreachable;
 pub mod value;
@@ -141,6 +142,7 @@ pub use tls::{
     CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerTls,
     TlsConfig, TlsVersion, default_certificate_name,
 };
+pub use trial::{TrialConfig, is_trial_name, original_name, trial_name};
 pub use units::duration_text;
 pub use value::Object;
 
@@ -215,6 +217,7 @@ section! {
         groups["group"]: ObjectList<GroupConfig>;
         warnings: Derived<Vec<Problem>>;
         index: Derived<Option<ObjectIndex>>;
+        trial: Derived<Option<Arc<TrialConfig>>>;
     }
     then check
 }

@@ -9,7 +9,9 @@ use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
-use weir_document::{Document, ObjectError, ObjectPath, Operation, OperationError, Section};
+use weir_document::{
+    Document, ObjectError, ObjectPath, Operation, OperationError, Section, TrialTerms,
+};
 use weir_planner::discovered::Discovered;
 use weir_store::Revision;
 
@@ -154,6 +156,8 @@ pub struct ChangeConditions {
     pub absent: Vec<ObjectPath>,
     /// Objects that must exist.
     pub present: Vec<ObjectPath>,
+    /// The trial that the change must pass before it holds for all clients.
+    pub trial: Option<TrialTerms>,
 }
 
 /// A change that was stored and published.
@@ -198,6 +202,8 @@ pub enum ChangeError {
     /// The workers cannot take a new table. A change that was already stored takes effect with the
     /// next table.
     Stuck(String),
+    /// A trial prevents the change, or the trial to be ended is not running.
+    Trial(String),
 }
 
 impl ChangeError {
@@ -232,7 +238,8 @@ impl ChangeError {
             | ChangeError::NoBackend(_)
             | ChangeError::NoHandover(_)
             | ChangeError::NoMapEntry(..)
-            | ChangeError::NotAt(_) => true,
+            | ChangeError::NotAt(_)
+            | ChangeError::Trial(_) => true,
             ChangeError::Busy
             | ChangeError::Conflict(_)
             | ChangeError::Ending
@@ -251,7 +258,8 @@ impl fmt::Display for ChangeError {
             ChangeError::Conflict(why)
             | ChangeError::Machine(why)
             | ChangeError::Store(why)
-            | ChangeError::Stuck(why) => f.write_str(why),
+            | ChangeError::Stuck(why)
+            | ChangeError::Trial(why) => f.write_str(why),
             ChangeError::Ending => f.write_str("the node is shutting down"),
             ChangeError::Exists(path) => write!(f, "{path} already exists"),
             ChangeError::HandingOver => f.write_str("another process is taking over; retry"),
@@ -274,6 +282,8 @@ impl From<OperationError> for ChangeError {
             OperationError::NoHandover(path) => ChangeError::NoHandover(path),
             OperationError::NoMapEntry(path, key) => ChangeError::NoMapEntry(path, key),
             OperationError::Shape(mistake) => ChangeError::Invalid(vec![mistake]),
+            OperationError::NotForTrial(mistakes) => ChangeError::Invalid(mistakes),
+            OperationError::Trial(why) => ChangeError::Trial(why),
         }
     }
 }

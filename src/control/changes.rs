@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
 use weir_document::{Document, Family, ObjectError, ObjectPath, Section, Split};
-use weir_document::{validate, validate_change};
+use weir_document::{validate, validate_change, validate_trial};
 use weir_planner::discovered::Resolved;
 use weir_runtime::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
@@ -71,6 +71,9 @@ pub(crate) struct ValidConfig {
     /// All other settings.
     pub(crate) document: Document,
     pub(crate) config: Config,
+    /// The same with the change on trial beside it. A node starts without, because it reverts a
+    /// trial that it finds.
+    pub(crate) with_trial: Option<Config>,
 }
 
 /// The origin of a change, with what it asks for.
@@ -161,6 +164,7 @@ impl Changes {
             }
             ChangeOrigin::Reload(split) => {
                 let document = self.present.document.reloaded(self.file.document(), split);
+                let document = document.beside_trial_of(&self.present.document)?;
                 let next = self.present.followed_by(split.process.clone(), document);
                 next.map(Some).map_err(ChangeError::Invalid)
             }
@@ -214,8 +218,7 @@ impl Changes {
         } else {
             LookedUpNames::Unknown
         };
-        let present = &self.present.config;
-        self.discovery.lookup(present, &next.config, names)
+        (self.discovery).lookup(self.present.served(), next.served(), names)
     }
 
     /// Starts a lookup, after which the change is made again. Meanwhile other changes go on.
@@ -255,8 +258,7 @@ impl Changes {
         epoch: Epoch,
     ) -> Result<PreparedChange, ChangeError> {
         yield_to_workers();
-        let present = &self.present.config;
-        self.discovery.log_lookup(&found, present, &next.config);
+        (self.discovery).log_lookup(&found, self.present.served(), next.served());
         let resolved = self.discovery.resolved_after(&found);
         let mut tables = self.tables.borrow_mut();
         let table = tables.prepare(&found.merged, &resolved, epoch)?;
@@ -316,7 +318,7 @@ impl Changes {
         yield_to_workers();
         match prepared {
             PreparedChange::States(_) => {
-                self.discovery.follow_states(&self.present.config);
+                self.discovery.follow_states(self.present.served());
                 self.tables.borrow_mut().extend_to(epoch);
                 self.announce(epoch);
             }
@@ -468,6 +470,11 @@ impl Changes {
 }
 
 impl ValidConfig {
+    /// Returns the configuration from which tables are made.
+    fn served(&self) -> &Config {
+        self.with_trial.as_ref().unwrap_or(&self.config)
+    }
+
     /// Validates the configuration that follows this one. Only what differs is read.
     fn followed_by(&self, process: Section, document: Document) -> Result<Self, Vec<ObjectError>> {
         let config = if process == self.process {
@@ -476,6 +483,7 @@ impl ValidConfig {
             validate(&process, &document)
         }?;
         Ok(ValidConfig {
+            with_trial: validate_trial(&process, &document, &config)?,
             process,
             document,
             config,

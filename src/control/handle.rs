@@ -14,6 +14,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHANGES_MAX;
 use weir_document::Operation;
+use weir_trial::LiveTrial;
 
 use crate::change::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
 use crate::cluster::ResultSharing;
@@ -74,6 +75,13 @@ impl Handle {
     /// Replaces the snapshot; only the control loop does this.
     pub(super) fn replace(&self, snapshot: Snapshot) {
         self.snapshot.store(Arc::new(snapshot));
+    }
+
+    /// Returns the state of the trial with this id, if the present table has it.
+    #[must_use]
+    pub fn live_trial(&self, id: u64) -> Option<Arc<LiveTrial>> {
+        let trial = self.view.load().as_ref()?.table.trial.clone();
+        trial.filter(|trial| trial.id == id)
     }
 
     /// Returns the health of the backends.

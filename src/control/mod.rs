@@ -44,4 +44,5 @@ pub mod table_metadata;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod trials;
 pub mod upgrade;

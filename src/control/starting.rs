@@ -40,6 +40,7 @@ use crate::supervisor::services::ControlServices;
 use crate::supervisor::upgrading::UpgradeState;
 use crate::supervisor::{LOOK_EVERY, Supervisor};
 use crate::tables::NodeTables;
+use crate::trials::TrialJudge;
 use crate::upgrade::{InheritedState, TakeoverClaim};
 
 /// Maximum time for which the start waits for the addresses of the store's members.
@@ -79,6 +80,7 @@ pub(crate) async fn start(
     let (initial, stats) = (setup.initial, Arc::clone(&parts.tables.stats));
     let mut resolved = Resolved::default();
     resolved.tls.tickets = cluster::ticket_keys_of(initial.config.cluster.as_ref())?;
+    let trials = parts.trial_judge(&initial.config);
     let mut changes = Changes {
         revision: initial.revision,
         queue: parts.queue,
@@ -97,6 +99,7 @@ pub(crate) async fn start(
             process: initial.process,
             document: initial.document,
             config: initial.config,
+            with_trial: None,
         },
         tables: Rc::new(RefCell::new(parts.tables)),
         handle: parts.handle.clone(),
@@ -125,6 +128,7 @@ pub(crate) async fn start(
     }
     let gossip = supervisor.services.gossip.as_ref();
     changes.start(initial.states, &handed.state, gossip).await?;
+    supervisor.services.trials = Some(trials.start());
     Ok((changes, supervisor))
 }
 
@@ -201,6 +205,7 @@ impl StartingParts {
             health_thread: None,
             orders: self.certificates.orders.clone(),
             ordering: None,
+            trials: None,
             collector: (setup.collecting.take()).map(|to| tokio::spawn(collect(to))),
         })
     }
@@ -229,6 +234,19 @@ impl StartingParts {
             self.tables.limits.clone(),
         );
         socket.await.map(Some)
+    }
+
+    fn trial_judge(&self, config: &Config) -> TrialJudge {
+        let store = self.following.as_ref().map(|store| store.feed.clone());
+        TrialJudge {
+            node: cluster::name_of(config.cluster.as_ref()),
+            handle: self.handle.clone(),
+            // Without a store in common, a trial concerns this node alone.
+            cluster: (self.tables.planner.cluster.clone()).filter(|_| store.is_some()),
+            store,
+            stats: Arc::clone(&self.tables.stats),
+            opened: None,
+        }
     }
 
     /// Collects the state that the admin interface shows.

@@ -12,6 +12,7 @@ mod request;
 mod show;
 mod system;
 mod top;
+mod trial;
 
 use std::fs;
 use std::io::{self, IsTerminal as _, Read as _};
@@ -23,7 +24,9 @@ pub use man::man;
 use serde_json::{Map, Value, json};
 pub use top::run as top;
 use weir_cli::output::print;
-use weir_cli::{CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs, stderr};
+use weir_cli::{
+    CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs, TrialCommand, stderr,
+};
 use weir_control::config_file;
 use weir_document::PROCESS_KEYS;
 use weir_planner::compare::KEYS_DEFAULT;
@@ -59,6 +62,7 @@ pub fn run(ctl: &Ctl) -> CtlExit {
     match &ctl.command {
         CtlCommand::Completion { shell } => return printed(&man::completion(*shell)),
         CtlCommand::Log(args) => return log::show(&ctl.node, args),
+        CtlCommand::Trial(TrialCommand::Wait) => return trial::wait(&ctl.node),
         _ => {}
     }
     let operations = match &ctl.command {
@@ -105,7 +109,8 @@ fn applied(
     verbose: bool,
 ) -> Result<Value, CtlExit> {
     let operations = merging(file, prune, false).map_err(|error| failed(&error))?;
-    let request = plan_explain::plan(operations.clone(), KEYS_DEFAULT, ctl.if_epoch);
+    let mut request = plan_explain::plan(operations.clone(), KEYS_DEFAULT, ctl.if_epoch);
+    request.target = trial::with_terms(request.target, &ctl.trial);
     let reply = ask(&ctl.node, &request).map_err(|error| failed(&error))?;
     if !reply.done {
         return Err(refused(&ctl.node, &request, &reply));
@@ -213,6 +218,9 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
     } else {
         show(shape, &reply.body)
     };
+    if request.method != Method::GET && !asking.json {
+        trial::note_begin(&reply.body);
+    }
     if reply.body["this_node_only"] == true {
         stderr::print_line(
             "  this node only: without a [store] in etcd, make the change on each node",

@@ -5,11 +5,13 @@ use serde_json::{Map, Value, json};
 use weir_cli::{
     BackendCommand, BackendName, CertificateCommand, Changes, Ctl, CtlCommand, GroupCommand,
     KeyAssignment, KeyText, ListenerCommand, MapCommand, MapKey, NodeCommand, RouteCommand,
-    RouteName, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand, Wait,
+    RouteName, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand, TrialCommand,
+    Wait,
 };
 
 use super::client::ApiRequest;
 use super::show::ResponseFormat;
+use super::trial;
 
 /// Returns the request of a command and the format of its response; `None` for a command that sends
 /// none. `operations` is the content of the files that the command names: a transaction, or a
@@ -52,8 +54,21 @@ pub(super) fn of(
         CtlCommand::Shard(verb) => shard(verb),
         CtlCommand::Status => read("/v1/status?backends", ResponseFormat::Status),
         CtlCommand::Store(StoreCommand::Restore) => post("/v1/store/restore", "restored"),
+        CtlCommand::Trial(verb) => {
+            let (method, target) = match verb {
+                TrialCommand::Accept => (Method::POST, "/v1/trial/accept"),
+                TrialCommand::Revert => (Method::POST, "/v1/trial/revert"),
+                TrialCommand::Show | TrialCommand::Wait => (Method::GET, "/v1/trial"),
+            };
+            (method, target.to_owned(), None, ResponseFormat::Trial)
+        }
     };
     let changes = method != Method::GET;
+    let target = if changes {
+        trial::with_terms(target, &ctl.trial)
+    } else {
+        target
+    };
     let request = ApiRequest {
         target: match ctl.wait.filter(|_| changes) {
             Some(Wait::Cluster) => waiting(target, "cluster"),

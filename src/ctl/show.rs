@@ -7,13 +7,14 @@ use serde_json::{Map, Value};
 use weir_base::date::time_text;
 use weir_state::{
     Backend, Backends, Certificate, Certificates, Change, Explanation, Handover, Plan, Reload,
-    Status,
+    Status, Trial,
 };
 
 mod nodes;
 mod plan_explain;
 mod status;
 pub(super) mod table;
+pub(super) mod trial;
 
 use table::{Table, in_one_line, list, text};
 
@@ -46,6 +47,7 @@ pub(super) enum ResponseFormat {
     Shards,
     Sites,
     Status,
+    Trial,
     /// The new weight of a backend.
     Weight(u16),
 }
@@ -81,6 +83,7 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Shards => shards(body),
         ResponseFormat::Sites => sites(body),
         ResponseFormat::Status => status::whole(&Status::deserialize(body)?),
+        ResponseFormat::Trial => trial::whole(&Trial::deserialize(body)?),
         ResponseFormat::Weight(weight) => change(
             &format!("has the weight {weight}"),
             &Change::deserialize(body)?,

@@ -14,7 +14,7 @@ use weir_config::SITE_DEFAULTS;
 use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
-use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, parts_of};
+use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, parts_of};
 
 /// A change to one object, or to all objects of a merged file.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,15 +50,17 @@ pub enum Operation {
         /// The group or shard rule as in a file; `None` removes the entry.
         destination: Option<Section>,
     },
+    /// Ends the trial with this id, and keeps or drops its change.
+    EndTrial { id: u64, end: TrialEnd },
 }
 
 impl Operation {
-    /// Returns the path of the object that the operation changes; for a merged file, that of the
-    /// settings.
+    /// Returns the path of the object that the operation changes; for a merged file or a trial,
+    /// that of the settings.
     #[must_use]
     pub fn path(&self) -> &ObjectPath {
         match self {
-            Operation::Merge { .. } => &ObjectPath::Settings,
+            Operation::Merge { .. } | Operation::EndTrial { .. } => &ObjectPath::Settings,
             Operation::Delete { path }
             | Operation::Patch { path, .. }
             | Operation::Put { path, .. }
@@ -88,6 +90,10 @@ pub enum OperationError {
     NoMapEntry(ObjectPath, String),
     /// The value does not have the shape of a section.
     Shape(ObjectError),
+    /// A trial does not cover these objects.
+    NotForTrial(Vec<ObjectError>),
+    /// The trial that is running prevents the change, or the one to be ended is not running.
+    Trial(String),
 }
 
 impl fmt::Display for OperationError {
@@ -97,6 +103,10 @@ impl fmt::Display for OperationError {
             OperationError::NoHandover(path) => write!(f, "{path} has no handover"),
             OperationError::NoMapEntry(path, key) => write!(f, "{path} has no entry for {key:?}"),
             OperationError::Shape(mistake) => write!(f, "{mistake}"),
+            OperationError::NotForTrial(mistakes) => {
+                write!(f, "{} objects cannot be on trial", mistakes.len())
+            }
+            OperationError::Trial(why) => f.write_str(why),
         }
     }
 }
@@ -127,6 +137,7 @@ impl Document {
                     key,
                     destination,
                 } => next.set_map_entry(path, key, destination.as_ref())?,
+                Operation::EndTrial { id, end } => next = next.with_trial_ended(*id, end)?,
             }
             if *op.path() == ObjectPath::Settings {
                 next = next.with_seed_of(self, op)?;
@@ -170,6 +181,7 @@ impl Document {
             Operation::Patch { value, .. } | Operation::Put { value, .. } => value.get(SEED_KEY),
             Operation::Delete { .. }
             | Operation::AbortHandover { .. }
+            | Operation::EndTrial { .. }
             | Operation::SetMapEntry { .. } => None,
         };
         if said.is_some() && said != seed {

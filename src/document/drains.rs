@@ -35,7 +35,9 @@ impl Document {
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
         let changed = self.apply(ops)?.with_drains_since(self, now);
-        Ok(changed.with_handovers_since(self, now))
+        changed
+            .with_handovers_since(self, now)
+            .beside_trial_of(self)
     }
 
     /// Returns the document with the drain keys updated for every backend that differs from
@@ -63,6 +65,9 @@ impl Document {
     /// Returns the backends whose states differ from `before`, if nothing else does.
     #[must_use]
     pub fn changed_states(&self, before: &Document) -> Option<Vec<ObjectPath>> {
+        if self.trial != before.trial {
+            return None;
+        }
         let [since, until] = DRAIN_KEYS;
         let differences = self.differences_from(before).map(|(path, old, new)| {
             let (ObjectPath::Backend { .. }, Some(old), Some(new)) = (path, old, new) else {

@@ -25,6 +25,7 @@ mod split;
 mod stored_maps;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod validate;
 mod whole;
 
@@ -37,6 +38,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::file_places::FilePlaces;
 use self::stored_maps::ChangedRules;
+use self::trial::TrialRecords;
 
 pub use acme_records::{AcmeRecords, automatic_certificate};
 pub use apply::{Operation, OperationError, SiblingPosition};
@@ -49,6 +51,7 @@ pub use path::{Family, InvalidPath, ObjectPath, is_name};
 pub use render::to_toml;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
+pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::{ObjectError, validate, validate_change};
 pub use whole::Whole;
 
@@ -100,6 +103,8 @@ pub struct Document {
     applied: Arc<[u64]>,
     /// The lines of the keys, if the document is a file.
     places: FilePlaces,
+    /// The change on trial, whose objects are not among the entries.
+    trial: TrialRecords,
 }
 
 /// Documents are equal if their objects are.
@@ -154,7 +159,7 @@ impl Document {
                 document.applied = hashes.unwrap_or_default().into();
                 continue;
             }
-            if rules.write(key, record, &document.entries)? {
+            if document.trial.write(key, record)? || rules.write(key, record, &document.entries)? {
                 continue;
             }
             let corrupt = || CorruptRecord { key: key.into() };
@@ -209,7 +214,11 @@ impl Document {
         let writes = differences.flat_map(|(path, before, now)| {
             stored_maps::writes(path, before.map(|it| &**it), now.map(|it| &**it))
         });
-        writes.chain(self.applied_since(before)).collect()
+        let of_trial = self.trial.writes_since(&before.trial, &mut |_, _| None);
+        writes
+            .chain(self.applied_since(before))
+            .chain(of_trial)
+            .collect()
     }
 
     /// Returns the write that updates the applied files, if they differ.
@@ -272,6 +281,7 @@ impl Document {
     #[must_use]
     pub fn content_hash_since(&self, before: &Document, hash_before: u64) -> u64 {
         let differences = self.differences_from(before);
+        let hash_before = self.trial.hash_since(&before.trial, hash_before);
         differences.fold(hash_before, |sum, (path, old, now)| {
             let [old, now] = [old, now].map(|entry| entry.map_or(0, |entry| entry.hash(path)));
             sum.wrapping_sub(old).wrapping_add(now)

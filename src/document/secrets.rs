@@ -108,13 +108,17 @@ impl Document {
         vault: &Vault,
         mut nonce: impl FnMut() -> [u8; NONCE_BYTES],
     ) -> Vec<(String, Option<Vec<u8>>)> {
+        let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
+        let of_trial = self.trial.writes_since(&before.trial, seal);
         let writes = self.differences_from(before).flat_map(|(path, old, now)| {
-            let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
             let sealed = now.and_then(|entry| entry.with_secrets(path, seal));
             let now = sealed.as_ref().or(now.map(|it| &**it));
             stored_maps::writes(path, old.map(|it| &**it), now)
         });
-        writes.chain(self.applied_since(before)).collect()
+        writes
+            .chain(self.applied_since(before))
+            .chain(of_trial)
+            .collect()
     }
 
     /// Returns the document with its sealed secrets opened.
@@ -143,6 +147,7 @@ impl Document {
             Some((path.clone(), Arc::new(now?.with_secrets(path, open)?)))
         });
         self.insert_entries(opened.collect());
+        self.trial.change_secrets_since(&before.trial, open);
         match closed {
             Some(place) => Err(NotOpened { place }),
             None => Ok(self),
@@ -177,13 +182,14 @@ impl Document {
             Some((path.clone(), Arc::new(entry)))
         });
         document.insert_entries(changed.collect());
+        (document.trial).change_secrets_since(&Default::default(), &mut change);
         document
     }
 }
 
 impl Entry {
     /// Returns the entry with its secrets changed, or `None` if nothing changes.
-    fn with_secrets(
+    pub(super) fn with_secrets(
         &self,
         path: &ObjectPath,
         change: &mut dyn FnMut(&str, &str) -> Option<String>,

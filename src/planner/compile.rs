@@ -16,6 +16,7 @@ mod routes;
 mod sites;
 mod subsets;
 mod tls;
+mod trial;
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::ListenerSlot;
 use weir_config::{AddressRefusal, Config, OwnInterfaces, RETRIES_MAX, Shortage, SocketFile};
+use weir_trial::LiveTrial;
 
 use self::groups::CompiledGroups;
 use self::listeners::{CompiledListeners, ListenerChanges};
@@ -196,7 +198,9 @@ pub fn plan_with_pauses(
         shards,
         sites,
         listeners,
+        trial,
     } = &mut compiled;
+    *trial = trial::live(config, trial.take());
     let context = &mut PlanContext {
         config,
         resolved,
@@ -226,7 +230,8 @@ pub fn plan_with_pauses(
         (groups, shards),
         context,
     );
-    let ListenerChanges { open, closed } = listeners.compile(&changes, sites, subsets, context);
+    let ListenerChanges { open, closed } =
+        listeners.compile(&changes, sites, trial.as_ref(), subsets, context);
     let mut warnings = groups.all.warnings.clone();
     warnings.extend(listeners.warnings().cloned());
     let (listener_slots, group_slots, backend_slots) = registry.lengths();
@@ -239,6 +244,7 @@ pub fn plan_with_pauses(
         overload: config.overload.clone(),
         backend_slots,
         group_slots,
+        trial: trial.clone(),
     };
     registry.compiled = compiled;
     Plan {
@@ -266,6 +272,7 @@ pub(super) struct Compiled {
     shards: CompiledShards,
     sites: CompiledSites,
     listeners: CompiledListeners,
+    trial: Option<Arc<LiveTrial>>,
 }
 
 /// Whether groups of the last table now have other positions.

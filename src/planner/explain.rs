@@ -265,7 +265,7 @@ pub fn explain_destination(
     // Most clients ask for the host of their request in the handshake.
     let name = sketch.server_name.as_ref().unwrap_or(&sketch.host);
     let route = match listener.config.protocol {
-        Protocol::Http if !is_own => listener.choose(sketch),
+        Protocol::Http if !is_own => route_of(listener, sketch),
         Protocol::Http => None,
         Protocol::Tcp => listener.site_of_connection(name.as_bytes()),
     };
@@ -315,6 +315,14 @@ pub fn explain_destination(
         explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
     }
     explanation
+}
+
+/// Returns the route of a request; for a client on trial, that of the site on trial.
+fn route_of(listener: &Listener, sketch: &HypotheticalRequest) -> Option<RoutePosition> {
+    let present = listener.choose(sketch)?;
+    let trial = listener.trial.as_ref().filter(|trial| trial.live.is_open());
+    let on_trial = trial.and_then(|trial| trial.site_for(present.site, sketch.client?));
+    Some(on_trial.map_or(present, |site| listener.choose_in(site, sketch)))
 }
 
 /// Returns the access rules that a request must pass.

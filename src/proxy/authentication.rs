@@ -17,7 +17,7 @@ use weir_balance::shard::key::RequestView as _;
 use weir_balance::site::RoutePosition;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_config::{Authentication, ForwardAuth};
+use weir_config::{Authentication, ForwardAuth, is_trial_name};
 use weir_http::{self as http, Forwarding, RequestEdits};
 use weir_link::authentication::{AuthId, AuthQuestion, AuthReplies, Authenticator, Evidence};
 use weir_runtime::driver::Driver;
@@ -50,6 +50,8 @@ pub(super) struct Authentications {
 pub(super) struct PendingAuthentication {
     /// The routing table for this request.
     pub(super) table: PinnedTable,
+    /// True if the rules are those of a site on trial.
+    pub(super) is_on_trial: bool,
     number: u64,
     /// What to remember if the password is right.
     password: Option<(Arc<AuthRules>, PasswordId)>,
@@ -176,6 +178,7 @@ pub(super) fn check<D: Driver>(
     };
     let authentication = PendingAuthentication {
         table: PinnedTable::clone(request.table),
+        is_on_trial: route.is_some_and(|at| is_trial_name(request.listener.site(at).name())),
         number: parts.authentications.last_number,
         password,
         result,

@@ -24,8 +24,8 @@ use crate::request_head::Reply;
 pub(super) struct GrpcCall {
     /// When its client stops waiting, in microseconds.
     deadline: Option<u64>,
-    /// True if its result was recorded for its backend.
-    is_recorded: bool,
+    /// Its result as an HTTP status, once that was recorded for its backend.
+    pub(super) status: Option<u16>,
 }
 
 impl GrpcCall {
@@ -39,7 +39,7 @@ impl GrpcCall {
                 let micros = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
                 began_micros.saturating_add(micros)
             }),
-            is_recorded: false,
+            status: None,
         })
     }
 
@@ -81,8 +81,8 @@ impl GrpcCall {
             None if framing == Framing::Chunked && !is_probe => return None,
             None => 200,
         };
-        self.is_recorded = true;
-        Some(status)
+        self.status = Some(status);
+        self.status
     }
 }
 
@@ -91,9 +91,10 @@ impl GrpcCall {
 pub(super) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
     if let Some(call) = &mut exchange.grpc
         && exchange.response.is_done()
-        && !std::mem::replace(&mut call.is_recorded, true)
+        && call.status.is_none()
     {
         let status = trailing_status(chunks).map_or(200, http_status);
+        call.status = Some(status);
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
 }

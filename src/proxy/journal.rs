@@ -27,6 +27,7 @@ use crate::old_tables::shard_name;
 use crate::relay::{Origin, Relay};
 use crate::request_head::MatchedBy;
 use crate::trace::{Trace, Traces};
+use crate::trials::TrialRequests;
 
 /// Numbers of messages that a worker has passed on.
 #[derive(Clone, Copy, Default)]
@@ -45,6 +46,7 @@ pub(super) struct Journal {
     /// True if the log has headers of responses.
     captures_responses: bool,
     traces: Option<Traces>,
+    pub(super) trial_requests: TrialRequests,
     pub(super) forwarded: ForwardedMessages,
     stats: Arc<WorkerStats>,
 }
@@ -67,6 +69,7 @@ impl Journal {
                 .is_some_and(|log| !log.captured().response.is_empty()),
             log,
             traces: sample.map(|sample| Traces::new(seed, sample)),
+            trial_requests: TrialRequests::default(),
             forwarded: ForwardedMessages::default(),
             stats,
         }
@@ -176,7 +179,7 @@ impl Journal {
         &mut self,
         exchange: &mut Exchange,
         now: LoopTime,
-        client: impl FnOnce() -> (Option<SocketAddr>, Option<TlsSuite>),
+        client: impl Fn() -> (Option<SocketAddr>, Option<TlsSuite>),
     ) {
         let duration = now.micros.saturating_sub(exchange.times.started);
         if let Some(listener) = exchange.listener() {
@@ -197,6 +200,9 @@ impl Journal {
                 if exchange.status < 500 && fault.status() >= 500 {
                     stats.broken.inc();
                 }
+            }
+            if let Some(trial) = unlikely(listener.trial.as_ref()) {
+                (self.trial_requests).count(&trial.live, exchange, client().0, now.micros);
             }
         }
         let (times, connect) = (exchange.times, exchange.connect_micros().unwrap_or(0));

@@ -14,6 +14,7 @@ use weir_balance::rules::{self, MessageRules, Variables, compression, cors};
 use weir_balance::site::Route;
 use weir_base::cold::unlikely;
 use weir_base::hex;
+use weir_config::original_name;
 use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
@@ -262,7 +263,9 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
         scheme: facts.map_or("", |facts| facts.scheme),
         host: facts.map_or(&[], |facts| &facts.host),
         request_id: id_of(exchange, &mut [0; 16]),
-        group: placement.group().map_or("", |group| &group.name),
+        group: placement
+            .group()
+            .map_or("", |group| original_name(&group.name)),
         shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
         backend: placement.backend().map_or("", |backend| &backend.id),
         status: exchange.status,

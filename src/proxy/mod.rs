@@ -56,6 +56,7 @@ pub mod shared_pool;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod trials;
 mod upstreams;
 mod worker;
 

@@ -39,9 +39,9 @@ use crate::incoming_request::{HeadView, IncomingRequest};
 use crate::message_rules::{edit_request, id_of};
 use crate::parts::Parts;
 use crate::placement::PreviousOwner;
-use crate::proxy_header;
 use crate::refusals::RefusalCause;
 use crate::trace::Trace;
+use crate::{proxy_header, trials};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RouteDecision {
@@ -122,7 +122,18 @@ fn find_route(
     if listener.owns_path(view.path()) {
         return FoundRoute::Decided(RouteDecision::Local, MatchedBy::default());
     }
-    let route = listener.choose(view);
+    follow_route(table, listener, listener.choose(view), view, now)
+}
+
+/// Finds the group to which the route of a request leads.
+#[inline(always)]
+pub(super) fn follow_route(
+    table: &Table,
+    listener: &Listener,
+    route: Option<RoutePosition>,
+    view: &impl RequestView,
+    now: LoopTime,
+) -> FoundRoute {
     if unlikely(listener.tls_by_site.is_some())
         && listener.is_misdirected(route, view.server_name())
     {
@@ -189,17 +200,20 @@ pub(super) fn route_request<D: Driver>(
         return Routed::by_head(RouteDecision::Shed, MatchedBy::default());
     }
     let view = HeadView::new(request, &parts.conns);
-    let found = find_route(
+    let mut found = find_route(
         request.table,
         request.listener,
         &view,
         parts.conns.clock.now,
     );
-    if unlikely(request.listener.has_access_rules) {
-        match check_request(parts, request, &found) {
-            (Passage::Passes, _) => {}
-            (Passage::Refused(decision), matched) => return Routed::by_head(decision, matched),
-            (Passage::Waits, _) => return None,
+    if unlikely(request.listener.looks_at_clients) {
+        found = trials::route_on_trial(parts, request, &found).unwrap_or(found);
+        if request.listener.has_access_rules {
+            match check_request(parts, request, &found) {
+                (Passage::Passes, _) => {}
+                (Passage::Refused(decision), matched) => return Routed::by_head(decision, matched),
+                (Passage::Waits, _) => return None,
+            }
         }
     }
     match found {

@@ -12,6 +12,7 @@ mod history;
 mod node;
 mod plan;
 mod traffic;
+mod trial;
 
 use std::borrow::Cow;
 
@@ -39,6 +40,7 @@ pub use plan::{
     Share, Sides, Target, Unserved,
 };
 pub use traffic::{AddedLatency, Latency, SystemTraffic, TrafficPercentiles};
+pub use trial::{Trial, TrialComparison, TrialFigures};
 
 /// A word from a fixed list, such as a status or a source.
 pub type Word = Cow<'static, str>;
@@ -73,5 +75,6 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         "PlannedChange" => Plan,
         "Reload" => Reload,
         "Status" => Status,
+        "Trial" => Trial,
     }
 }

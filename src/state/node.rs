@@ -40,6 +40,9 @@ pub struct Status {
     pub events: Vec<HealthEvent>,
     /// Backends that are left out because of their addresses.
     pub backends_refused: Vec<RefusedBackend>,
+    /// The change on trial, or the last one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub trial: Option<super::Trial>,
     /// The policies that a group can have.
     pub policies: Vec<Word>,
 }

@@ -438,6 +438,9 @@ pub struct HandoverStats {
     pub former: Counter,
 }
 
+/// The results with which a trial can end.
+pub const TRIAL_RESULTS: [&str; 4] = ["accepted", "reverted", "unsure_kept", "unsure_reverted"];
+
 /// The control thread's counters for its own work.
 #[derive(Default)]
 pub struct ControlStats {
@@ -468,6 +471,10 @@ pub struct ControlStats {
     pub file_failures: Counter,
     /// Backends left out because of their addresses.
     pub refused_backends: Counter,
+    /// 1 while this node gives some clients a change on trial.
+    pub trial_running: Counter,
+    /// Trials that have ended, in the order of [`TRIAL_RESULTS`].
+    pub trials: [Counter; TRIAL_RESULTS.len()],
     pub health: HealthStats,
 }
 

@@ -218,13 +218,14 @@ impl HealthTracker {
         self.judge_panic();
     }
 
-    /// Returns the backends with this id.
+    /// Returns the backends with this id. Those of a group include those of its version on trial.
     pub fn named(&self, group: Option<&str>, id: &str) -> Vec<BackendSlot> {
         let groups = self.by_id.get(id);
         match group {
             Some(group) => {
-                let slots = groups.and_then(|groups| groups.get(group));
-                slots.into_iter().flatten().copied().collect()
+                let names = [group, &weir_config::trial_name(group)];
+                let slots = names.iter().filter_map(|name| groups?.get(*name));
+                slots.flatten().copied().collect()
             }
             None => {
                 let slots = groups.into_iter().flat_map(BTreeMap::values).flatten();

@@ -106,6 +106,17 @@ impl HealthTracker {
         known.collect()
     }
 
+    /// Lets the backends of these groups on trial begin with the state that they have in the
+    /// present groups. Otherwise clients on trial would be sent to backends that are down.
+    pub fn begin_trial(&mut self, groups: &[Arc<str>], now: Moment) {
+        let mut known = self.known();
+        for backend in &mut known {
+            backend.group = weir_config::trial_name(&backend.group).to_string();
+        }
+        known.retain(|backend| groups.iter().any(|group| **group == backend.group));
+        self.restore(&known, now);
+    }
+
     /// Restores the state of the backends that still exist.
     pub fn restore(&mut self, known: &[BackendSnapshot], now: Moment) {
         let keyed: BTreeMap<_, _> = known

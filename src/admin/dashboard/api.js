@@ -82,6 +82,12 @@ export const pastOfBackend = ({ group, name, address }) => (seconds) =>
 /** Returns what the operations would change. */
 export const plan = (operations) => ask("POST", "/v1/plan", { operations });
 
-/** Applies the operations unless the configuration changed since `epoch`; waits for every worker. */
-export const apply = (operations, epoch) =>
-  ask("POST", "/v1/transaction?wait=node", { operations }, { "If-Match": `"${epoch}"` });
+/**
+ * Applies the operations unless the configuration changed since `epoch`; waits for every worker.
+ * With `trial`, a duration, only a share of the clients gets them at first.
+ */
+export const apply = (operations, epoch, trial) =>
+  ask("POST", `/v1/transaction?wait=node${trial ? `&trial=${trial}` : ""}`, { operations }, { "If-Match": `"${epoch}"` });
+
+/** Ends the trial; `verb` is "accept" or "revert". */
+export const endTrial = (verb) => ask("POST", `/v1/trial/${verb}?wait=node`);

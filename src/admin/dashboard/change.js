@@ -66,21 +66,26 @@ export function addBackend(groups, chosen) {
 /** Opens the dialog: first the fields, if there are any, then the plan. */
 function open({ title, fields = [], operations }) {
   const [form, place, doIt, cancel] = ["change-form", "change-plan", "change-apply", "change-cancel"].map(byId);
+  const tryIt = byId("change-try");
+  const offer = (isOffered) => {
+    doIt.hidden = !isOffered;
+    byId("change-trial").hidden = !isOffered;
+  };
   put(byId("change-title"), title);
   form.replaceChildren(...fields);
   if (fields.length > 0) form.append(el("div", { class: "bar end" }, el("button", { type: "submit" }, "Show the plan")));
   place.replaceChildren();
-  doIt.hidden = true;
+  offer(false);
   put(cancel, "Cancel");
   let planned = null;
   const show = async (wanted) => {
-    doIt.hidden = true;
+    offer(false);
     place.replaceChildren(el("p", { class: "quiet" }, "Computing the plan\u2026"));
     try {
       const found = await plan(wanted);
       planned = { wanted, epoch: found.epoch };
       place.replaceChildren(el("h3", {}, `Plan, based on epoch ${found.epoch}`), ...told(found));
-      doIt.hidden = false;
+      offer(true);
       doIt.focus();
     } catch (error) {
       place.replaceChildren(refusal(error));
@@ -92,24 +97,26 @@ function open({ title, fields = [], operations }) {
   };
   // Hide the plan when a field changes, because it no longer matches the fields.
   form.oninput = () => {
-    doIt.hidden = true;
+    offer(false);
     place.replaceChildren();
   };
-  doIt.onclick = async () => {
-    doIt.disabled = true;
+  const send = async (trial) => {
+    doIt.disabled = tryIt.disabled = true;
     try {
-      const done = await apply(planned.wanted, planned.epoch);
+      const done = await apply(planned.wanted, planned.epoch, trial);
       dialog().close();
-      say(`${title}: applied. All workers use epoch ${done.epoch}.`);
+      say(`${title}: ${done.trial ? "on trial" : "applied"}. All workers use epoch ${done.epoch}.`);
     } catch (error) {
       const again = error.status === 412
         ? [el("p", { class: "notice" }, "The configuration has changed since this plan was made."), button("Plan again", () => show(planned.wanted))]
         : [refusal(error)];
       place.replaceChildren(...again);
-      doIt.hidden = true;
+      offer(false);
     }
-    doIt.disabled = false;
+    doIt.disabled = tryIt.disabled = false;
   };
+  doIt.onclick = () => send();
+  tryIt.onclick = () => send(byId("change-duration").value);
   cancel.onclick = () => dialog().close();
   dialog().showModal();
   if (fields.length > 0) form.querySelector("input, select").focus();

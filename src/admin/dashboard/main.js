@@ -11,6 +11,7 @@ import {
   backendsTable, Cluster, Events, Faults, groupsTable, listenersTable, Nodes, Problems, Shards, sitesTable, System, Tiles,
 } from "./panels.js";
 import * as rates from "./rates.js";
+import { showTrial } from "./trial.js";
 
 const EVERY_MS = 1000;
 /** Longest pause between polls while the node is unreachable. */
@@ -96,6 +97,7 @@ function take(answer) {
   listeners.show(rates.listeners(answer, last));
   showSites(answer);
   problems.show(rates.problems(rows, byGroup, members, answer));
+  showTrial(answer.trial, answer.at_ms);
   last = answer;
   const days = node.certificate_days_left;
   const expiry = Number.isInteger(days) ? `, certificates valid for ${Math.max(0, days)} days` : "";

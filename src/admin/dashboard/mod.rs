@@ -45,6 +45,7 @@ assets! {
     "/ui/past.js" JS "past.js",
     "/ui/rates.js" JS "rates.js",
     "/ui/table.js" JS "table.js",
+    "/ui/trial.js" JS "trial.js",
 }
 
 pub(super) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {

@@ -6,6 +6,7 @@ mod members;
 mod node;
 mod shards;
 mod sites;
+mod trial;
 
 use std::time::SystemTime;
 
@@ -13,6 +14,7 @@ pub(super) use backends::{BackendFilter, backend_counters, backends, state_name}
 pub(super) use listeners::listener_counters;
 pub(super) use shards::Shares;
 pub(super) use sites::SiteFilter;
+pub(super) use trial::trial;
 use weir_balance::table::Group;
 use weir_config::{AddressRefusal, PolicyKind};
 use weir_planner::compile::RefusedBackend;
@@ -92,6 +94,7 @@ pub(super) async fn status(
         backends_refused: view
             .map(|view| view.refused.iter().map(refused_backend).collect())
             .unwrap_or_default(),
+        trial: (snapshot.document.last_trial()).map(|last| trial(sources, last)),
         policies: PolicyKind::ALL
             .iter()
             .map(|policy| policy.name().into())

@@ -16,6 +16,7 @@ use weir_runtime::clock::unix_time;
 
 use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObject};
 use super::objects::{changed, tagged};
+use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::{invalid, problem, refused};
 
@@ -145,6 +146,7 @@ async fn patch(
 /// Sets the state of a backend on this node only; it is not written to the store.
 pub(super) async fn node_state(
     State(sources): State<Arc<ApiContext>>,
+    _: NoTrial,
     ObjectPathParam(path): ObjectPathParam,
     JsonObject(value): JsonObject,
 ) -> Response {

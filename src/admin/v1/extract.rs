@@ -15,9 +15,10 @@ use weir_base::epoch::Epoch;
 use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
 use weir_control::change::{AppliedChange, ChangeConditions, ChangeError};
 use weir_document::{
-    Family, ObjectPath, Operation, Section, SiblingPosition, is_name, keys_set_by,
+    Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name, keys_set_by,
 };
 
+use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
 use crate::connection_limit::PeerWait;
@@ -45,6 +46,7 @@ pub(super) struct ChangeParams {
     wait: Option<(WaitFor, Duration)>,
     /// Position of the object among its siblings.
     pub(super) place: Option<SiblingPosition>,
+    trial: Option<TrialTerms>,
 }
 
 /// The workers that must serve a change before the response is sent.
@@ -78,6 +80,9 @@ struct Parameters {
     timeout: Option<u64>,
     before: Option<String>,
     after: Option<String>,
+    trial: Option<String>,
+    share: Option<u8>,
+    if_unsure: Option<String>,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for ObjectPathParam {
@@ -175,11 +180,15 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
             (None, Some(name)) => Some(SiblingPosition::After(name.into())),
             (None, None) => None,
         };
+        let (duration, if_unsure) = (parameters.trial.as_deref(), parameters.if_unsure.as_deref());
+        let trial = trial::terms(duration, parameters.share, if_unsure)
+            .map_err(|detail| bad_request(&format!("query: {detail}")))?;
         let matching = matching(&parts.headers).map_err(|detail| bad_request(&detail))?;
         Ok(ChangeParams {
             matching,
             wait: whom.map(|whom| (whom, time)),
             place,
+            trial,
         })
     }
 }
@@ -222,7 +231,10 @@ fn read_epoch(text: &str) -> Option<Epoch> {
 impl ChangeParams {
     /// Returns the conditions of a change to these objects.
     pub(super) fn conditions(&self, paths: &[ObjectPath]) -> ChangeConditions {
-        let mut conditions = ChangeConditions::default();
+        let mut conditions = ChangeConditions {
+            trial: self.trial,
+            ..ChangeConditions::default()
+        };
         match &self.matching {
             Matching::Unconditional => {}
             Matching::MustExist => conditions.present = paths.to_vec(),
@@ -275,6 +287,8 @@ impl ChangeParams {
             None => Vec::new(),
         };
         Ok(Made {
+            trial: (self.trial.and(done.after.document.running_trial()))
+                .map(|trial| crate::status::trial(sources, trial)),
             done,
             not_waited_for,
             set_keys: Vec::new(),

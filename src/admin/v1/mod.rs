@@ -25,6 +25,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod trial;
 mod waiting;
 
 use std::sync::Arc;
@@ -107,6 +108,9 @@ endpoints! {
     get "/v1/backends/{backend}" => health::show,
     post "/v1/heartbeat" => health::heartbeat,
     post "/v1/transaction" => transaction::run,
+    get "/v1/trial" => trial::show,
+    post "/v1/trial/accept" => trial::accept,
+    post "/v1/trial/revert" => trial::revert,
     post "/v1/plan" => plan::run,
     post "/v1/explain" => explain::run,
     post "/v1/reload" => reload::run,

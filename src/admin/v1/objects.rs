@@ -107,7 +107,10 @@ pub(super) async fn changed(
             } else {
                 StatusCode::CREATED
             };
+            let document = &made.done.after.document;
+            let on_trial = made.trial.as_ref().and_then(|_| document.on_trial());
             let shown = ShownObject {
+                value: on_trial.as_ref().unwrap_or(document).whole(&path),
                 node_state: node_state(sources, &path),
                 ..shown(&made.done.after, &path)
             };

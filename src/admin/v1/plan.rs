@@ -12,9 +12,10 @@ use axum::response::Response;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use weir_control::change::{ChangeError, Snapshot};
+use weir_control::change::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
-    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, changed_keys, validate,
+    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, changed_keys,
+    require_effect, validate, validate_trial,
 };
 use weir_planner::compare::{
     self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
@@ -68,23 +69,19 @@ pub(super) async fn run(
     let Ok(_place) = PLACES.acquire().await else {
         return problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down");
     };
-    let document = match conditions.check(&snapshot, &snapshot.document) {
-        Ok(()) => match reloaded {
-            Some(document) => Ok(document),
-            None => {
-                let changed = snapshot.document.changed(&ops, unix_time());
-                changed.map_err(ChangeError::from)
-            }
-        },
-        Err(refusal) => Err(refusal),
-    };
-    let document = match document {
+    let document = match changed(&snapshot, &ops, reloaded, &conditions) {
         Ok(document) => document,
         Err(refusal) => return refused(&refusal, &removed),
     };
     let epoch = snapshot.epoch;
-    let kept = kept(&ops, &document);
-    let tried = spawn_blocking(move || tried(&snapshot, &document, keys)).await;
+    let begins_trial = conditions.trial.is_some();
+    let on_trial = document.on_trial().filter(|_| begins_trial);
+    let kept = kept(&ops, on_trial.as_ref().unwrap_or(&document));
+    let tried = spawn_blocking(move || {
+        check_trial(&snapshot.process, &document, begins_trial)?;
+        tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys)
+    });
+    let tried = tried.await;
     match tried {
         Ok(Ok(plan)) => {
             let plan = Plan {
@@ -97,6 +94,38 @@ pub(super) async fn run(
         Ok(Err(mistakes)) => refused(&ChangeError::Invalid(mistakes), &removed),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
     }
+}
+
+/// Returns the document that would be stored: after the operations, or the `reloaded` one.
+fn changed(
+    snapshot: &Snapshot,
+    ops: &[Operation],
+    reloaded: Option<Document>,
+    conditions: &ChangeConditions,
+) -> Result<Document, ChangeError> {
+    let present = &snapshot.document;
+    conditions.check(snapshot, present)?;
+    let changed = match reloaded {
+        Some(document) => document.beside_trial_of(present)?,
+        None => present.changed(ops, unix_time())?,
+    };
+    Ok(match conditions.trial {
+        Some(terms) => present.with_trial(&changed, terms, unix_time())?,
+        None => changed,
+    })
+}
+
+/// Finds the mistakes in the trial of a document, if it has one.
+fn check_trial(
+    process: &Section,
+    document: &Document,
+    begins: bool,
+) -> Result<(), Vec<ObjectError>> {
+    if document.running_trial().is_none() {
+        return Ok(());
+    }
+    let joined = validate_trial(process, document, &validate(process, document)?)?;
+    require_effect(joined.as_ref().filter(|_| begins))
 }
 
 /// Removes the field `keys` from a body and returns its value, or the default if it is missing.

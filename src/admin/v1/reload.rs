@@ -17,10 +17,11 @@ use weir_state::Reload;
 
 use super::extract::WAIT_DEFAULT;
 use super::pages;
+use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::{problem, problem_with};
 
-pub(super) async fn run(State(sources): State<Arc<ApiContext>>) -> Response {
+pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
     // The file is validated here first, because the control loop only logs its mistakes, and the
     // response must contain them.
     let path = sources.node.config_path.clone();

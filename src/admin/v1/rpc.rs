@@ -16,6 +16,7 @@ use weir_document::{ObjectError, ObjectPath, Section};
 
 use super::extract::{ChangeParams, JsonObject, OptionalJsonObject};
 use super::objects::{shown, tagged};
+use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::{invalid, problem};
 
@@ -108,6 +109,7 @@ pub(super) async fn remove_server(
 
 pub(super) async fn health_check_passed(
     State(sources): State<Arc<ApiContext>>,
+    _: NoTrial,
     params: ChangeParams,
     JsonObject(body): JsonObject,
 ) -> Response {
@@ -116,6 +118,7 @@ pub(super) async fn health_check_passed(
 
 pub(super) async fn health_check_failed(
     State(sources): State<Arc<ApiContext>>,
+    _: NoTrial,
     params: ChangeParams,
     JsonObject(body): JsonObject,
 ) -> Response {

@@ -12,10 +12,11 @@ use weir_document::Document;
 use weir_store::StoreError;
 
 use super::objects::tagged;
+use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::problem;
 
-pub(super) async fn restore(State(sources): State<Arc<ApiContext>>) -> Response {
+pub(super) async fn restore(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
     let store = sources.node.store.shared.as_ref().and_then(Weak::upgrade);
     let (Some(store), Some(following)) = (store, &sources.node.store.following) else {
         let detail = "this node has no store in etcd";

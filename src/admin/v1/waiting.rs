@@ -29,6 +29,8 @@ pub(super) struct Made {
     pub(super) set_keys: Vec<SetKey>,
     /// True if this node is in a cluster whose other nodes do not get the change.
     pub(super) this_node_only: bool,
+    /// The trial that the change has begun.
+    pub(super) trial: Option<weir_state::Trial>,
 }
 
 #[derive(Serialize)]
@@ -44,6 +46,8 @@ struct Waited<'b, B> {
     /// The lines of the configuration file that a reload would bring back.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     file_differs: &'b [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trial: Option<&'b weir_state::Trial>,
 }
 
 impl Made {
@@ -62,6 +66,7 @@ impl Made {
             saved,
             this_node_only: self.this_node_only,
             file_differs: &file_differs,
+            trial: self.trial.as_ref(),
         };
         tagged(status, after.epoch, &body)
     }

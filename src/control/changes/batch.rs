@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::Document;
+use weir_document::{Document, require_effect};
 use weir_runtime::clock::unix_time;
 use weir_runtime::yield_cpu::yield_to_workers;
 use weir_telemetry::stats::ControlStats;
@@ -114,14 +114,21 @@ fn evaluate(
     snapshot: &Snapshot,
 ) -> Result<Option<ValidConfig>, ChangeError> {
     request.conditions.check(snapshot, &before.document)?;
-    let changed = before.document.changed(&request.ops, unix_time())?;
+    let mut changed = before.document.changed(&request.ops, unix_time())?;
+    if let Some(terms) = request.conditions.trial {
+        changed = before.document.with_trial(&changed, terms, unix_time())?;
+    }
     yield_to_workers();
     if changed.records_since(&before.document).is_empty() {
         return Ok(None);
     }
     let after = before.followed_by(before.process.clone(), changed);
     yield_to_workers();
-    after.map(Some).map_err(ChangeError::Invalid)
+    let after = after.map_err(ChangeError::Invalid)?;
+    if request.conditions.trial.is_some() {
+        require_effect(after.with_trial.as_ref()).map_err(ChangeError::Invalid)?;
+    }
+    Ok(Some(after))
 }
 
 fn reply(request: Change, result: Result<Document, ChangeError>, after: &Arc<Snapshot>) {

@@ -106,7 +106,7 @@ impl Changes {
             let why = "authorities or revocation lists have changed".to_owned();
             self.supervisor.report_failure(why);
         }
-        if mode.is_closed() || !self.discovery.apply(event, &self.present.config) {
+        if mode.is_closed() || !self.discovery.apply(event, self.present.served()) {
             return;
         }
         if !self.tables.borrow_mut().has_room() {

@@ -28,7 +28,7 @@ pub(super) use udp_listener::HeartbeatSocket;
 use weir_balance::attempt::HealthReport;
 use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_base::id::GroupSlot;
-use weir_config::{CheckKind, Cluster, Config, HeartbeatConfig};
+use weir_config::{CheckKind, Cluster, Config, HeartbeatConfig, is_trial_name, original_name};
 use weir_health::Moment;
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::signature::HeartbeatSecret;
@@ -182,6 +182,10 @@ impl HealthHandle {
         let now = self.now();
         let mut tracker = self.tracker();
         tracker.adopt(table, &said, now, &mut yield_to_workers);
+        let on_trial = new_groups_on_trial(table, before.as_deref());
+        if !on_trial.is_empty() {
+            tracker.begin_trial(&on_trial, now);
+        }
         // Before the lock is released, because another thread then begins to check new backends.
         let mut checks = self.checks();
         for group in changes.filter_map(|change| change.before) {
@@ -422,6 +426,16 @@ fn exchange_of(sharing: CheckSharing) -> Arc<dyn CheckExchange> {
     Arc::new(sharing)
 }
 
+/// Returns the names of the groups on trial that the table `before` does not have.
+fn new_groups_on_trial(table: &Table, before: Option<&Table>) -> Vec<Arc<str>> {
+    let changed = table.changed_groups(before).filter_map(|it| it.after);
+    let names = changed.map(|group| &group.name);
+    let new = names.filter(|name| {
+        is_trial_name(name) && before.is_none_or(|table| table.group_named(name).is_none())
+    });
+    new.cloned().collect()
+}
+
 /// Returns the state set by the operator and the result of external health checks. The table does
 /// not distinguish them: a backend that failed externally is in maintenance there. The document has
 /// the operator's own setting.
@@ -431,8 +445,12 @@ fn said(document: &Document, group: &Group, backend: &Backend) -> (OperatorState
         BackendState::Drain => return (OperatorState::Drain, Opinion::Unknown),
         BackendState::Maint => {}
     }
-    let family = Family::Backends(Arc::clone(&group.name));
-    let value = document.value(&family.member(&backend.id));
+    let path = Family::Backends(original_name(&group.name).into()).member(&backend.id);
+    let value = if is_trial_name(&group.name) {
+        document.value_on_trial(&path)
+    } else {
+        document.value(&path)
+    };
     // A backend from a file is not in the document.
     value.map_or((OperatorState::Maint, Opinion::Unknown), stated)
 }

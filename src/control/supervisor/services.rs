@@ -33,6 +33,8 @@ pub(crate) struct ControlServices {
     pub(crate) orders: CertificateOrders,
     /// The task that orders certificates.
     pub(crate) ordering: Option<JoinHandle<()>>,
+    /// The task that judges changes on trial.
+    pub(crate) trials: Option<JoinHandle<()>>,
     /// The task that sends spans of traces.
     pub(crate) collector: Option<JoinHandle<()>>,
 }
@@ -59,7 +61,7 @@ impl ControlServices {
     /// Ends everything that the new process of an upgrade continues.
     pub(super) fn leave_to_successor(&mut self) {
         (self.heartbeats, self.gossip, self.reachability) = (None, None, None);
-        if let Some(task) = self.ordering.take() {
+        for task in self.ordering.take().into_iter().chain(self.trials.take()) {
             task.abort();
         }
         if let Some(admin) = &mut self.admin {

@@ -55,6 +55,7 @@ pub(super) fn whole(status: &Status) -> String {
     }
     out.push_str(&epoch(status));
     out.push_str(&status.store.as_ref().map(store).unwrap_or_default());
+    out.extend(status.trial.as_ref().map(super::trial::headline));
     if node.config_ignored {
         out.push_str(&ignored(&node.config));
     }

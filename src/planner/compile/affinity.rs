@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use weir_balance::sticky::Sticky;
 use weir_balance::table::Backend;
-use weir_config::GroupConfig;
+use weir_config::{GroupConfig, original_name};
 
 use crate::registry::Registry;
 
@@ -18,7 +18,8 @@ pub(super) fn sticky(
         Some(cookie) => {
             let identities = identities(backends);
             let ids = identities.iter().map(String::as_str);
-            Sticky::by_cookie(&group.name, cookie, sticky, ids)
+            // A session stays with its backend when a trial begins and ends.
+            Sticky::by_cookie(original_name(&group.name), cookie, sticky, ids)
         }
         None => Sticky::by_source(backends, &mut registry.placements),
     })

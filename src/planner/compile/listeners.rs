@@ -8,10 +8,12 @@ use weir_balance::network_set::NetworkSet;
 use weir_balance::redirect::HttpsRedirects;
 use weir_balance::site::Site;
 use weir_balance::table::{Listener, OwnPaths};
+use weir_balance::trial::ListenerTrial;
 use weir_base::address::Address;
 use weir_base::id::ListenerSlot;
-use weir_config::{Config, ListenerConfig, SiteConfig};
+use weir_config::{Config, ListenerConfig, SiteConfig, is_trial_name};
 use weir_tls::{ServerTls, SharedTls};
+use weir_trial::LiveTrial;
 
 use super::sites::{CompiledSites, SiteChange};
 use super::subsets::GroupSubsets;
@@ -24,6 +26,7 @@ pub(super) struct CompiledListeners {
     pub(super) list: Vec<CompiledListener>,
     site_defaults: Arc<SiteConfig>,
     tls: SharedTls,
+    has_trial: bool,
 }
 
 #[derive(Clone)]
@@ -47,6 +50,7 @@ struct ServedSites {
     sites: Arc<[Arc<Site>]>,
     hosts: HostMap,
     count: SiteCounts,
+    trial: Option<ListenerTrial>,
 }
 
 /// Numbers of sites that need something of their listener.
@@ -127,6 +131,27 @@ impl ServedSites {
             sites: sites.into(),
             hosts,
             count,
+            trial: None,
+        }
+    }
+
+    /// Adds the versions on trial of these sites.
+    fn with_trial(mut self, live: &Arc<LiveTrial>, on_trial: &[&Arc<Site>]) -> ServedSites {
+        if on_trial.is_empty() {
+            return self;
+        }
+        let (mut sites, mut positions) = (self.sites.to_vec(), BTreeMap::new());
+        for site in on_trial {
+            let present = self.hosts.owner_of(&site.config.hosts);
+            positions.extend(present.map(|present| (present, sites.len() as u32)));
+            self.count.of(site).for_each(|counter| *counter += 1);
+            sites.push(Arc::clone(site));
+        }
+        let live = Arc::clone(live);
+        ServedSites {
+            sites: sites.into(),
+            trial: Some(ListenerTrial { live, positions }),
+            ..self
         }
     }
 }
@@ -138,6 +163,7 @@ impl CompiledListeners {
         &mut self,
         changes: &[SiteChange],
         sites: &CompiledSites,
+        trial: Option<&Arc<LiveTrial>>,
         subsets: &GroupSubsets,
         context: &mut PlanContext<'_>,
     ) -> ListenerChanges {
@@ -147,7 +173,10 @@ impl CompiledListeners {
         let are_same = self.list.iter().map(|it| &it.config).eq(&config.listeners);
         let have_new_inputs = !Arc::ptr_eq(&self.tls.files, &shared.files)
             || self.tls.tickets != shared.tickets
-            || self.site_defaults != *config.site_defaults;
+            || self.site_defaults != *config.site_defaults
+            || self.has_trial
+            || trial.is_some();
+        self.has_trial = trial.is_some();
         self.tls = shared.clone();
         self.site_defaults = Arc::clone(&config.site_defaults);
         let mut all = Vec::new();
@@ -171,7 +200,14 @@ impl CompiledListeners {
             if !changes.is_empty() {
                 served = served.after(&changes);
             }
-            let compiled = plan_listener(listener, served, subsets, &before, &mut open, context);
+            let all = match trial {
+                Some(live) => served.clone().with_trial(live, &sites.on_trial(at, config)),
+                None => served.clone(),
+            };
+            let compiled = CompiledListener {
+                served,
+                ..plan_listener(listener, all, subsets, &before, &mut open, context)
+            };
             if are_same {
                 self.list[at] = compiled;
             } else {
@@ -204,10 +240,14 @@ impl CompiledListeners {
     }
 }
 
-/// Returns the changes of the sites that each listener serves.
+/// Returns the changes of the sites that each listener serves, without those on trial.
 fn by_listener<'c>(config: &Config, changes: &'c [SiteChange]) -> Vec<Vec<ServedChange<'c>>> {
     let mut by_listener = vec![Vec::new(); config.listeners.len()];
     for change in changes {
+        let mut versions = change.former.iter().chain(&change.now);
+        if versions.any(|compiled| is_trial_name(compiled.site.name())) {
+            continue;
+        }
         let mut served: BTreeMap<usize, ServedChange<'_>> = BTreeMap::new();
         if let Some(former) = &change.former {
             for (at, listener) in config.listeners_of(&former.site.config) {
@@ -281,6 +321,7 @@ fn listener_at(
     let limits = Arc::clone(&context.registry.client_limits);
     let access = access::of_listener(listener, &limits);
     let has_own_tls = served.count.with_tls > 0;
+    let has_access_rules = access.is_some() || served.count.with_access_rules > 0;
     Listener {
         slot,
         address: address.clone(),
@@ -291,7 +332,9 @@ fn listener_at(
         relay_to: listener
             .destination
             .map(|to| routes::destination_of(to, &[], subsets)),
-        has_access_rules: access.is_some() || served.count.with_access_rules > 0,
+        has_access_rules,
+        trial: served.trial.clone(),
+        looks_at_clients: has_access_rules || served.trial.is_some(),
         has_rules: served.count.with_rules > 0,
         access,
         client_connections: access::connections(listener, &limits),

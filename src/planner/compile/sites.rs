@@ -10,7 +10,7 @@ use weir_balance::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
 use weir_config::{
     Config, DestinationRef, FixedResponse, GroupRef, ListenerConfig, Protocol, Redirect,
     RequestRules, RouteAction, RouteConfig, RouteTimeouts, Scheme, ShardKeySource, SiteAccessLog,
-    SiteCertificate, SiteConfig, Switch,
+    SiteCertificate, SiteConfig, Switch, is_trial_name,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
@@ -140,6 +140,17 @@ impl CompiledSites {
 
     pub(super) fn compiled(&self) -> impl Iterator<Item = &CompiledSite> {
         self.list.compiled()
+    }
+
+    /// Returns the versions on trial of the sites that the listener at this position serves.
+    pub(super) fn on_trial(&self, listener: usize, config: &Config) -> Vec<&Arc<Site>> {
+        let on_trial = self.compiled().filter(|it| is_trial_name(it.site.name()));
+        let served = on_trial.filter_map(|compiled| {
+            let mut listeners = config.listeners_of(&compiled.site.config);
+            let (_, serving) = listeners.find(|(at, _)| *at == listener)?;
+            Some(compiled.on(serving))
+        });
+        served.collect()
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::exposition::MetricsSnapshot;
 use crate::exposition::entities::LISTENER_BOUNDS;
 use crate::exposition::page::{MetricKind, MetricsWriter, labels};
-use crate::stats::{ControlStats, HealthStats};
+use crate::stats::{ControlStats, HealthStats, TRIAL_RESULTS};
 
 pub(super) fn node(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
     page.family(
@@ -63,6 +63,25 @@ pub(super) fn node(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
         }
     }
     reloads(page, control);
+    trials(page, control);
+}
+
+/// Writes the metrics of changes on trial.
+fn trials(page: &mut MetricsWriter, control: &ControlStats) {
+    page.single(
+        "weir_trial_running",
+        MetricKind::Gauge,
+        "1 while this node gives some clients a change on trial.",
+        control.trial_running.read(),
+    );
+    page.family(
+        "weir_trials_total",
+        MetricKind::Counter,
+        "Trials of changes that have ended, by result.",
+    );
+    for (result, count) in TRIAL_RESULTS.iter().zip(&control.trials) {
+        page.sample_by("", "result", result, count.read());
+    }
 }
 
 /// Writes the metrics of the configuration file.

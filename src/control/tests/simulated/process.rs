@@ -148,6 +148,7 @@ impl Process {
                 process: self.settings.clone(),
                 document: self.present.document.clone(),
                 config: self.config.clone(),
+                with_trial: None,
             };
             let next = present.followed_by_successor(&next).unwrap();
             let own = epoch.max(self.present.epoch.next_found());

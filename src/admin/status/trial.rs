@@ -1,0 +1,71 @@
+//! The change on trial, with what this node has counted.
+
+use std::cmp::Reverse;
+
+use weir_document::Trial;
+use weir_state as state;
+use weir_telemetry::stats::TRIAL_RESULTS;
+use weir_trial::{ClientFigures, LiveTrial};
+
+use crate::ApiContext;
+
+/// Maximum number of sites and groups that are shown.
+const COMPARISONS_MAX: usize = 20;
+
+/// Returns the state of a trial that is running or has ended.
+pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
+    let (end, terms) = (trial.end.as_ref(), trial.terms);
+    let live = sources.node.handle.live_trial(trial.id);
+    let live = live.as_deref().filter(|_| end.is_none());
+    let stopped_because = live.and_then(LiveTrial::stopped_because);
+    let state = match (end, live, stopped_because) {
+        (Some(end), ..) => TRIAL_RESULTS[end.result as usize],
+        (None, Some(_), None) => "running",
+        (None, ..) => "stopped",
+    };
+    let until = end.map_or(trial.until(), |end| end.at);
+    state::Trial {
+        state: state.into(),
+        since_ms: trial.id,
+        until_ms: u64::try_from(until.as_millis()).unwrap_or(u64::MAX),
+        share: terms.percent,
+        if_unsure: if terms.keeps_if_unsure {
+            "keep"
+        } else {
+            "revert"
+        }
+        .into(),
+        changes: trial.changes.clone(),
+        reason: (end.map(|end| &*end.reason).or(stopped_because)).map(str::to_owned),
+        example: end.and_then(|end| end.example.clone()),
+        ended_by: end.map(|end| end.node.clone()),
+        comparisons: live.map(comparisons).unwrap_or_default(),
+    }
+}
+
+fn comparisons(live: &LiveTrial) -> Vec<state::TrialComparison> {
+    let all = live.comparisons().map(|(subject, tally)| {
+        let sample = tally.sample();
+        let [on_trial, others] = sample.figures().map(figures);
+        state::TrialComparison {
+            subject,
+            enough_traffic: sample.has_enough_traffic(),
+            on_trial,
+            others,
+        }
+    });
+    let mut all: Vec<_> = all.collect();
+    all.sort_by_key(|it| Reverse(it.on_trial.requests + it.others.requests));
+    all.truncate(COMPARISONS_MAX);
+    all
+}
+
+fn figures(figures: ClientFigures) -> state::TrialFigures {
+    state::TrialFigures {
+        clients: figures.clients,
+        requests: figures.requests,
+        errors: figures.errors,
+        refusals: figures.refusals,
+        latency_micros: figures.latency_micros,
+    }
+}

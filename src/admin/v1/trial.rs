@@ -1,0 +1,134 @@
+//! `/v1/trial`: shows the change on trial and ends it; and the parameters that begin one.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use weir_config::duration_text;
+use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
+use weir_runtime::clock::unix_time;
+use weir_trial::PERCENT_MAX;
+
+use super::extract::ChangeParams;
+use super::pages;
+use crate::problem::{bad_request, problem};
+use crate::{ApiContext, status};
+
+/// The share of the clients that get a change on trial, unless the request says otherwise.
+const PERCENT_DEFAULT: u8 = 10;
+
+/// Refuses `?trial` at an endpoint that would otherwise ignore it and act for all clients.
+pub(super) struct NoTrial;
+
+impl<S: Send + Sync> FromRequestParts<S> for NoTrial {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+        if pairs.any(|pair| pair.split('=').next() == Some("trial")) {
+            return Err(bad_request(
+                "query: trial: this takes effect for all clients at once; only changes of sites, \
+                 routes, groups and backends, or files that are applied, can be on trial",
+            ));
+        }
+        Ok(NoTrial)
+    }
+}
+
+/// Reads the parameters `trial`, `share` and `if_unsure` of a change.
+pub(super) fn terms(
+    duration: Option<&str>,
+    percent: Option<u8>,
+    if_unsure: Option<&str>,
+) -> Result<Option<TrialTerms>, String> {
+    let Some(duration) = duration else {
+        if percent.is_some() || if_unsure.is_some() {
+            return Err("share and if_unsure need a trial: add trial=5m".to_owned());
+        }
+        return Ok(None);
+    };
+    let duration = weir_config::duration(duration).map_err(|error| format!("trial: {error}"))?;
+    let (min, max) = (TrialTerms::DURATION_MIN, TrialTerms::DURATION_MAX);
+    if !(min..=max).contains(&duration) {
+        let (min, max) = (duration_text(&min), duration_text(&max));
+        return Err(format!("trial: must be {min} to {max}"));
+    }
+    let percent = percent.unwrap_or(PERCENT_DEFAULT);
+    if !(1..=PERCENT_MAX).contains(&percent) {
+        return Err(format!("share: must be 1 to {PERCENT_MAX} percent"));
+    }
+    let keeps_if_unsure = match if_unsure {
+        None | Some("revert") => false,
+        Some("keep") => true,
+        Some(_) => return Err("if_unsure: write \"revert\" or \"keep\"".to_owned()),
+    };
+    Ok(Some(TrialTerms {
+        duration,
+        percent,
+        keeps_if_unsure,
+    }))
+}
+
+pub(super) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
+    match sources.node.handle.snapshot().document.last_trial() {
+        Some(trial) => pages::json(&status::trial(&sources, trial)),
+        None => problem(StatusCode::NOT_FOUND, "no change has been on trial"),
+    }
+}
+
+pub(super) async fn accept(
+    State(sources): State<Arc<ApiContext>>,
+    _: NoTrial,
+    params: ChangeParams,
+) -> Response {
+    end(&sources, &params, TrialResult::Accepted).await
+}
+
+pub(super) async fn revert(
+    State(sources): State<Arc<ApiContext>>,
+    _: NoTrial,
+    params: ChangeParams,
+) -> Response {
+    end(&sources, &params, TrialResult::Reverted).await
+}
+
+/// Ends the running trial, and responds with it.
+async fn end(sources: &Arc<ApiContext>, params: &ChangeParams, result: TrialResult) -> Response {
+    let (handle, reason) = (&sources.node.handle, "an operator has decided so");
+    let Some(trial) = handle.snapshot().document.running_trial().cloned() else {
+        return problem(StatusCode::CONFLICT, "no change is on trial");
+    };
+    let end = TrialEnd {
+        result,
+        reason: reason.to_owned(),
+        example: None,
+        node: node_name(sources),
+        at: unix_time(),
+    };
+    let ops = vec![Operation::EndTrial { id: trial.id, end }];
+    match params.change(sources, ops, params.conditions(&[])).await {
+        Ok(made) => {
+            let ended = made.done.after.document.last_trial().unwrap_or(&trial);
+            made.answer(StatusCode::OK, &status::trial(sources, ended))
+        }
+        Err(refusal) => {
+            // A full disk must not keep clients on a bad change. The node stores the end later.
+            if !result.is_kept()
+                && refusal.status() == StatusCode::SERVICE_UNAVAILABLE
+                && let Some(live) = handle.live_trial(trial.id)
+            {
+                live.stop(reason);
+            }
+            refusal
+        }
+    }
+}
+
+fn node_name(sources: &ApiContext) -> String {
+    match &sources.node.cluster {
+        Some(cluster) => cluster.roll.borrow().me.name.to_string(),
+        None => weir_control::cluster::name_of(None).to_string(),
+    }
+}

@@ -1,0 +1,78 @@
+//! Changes on trial: the parameters that begin one, and `weir ctl trial wait`.
+
+use std::time::Duration;
+
+use axum::http::Method;
+use serde::Deserialize as _;
+use serde_json::Value;
+use tokio::runtime::Builder;
+use tokio::time::sleep;
+use weir_cli::{NodeOptions, TrialArgs, stderr};
+use weir_state::Trial;
+
+use super::client::{ApiRequest, ask};
+use super::request::encoded;
+use super::show::ResponseFormat;
+use super::show::trial::headline;
+use super::{CtlExit, failed, printed, refused, show};
+
+/// Interval at which the node is asked whether the trial has ended.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+
+/// Adds the parameters of a trial to the target of a change. The node checks them.
+pub(super) fn with_terms(mut target: String, args: &TrialArgs) -> String {
+    for (key, value) in [
+        ("trial", args.trial_duration.clone()),
+        ("share", args.trial_share.map(|share| share.to_string())),
+        ("if_unsure", args.if_unsure.clone()),
+    ] {
+        if let Some(value) = value {
+            let mark = if target.contains('?') { '&' } else { '?' };
+            target.push_str(&format!("{mark}{key}={}", encoded(&value)));
+        }
+    }
+    target
+}
+
+/// Prints a note if this response to a change has begun a trial.
+pub(super) fn note_begin(body: &Value) {
+    if let Ok(trial) = Trial::deserialize(&body["trial"]) {
+        let headline = headline(&trial);
+        stderr::print_line(format_args!(
+            "  {}; follow it with `weir ctl trial show` or `weir ctl trial wait`",
+            headline.trim_end()
+        ));
+    }
+}
+
+/// Waits until no trial is running, and prints the result of the last one.
+pub(super) fn wait(node: &NodeOptions) -> CtlExit {
+    let request = ApiRequest {
+        method: Method::GET,
+        target: "/v1/trial".to_owned(),
+        body: None,
+        if_epoch: None,
+        creates: false,
+    };
+    let runtime = match Builder::new_current_thread().enable_time().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return failed(&error),
+    };
+    let trial = loop {
+        match ask(node, &request) {
+            Err(error) => return failed(&error),
+            Ok(reply) if !reply.done => return refused(node, &request, &reply),
+            Ok(reply) if reply.body["state"] != "running" => break reply.body,
+            Ok(_) => runtime.block_on(async { sleep(ASK_EVERY).await }),
+        }
+    };
+    let exit = if node.json {
+        printed(&format!("{trial:#}\n"))
+    } else {
+        show(ResponseFormat::Trial, &trial)
+    };
+    match trial["state"].as_str() {
+        Some("accepted" | "unsure_kept") => exit,
+        _ => CtlExit::Refused,
+    }
+}

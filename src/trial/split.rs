@@ -1,0 +1,98 @@
+//! Divides clients by a hash of their address, alike on every worker and node.
+//!
+//! The range of the hash is cut into cells of equal width, and the first cells are on trial. Unless
+//! the change has an effect, a cell on trial is like any other: the judge relies on nothing else.
+
+use std::net::IpAddr;
+
+use weir_hashing::hash_key;
+
+/// The largest share of clients on trial, in percent. The others are needed for comparison.
+pub const PERCENT_MAX: u8 = 50;
+
+/// Number of cells on trial.
+pub(crate) const CELLS_ON_TRIAL: usize = 64;
+
+/// Maximum number of cells that are counted. With less than 10 % on trial, only a part of the other
+/// clients is compared: nine times as many as are on trial.
+pub(crate) const CELLS_MAX: usize = 10 * CELLS_ON_TRIAL;
+
+/// The division of the clients in one trial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientSplit {
+    seed: u64,
+    percent: u8,
+}
+
+/// Clients that are counted together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientCell(pub(crate) usize);
+
+impl ClientSplit {
+    /// Puts `percent` of the clients on trial, 1 to [`PERCENT_MAX`]. Each seed chooses others.
+    #[must_use]
+    pub fn new(seed: u64, percent: u8) -> ClientSplit {
+        let percent = percent.clamp(1, PERCENT_MAX);
+        ClientSplit { seed, percent }
+    }
+
+    /// Returns the cell of a client; `None` if it is neither on trial nor needed for comparison.
+    #[must_use]
+    pub fn cell_of(self, client: IpAddr) -> Option<ClientCell> {
+        let hash = match client.to_canonical() {
+            IpAddr::V4(address) => hash_key(self.seed, &address.octets()),
+            // A host changes its address within its /64 network (RFC 8981).
+            IpAddr::V6(address) => hash_key(self.seed, &address.octets()[..8]),
+        };
+        let (steps, width) = (100 * CELLS_ON_TRIAL, usize::from(self.percent));
+        let cell = (hash % steps as u64) as usize / width;
+        // A last cell that is narrower than the others is left out.
+        (cell < CELLS_MAX.min(steps / width)).then_some(ClientCell(cell))
+    }
+}
+
+impl ClientCell {
+    #[must_use]
+    pub fn is_on_trial(self) -> bool {
+        self.0 < CELLS_ON_TRIAL
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn on_trial(split: ClientSplit) -> Vec<u32> {
+        let cell_of = |number| split.cell_of(Ipv4Addr::from_bits(number).into());
+        let clients = 0..20_000;
+        clients
+            .filter(|number| cell_of(*number).is_some_and(ClientCell::is_on_trial))
+            .collect()
+    }
+
+    #[test]
+    fn share_of_neighbouring_addresses_is_as_asked_for() {
+        for percent in [1, 10, 33, 50] {
+            let found = on_trial(ClientSplit::new(7, percent)).len() as f64;
+            let expected = 200.0 * f64::from(percent);
+            assert!((found - expected).abs() < 4.0 * expected.sqrt(), "{found}");
+        }
+    }
+
+    #[test]
+    fn next_trial_takes_other_clients() {
+        let [one, other] = [1, 2].map(|seed| on_trial(ClientSplit::new(seed, 10)));
+        let in_both = one.iter().filter(|it| other.binary_search(it).is_ok());
+        assert!(in_both.count() < one.len() / 5);
+    }
+
+    #[test]
+    fn client_keeps_its_cell_with_a_mapped_or_temporary_address() {
+        let cell_of = |text: &str| ClientSplit::new(3, 10).cell_of(text.parse().unwrap());
+        assert_eq!(cell_of("192.0.2.7"), cell_of("::ffff:192.0.2.7"));
+        assert_eq!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:0:1:a:b:c:d"));
+        assert_ne!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:0:2::1"));
+    }
+}
