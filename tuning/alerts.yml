@@ -172,6 +172,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejected a configuration"
           action: "The log lists every mistake; the previous configuration remains in effect."
+      - alert: WeirTrialReverted
+        expr: increase(weir_trials_total{result=~"reverted|unsure_reverted"}[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "a change on trial was reverted on {{ $labels.instance }}"
+          action: "All clients have the former configuration; `weir ctl trial show` has the reason."
       - alert: WeirFileIgnored
         expr: weir_config_file_ignored == 1
         for: 1h

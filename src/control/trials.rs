@@ -158,7 +158,7 @@ impl TrialJudge {
                 TrialFinding::TooLittleTraffic => {
                     let [on_trial, others] = sample.figures();
                     lacking.push(format!(
-                        "{subject} had {on_trial} on trial and {others} beside"
+                        "{subject} had {on_trial} on trial, and {others} otherwise"
                     ));
                 }
                 TrialFinding::Worse(measure) => {

@@ -19,6 +19,9 @@ use super::{CtlExit, failed, printed, refused, show};
 /// Interval at which the node is asked whether the trial has ended.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
+/// Number of times that it is asked again after it has stopped a trial but not stored the end.
+const STOPPED_ASKS_MAX: u32 = 20;
+
 /// Adds the parameters of a trial to the target of a change. The node checks them.
 pub(super) fn with_terms(mut target: String, args: &TrialArgs) -> String {
     for (key, value) in [
@@ -58,13 +61,19 @@ pub(super) fn wait(node: &NodeOptions) -> CtlExit {
         Ok(runtime) => runtime,
         Err(error) => return failed(&error),
     };
+    let mut stopped_asks = 0;
     let trial = loop {
-        match ask(node, &request) {
+        let trial = match ask(node, &request) {
             Err(error) => return failed(&error),
             Ok(reply) if !reply.done => return refused(node, &request, &reply),
-            Ok(reply) if reply.body["state"] != "running" => break reply.body,
-            Ok(_) => runtime.block_on(async { sleep(ASK_EVERY).await }),
+            Ok(reply) => reply.body,
+        };
+        match trial["state"].as_str() {
+            Some("running") => {}
+            Some("stopped") if stopped_asks < STOPPED_ASKS_MAX => stopped_asks += 1,
+            _ => break trial,
         }
+        runtime.block_on(async { sleep(ASK_EVERY).await });
     };
     let exit = if node.json {
         printed(&format!("{trial:#}\n"))

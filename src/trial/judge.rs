@@ -222,7 +222,11 @@ impl fmt::Display for TrialMeasure {
 
 impl fmt::Display for ClientFigures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} requests, {} clients", self.requests, self.clients)
+        write!(
+            f,
+            "{} requests from {} clients",
+            self.requests, self.clients
+        )
     }
 }
 

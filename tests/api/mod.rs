@@ -14,4 +14,5 @@ mod servers;
 mod sites;
 mod store;
 mod transactions;
+pub mod trials;
 mod unconfigured;

@@ -13,6 +13,7 @@ mod monitor;
 mod nodes;
 mod security;
 mod store;
+mod trials;
 mod upgrades;
 mod verdicts;
 mod waiting;

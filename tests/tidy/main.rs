@@ -19,7 +19,7 @@ use source::{
 
 /// Each top-level module with its layer and the modules of the same layer that it may import. All
 /// other imports must be from lower layers.
-const LAYERS: [(&str, u32, &[&str]); 30] = [
+const LAYERS: [(&str, u32, &[&str]); 31] = [
     ("workspace-hack", 0, &[]),
     ("base", 0, &[]),
     ("state", 0, &[]),
@@ -29,9 +29,14 @@ const LAYERS: [(&str, u32, &[&str]); 30] = [
     ("health", 1, &[]),
     ("http", 1, &[]),
     // The routing table holds the handles of its counters, so that a pick needs no second lookup.
-    ("balance", 1, &["config", "hashing", "telemetry", "tls"]),
+    (
+        "balance",
+        1,
+        &["config", "hashing", "telemetry", "tls", "trial"],
+    ),
     ("telemetry", 1, &[]),
     ("tls", 1, &["config"]),
+    ("trial", 1, &["hashing"]),
     ("planner", 2, &[]),
     ("document", 3, &[]),
     ("runtime", 3, &[]),

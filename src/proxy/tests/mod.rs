@@ -57,4 +57,5 @@ mod strangers;
 mod streams;
 mod timeouts;
 mod traffic;
+mod trials;
 mod world;
