@@ -105,6 +105,8 @@ function open({ title, fields = [], operations }) {
     try {
       const done = await apply(planned.wanted, planned.epoch, trial);
       dialog().close();
+      // The trial is shown at the top of the page.
+      if (done.trial) scrollTo(0, 0);
       say(`${title}: ${done.trial ? "on trial" : "applied"}. All workers use epoch ${done.epoch}.`);
     } catch (error) {
       const again = error.status === 412

@@ -11,7 +11,7 @@ import {
   backendsTable, Cluster, Events, Faults, groupsTable, listenersTable, Nodes, Problems, Shards, sitesTable, System, Tiles,
 } from "./panels.js";
 import * as rates from "./rates.js";
-import { showTrial } from "./trial.js";
+import { isOnTrial, showTrial } from "./trial.js";
 
 const EVERY_MS = 1000;
 /** Longest pause between polls while the node is unreachable. */
@@ -256,7 +256,7 @@ byId("previous").addEventListener("click", () => backends.turn(-1));
 byId("next").addEventListener("click", () => backends.turn(1));
 backends.onpage = place;
 byId("add").addEventListener("click", () => {
-  const configured = last.groups.filter((group) => group.policy !== null).map((group) => group.name);
+  const configured = last.groups.filter((group) => group.policy !== null && !isOnTrial(group.name)).map((group) => group.name);
   addBackend(configured, chosen.group || configured[0]);
 });
 byId("detail-close").addEventListener("click", () => byId("detail").close());

@@ -4,6 +4,7 @@ import { changePolicy } from "./change.js";
 import { bar, button, el, put, set, setBar } from "./dom.js";
 import { bytes, clock, count, percent, span, time } from "./format.js";
 import { isUsed } from "./rates.js";
+import { isOnTrial } from "./trial.js";
 import { Table } from "./table.js";
 
 /** The current totals. */
@@ -146,7 +147,7 @@ export function groupsTable(place, choose, policies) {
     make: (row) => button("", () => changePolicy(row(), policies()), { class: "text" }),
     show: (node, row) => {
       put(node, row.policy ?? "removing");
-      node.disabled = row.policy === null;
+      node.disabled = row.policy === null || isOnTrial(row.name);
       set(node, "aria-label", `${row.policy ?? "removing"}: change the policy of ${row.name}`);
     },
   };

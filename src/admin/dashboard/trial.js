@@ -19,6 +19,9 @@ const TITLES = {
 /** The start and the state of the trial that is shown. */
 let shown = null;
 
+/** Returns whether a group is the version on trial of another one, and so cannot be changed by itself. */
+export const isOnTrial = (name) => name.endsWith("@trial");
+
 /** Shows the trial in a status, if there is one; `now` is the time of the node. */
 export function showTrial(trial, now) {
   const isRunning = trial?.state === "running";
