@@ -1,4 +1,4 @@
-//! Joins a configuration and a change on trial into one configuration, from which one table is made.
+//! Joins a configuration and a change on trial, so that one table is made from both.
 //!
 //! Each site and group that the change affects gets a second version beside the present one, named
 //! like `shop@trial`. A group on trial is a group like any other, with its own connections, health
@@ -21,7 +21,7 @@ const SITES_ON_TRIAL_MAX: usize = 1000;
 
 const WITHOUT_TRIAL: &str = "make this part of the change first, without a trial";
 
-/// What a configuration has on trial.
+/// The trial in a joined configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrialConfig {
     pub id: u64,
@@ -218,8 +218,8 @@ impl JoinedConfig<'_> {
             return Arc::clone(site);
         }
         let mut site = SiteConfig::clone(site);
-        let of_routes = site.routes.iter_mut();
-        let of_routes = of_routes.map(|route| (&mut route.action, &mut route.mirror));
+        let routes = site.routes.iter_mut();
+        let of_routes = routes.map(|route| (&mut route.action, &mut route.mirror));
         for (action, mirror) in of_routes.chain([(&mut site.action, &mut site.mirror)]) {
             if let Some(RouteAction::Group(group)) = action {
                 *group = self.positions[group.0];

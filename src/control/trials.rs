@@ -62,8 +62,8 @@ enum EarlyEnd {
 }
 
 impl TrialJudge {
-    /// Judges trials until the task is aborted. One that is running already is reverted, because its
-    /// counts are lost, and it may be the reason why the last process has ended.
+    /// Judges trials until the task is aborted. One that is running already is reverted, because
+    /// its counts are lost, and it may be the reason why the last process has ended.
     pub(crate) fn start(self) -> JoinHandle<()> {
         let found = self.handle.snapshot().document.last_trial().cloned();
         tokio::spawn(self.run(found))
@@ -147,8 +147,9 @@ impl TrialJudge {
         look: TrialLook,
         judged: &JudgedTrial<'_>,
     ) -> Result<Vec<String>, EarlyEnd> {
-        let live = self.handle.live_trial(judged.trial.id);
-        let live = live.ok_or_else(|| self.revert("it is not in the routing table".to_owned()))?;
+        let Some(live) = self.handle.live_trial(judged.trial.id) else {
+            return Err(self.revert("it is not in the routing table".to_owned()));
+        };
         let comparisons = live.comparisons().count() * (1 + judged.peers.len());
         let mut lacking = Vec::new();
         for (subject, tally) in live.comparisons().collect::<Vec<_>>() {
@@ -158,7 +159,7 @@ impl TrialJudge {
                 TrialFinding::TooLittleTraffic => {
                     let [on_trial, others] = sample.figures();
                     lacking.push(format!(
-                        "{subject} had {on_trial} on trial, and {others} otherwise"
+                        "{subject} had {on_trial} on trial (others: {others})"
                     ));
                 }
                 TrialFinding::Worse(measure) => {

@@ -45,6 +45,12 @@ pub(super) fn note_begin(body: &Value) {
             "  {}; follow it with `weir ctl trial show` or `weir ctl trial wait`",
             headline.trim_end()
         ));
+        if body["saved"] == false {
+            stderr::print_line(
+                "  without [store], a restart or upgrade gives all clients what the node's file \
+                 has: keep the change out of that file until it is accepted",
+            );
+        }
     }
 }
 

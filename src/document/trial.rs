@@ -24,7 +24,7 @@ use super::{
 /// Maximum number of objects that the record of a trial, or a refusal, names.
 const NAMED_MAX: usize = 10;
 
-/// How a change is to be tried.
+/// The settings of a trial.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub struct TrialTerms {
     pub duration: Duration,
@@ -60,7 +60,7 @@ pub struct TrialEnd {
     pub at: Duration,
 }
 
-/// What has become of a change on trial, in the order of `weir_trials_total`.
+/// The result of a trial, in the order of `weir_trials_total`.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialResult {
@@ -163,8 +163,8 @@ impl Document {
         if let Some(running) = self.running_trial() {
             return Err(running.prevents("another change is"));
         }
-        let refused = changed.changed_paths(self).filter_map(not_for_trial);
-        let refused: Vec<ObjectError> = refused.take(NAMED_MAX).collect();
+        let uncovered = changed.changed_paths(self).filter_map(not_for_trial);
+        let refused: Vec<ObjectError> = uncovered.take(NAMED_MAX).collect();
         if !refused.is_empty() {
             return Err(OperationError::NotForTrial(refused));
         }
@@ -181,8 +181,8 @@ impl Document {
             applied: applied.filter(|it| !self.applied.contains(it)).collect(),
             end: None,
         };
-        let objects = changed.differences_from(self);
-        let objects = objects.map(|(path, _, entry)| (path.clone(), entry.cloned()));
+        let differences = changed.differences_from(self);
+        let objects = differences.map(|(path, _, entry)| (path.clone(), entry.cloned()));
         Ok(Document {
             trial: TrialRecords {
                 last: Some(Arc::new(trial)),

@@ -30,7 +30,7 @@ use weir_config::{AddressRefusal, Config, OwnInterfaces, RETRIES_MAX, Shortage, 
 use weir_trial::LiveTrial;
 
 use self::groups::CompiledGroups;
-use self::listeners::{CompiledListeners, ListenerChanges};
+use self::listeners::CompiledListeners;
 use self::routes::CompiledShards;
 use self::sites::CompiledSites;
 use self::subsets::GroupSubsets;
@@ -230,8 +230,7 @@ pub fn plan_with_pauses(
         (groups, shards),
         context,
     );
-    let ListenerChanges { open, closed } =
-        listeners.compile(&changes, sites, trial.as_ref(), subsets, context);
+    let sockets = listeners.compile(&changes, sites, trial.as_ref(), subsets, context);
     let mut warnings = groups.all.warnings.clone();
     warnings.extend(listeners.warnings().cloned());
     let (listener_slots, group_slots, backend_slots) = registry.lengths();
@@ -249,8 +248,8 @@ pub fn plan_with_pauses(
     registry.compiled = compiled;
     Plan {
         table: Arc::new(table),
-        open,
-        closed,
+        open: sockets.open,
+        closed: sockets.closed,
         warnings,
     }
 }

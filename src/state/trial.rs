@@ -16,7 +16,7 @@ pub struct Trial {
     pub until_ms: u64,
     /// The percentage of the clients that get the change.
     pub share: u8,
-    /// What happens with too little traffic: `revert` or `keep`.
+    /// The action if there is too little traffic: `revert` or `keep`.
     pub if_unsure: Word,
     /// The first objects that it changes.
     pub changes: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Trial {
     pub comparisons: Vec<TrialComparison>,
 }
 
-/// How the clients of one site or group have fared so far.
+/// The figures of one site or group so far.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct TrialComparison {
     /// Such as `site shop` or `group app`.

@@ -40,7 +40,7 @@ const LATENCY_OFFSET_MICROS: f64 = 1000.0;
 /// The score of a latency is its logarithm in steps of this many for each factor of e.
 const SCORE_STEPS: f64 = 1024.0;
 
-/// What is compared.
+/// A figure by which both sides are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrialMeasure {
     Errors,
@@ -80,7 +80,7 @@ pub(crate) struct CellCounts {
     pub(crate) latency_scores: u64,
 }
 
-/// How one side has fared. Every cell of clients weighs the same, like in the test.
+/// The figures of one side. Every cell of clients weighs the same, like in the test.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ClientFigures {
     /// The number of cells with requests; there are at least as many clients.

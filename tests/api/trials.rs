@@ -1,8 +1,10 @@
 //! Changes on trial on one node: the three results, the operator's verbs, and a crash.
 
+use std::net::SocketAddr;
+
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Answer, Client, Proxy, Settings, Upstream, eventually};
 
 const SITE: &str = "/v1/sites/web";
 
@@ -19,7 +21,12 @@ pub fn failing() -> Upstream {
 
 /// Sends one request for each of `count` clients, and returns the numbers of those that get "new".
 pub fn clients_with_new(proxy: &Proxy, count: u32) -> Vec<u32> {
-    let mut client = proxy.client();
+    clients_with_new_at(proxy.address(), count)
+}
+
+/// Does the same at this address of a listener.
+pub fn clients_with_new_at(listener: SocketAddr, count: u32) -> Vec<u32> {
+    let mut client = Client::connect(listener);
     let with_new = (0..count).filter(|number| {
         let address = format!("10.0.{}.{}", number / 256, number % 256);
         let request = format!("GET /a HTTP/1.1\r\nHost: h\r\nX-Forwarded-For: {address}\r\n\r\n");

@@ -15,8 +15,8 @@ const COMPARISONS_MAX: usize = 20;
 /// Returns the state of a trial that is running or has ended.
 pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
     let (end, terms) = (trial.end.as_ref(), trial.terms);
-    let live = sources.node.handle.live_trial(trial.id);
-    let live = live.as_deref().filter(|_| end.is_none());
+    let in_table = sources.node.handle.live_trial(trial.id);
+    let live = in_table.as_deref().filter(|_| end.is_none());
     let stopped_because = live.and_then(LiveTrial::stopped_because);
     let state = match (end, live, stopped_because) {
         (Some(end), ..) => TRIAL_RESULTS[end.result as usize],
@@ -44,7 +44,7 @@ pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
 }
 
 fn comparisons(live: &LiveTrial) -> Vec<state::TrialComparison> {
-    let all = live.comparisons().map(|(subject, tally)| {
+    let each = live.comparisons().map(|(subject, tally)| {
         let sample = tally.sample();
         let [on_trial, others] = sample.figures().map(figures);
         state::TrialComparison {
@@ -54,7 +54,7 @@ fn comparisons(live: &LiveTrial) -> Vec<state::TrialComparison> {
             others,
         }
     });
-    let mut all: Vec<_> = all.collect();
+    let mut all: Vec<_> = each.collect();
     all.sort_by_key(|it| Reverse(it.on_trial.requests + it.others.requests));
     all.truncate(COMPARISONS_MAX);
     all

@@ -1,5 +1,5 @@
-//! A trial in a store: the record `trial`, and one such as `trial/sites/shop` for each object that it
-//! changes. The record of an object that it removes is `null`.
+//! A trial in a store: the record `trial`, and one such as `trial/sites/shop` for each object that
+//! it changes. The record of an object that it removes is `null`.
 
 use std::sync::Arc;
 
