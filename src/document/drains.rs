@@ -49,6 +49,9 @@ pub(super) fn with_drains_since(
 }
 
 pub(super) fn changed_states(document: &Document, before: &Document) -> Option<Vec<ObjectPath>> {
+    if document.trial != before.trial {
+        return None;
+    }
     let [since, until] = DRAIN_KEYS;
     let differences = document.differences_from(before).map(|(path, old, new)| {
         let (ObjectPath::Backend { .. }, Some(old), Some(new)) = (path, old, new) else {

@@ -18,7 +18,6 @@ mod file_places;
 mod handover;
 mod map_entries;
 mod merge;
-mod operations;
 mod path;
 mod render;
 mod secrets;
@@ -26,18 +25,25 @@ mod split;
 mod stored_maps;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod validate;
 mod whole;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use serde_json::{Map, Value};
+use weir_config::HIDDEN;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::difference::{Difference, ObjectChange};
 use self::file_places::FilePlaces;
+use self::secrets::NONCE_BYTES;
 use self::stored_maps::ChangedRules;
+use self::trial::TrialRecords;
 
 pub use acme_records::{AcmeRecords, automatic_certificate};
 pub use apply::{Operation, OperationError, SiblingPosition};
@@ -50,6 +56,7 @@ pub use path::{Family, InvalidPath, ObjectPath, is_name};
 pub use render::to_toml;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
+pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::{ObjectError, validate, validate_change};
 pub use whole::Whole;
 
@@ -101,6 +108,8 @@ pub struct Document {
     applied: Arc<[u64]>,
     /// The lines of the keys, if the document is a file.
     places: FilePlaces,
+    /// The change on trial, whose objects are not among the entries.
+    trial: TrialRecords,
 }
 
 /// Documents are equal if their objects are.
@@ -155,7 +164,7 @@ impl Document {
                 document.applied = hashes.unwrap_or_default().into();
                 continue;
             }
-            if rules.write(key, record, &document.entries)? {
+            if document.trial.write(key, record)? || rules.write(key, record, &document.entries)? {
                 continue;
             }
             let corrupt = || CorruptRecord { key: key.into() };
@@ -210,7 +219,11 @@ impl Document {
         let writes = differences.flat_map(|(path, before, now)| {
             stored_maps::writes(path, before.map(|it| &**it), now.map(|it| &**it))
         });
-        writes.chain(self.applied_since(before)).collect()
+        let of_trial = self.trial.writes_since(&before.trial, &mut |_, _| None);
+        writes
+            .chain(self.applied_since(before))
+            .chain(of_trial)
+            .collect()
     }
 
     /// Returns the write that updates the applied files, if they differ.
@@ -273,6 +286,7 @@ impl Document {
     #[must_use]
     pub fn content_hash_since(&self, before: &Document, hash_before: u64) -> u64 {
         let differences = self.differences_from(before);
+        let hash_before = self.trial.hash_since(&before.trial, hash_before);
         differences.fold(hash_before, |sum, (path, old, now)| {
             let [old, now] = [old, now].map(|entry| entry.map_or(0, |entry| entry.hash(path)));
             sum.wrapping_sub(old).wrapping_add(now)
@@ -329,6 +343,199 @@ impl Document {
             .range(start..)
             .take_while(move |(path, _)| path.family() == family)
             .map(|(path, entry)| (path, &**entry))
+    }
+
+    /// Returns the document after these changes, applied in order.
+    ///
+    /// # Errors
+    /// If a change cannot be applied: the error of the first such change. Then no change is
+    /// applied.
+    pub fn apply(&self, ops: &[Operation]) -> Result<Document, OperationError> {
+        apply::apply(self, ops)
+    }
+
+    /// Returns the document after `ops` at `now` (since 1970), with drains and handovers recorded.
+    ///
+    /// # Errors
+    /// If an operation cannot be applied, as in [`Document::apply`].
+    pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
+        let changed = self.apply(ops)?.with_drains_since(self, now);
+        handover::with_handovers_since(changed, self, now).beside_trial_of(self)
+    }
+
+    /// Returns the document with the drain keys updated for every backend that differs from
+    /// `before`: a new drain gets the start time `now` (since 1970), one that continues keeps its
+    /// start time, and one that has ended loses its keys.
+    #[must_use]
+    pub fn with_drains_since(self, before: &Document, now: Duration) -> Document {
+        drains::with_drains_since(self, before, now)
+    }
+
+    /// Returns the backends whose states differ from `before`, if nothing else does.
+    #[must_use]
+    pub fn changed_states(&self, before: &Document) -> Option<Vec<ObjectPath>> {
+        drains::changed_states(self, before)
+    }
+
+    /// Returns every object that differs from `before`, sorted by path. Shared parts are skipped
+    /// unread, so the time depends on the size of the difference.
+    fn differences_from<'d>(
+        &'d self,
+        before: &'d Document,
+    ) -> impl Iterator<Item = Difference<'d>> {
+        let differences = before.entries.diff(&self.entries);
+        differences.map(|difference| match difference {
+            DiffItem::Add(path, now) => (path, None, Some(now)),
+            DiffItem::Remove(path, before) => (path, Some(before), None),
+            DiffItem::Update { old, new } => (new.0, Some(old.1), Some(new.1)),
+        })
+    }
+
+    /// Returns what was added, changed or removed since `before`.
+    pub fn changes_since<'d>(
+        &'d self,
+        before: &'d Document,
+    ) -> impl Iterator<Item = ObjectChange<'d>> {
+        self.differences_from(before).map(ObjectChange)
+    }
+
+    /// Returns the paths of the objects that were added, changed or removed since `before`.
+    pub fn changed_paths<'d>(
+        &'d self,
+        before: &'d Document,
+    ) -> impl Iterator<Item = &'d ObjectPath> {
+        self.differences_from(before).map(|(path, ..)| path)
+    }
+
+    /// Returns the objects that were added or changed since `before`, with their new values.
+    pub fn changed_objects<'d>(
+        &'d self,
+        before: &'d Document,
+    ) -> impl Iterator<Item = (&'d ObjectPath, &'d Section)> {
+        let differences = self.differences_from(before);
+        differences.filter_map(|(path, _, now)| Some((path, &now?.value)))
+    }
+
+    /// Adds and updates the objects in `file`. With `prune`, also removes the objects that are not
+    /// in `file`.
+    pub fn merge(&mut self, file: &Split, prune: bool) {
+        merge::merge(self, file, prune)
+    }
+
+    /// Returns the document after a reload, in which `file` replaces the earlier file `before`. The
+    /// states that operators have given to backends stay, such as maintenance, unless `file` has a
+    /// new state for the backend.
+    #[must_use]
+    pub fn reloaded(&self, before: &Document, file: &Split) -> Document {
+        let mut next = merge::without_states(self);
+        next.merge(file, true);
+        next.with_states(&self.states_since(before))
+    }
+
+    /// Returns the objects that `file` does not have, without the objects in them.
+    #[must_use]
+    pub fn missing_in(&self, file: &Document) -> Vec<ObjectPath> {
+        merge::missing_in(self, file)
+    }
+
+    /// Returns the states that operators and external checks have given to backends since `file`
+    /// was read.
+    #[must_use]
+    pub fn states_since(&self, file: &Document) -> BackendStates {
+        merge::states_since(self, file)
+    }
+
+    /// Returns the document with these states. A backend keeps its own `state`, unless that is the
+    /// one that an operator has replaced.
+    #[must_use]
+    pub fn with_states(&self, states: &BackendStates) -> Document {
+        merge::with_states(self, states)
+    }
+
+    /// Reports whether this file has changed since it was applied, and merging it would change
+    /// anything. What a document lacks of an applied file was changed on purpose later.
+    #[must_use]
+    pub fn lacks(&self, file: &Split) -> bool {
+        if self.applied.contains(&file.document.content_hash()) {
+            return false;
+        }
+        let mut merged = self.clone();
+        merged.merge(file, false);
+        apply::keep_acme_storage(&mut merged, self);
+        merged.differences_from(self).next().is_some()
+    }
+
+    /// Returns the objects that were changed since `file` was read and whose changes are lost when
+    /// `next` replaces this document.
+    #[must_use]
+    pub fn undone_by(&self, next: &Document, file: &Document) -> Vec<ObjectPath> {
+        merge::undone_by(self, next, file)
+    }
+
+    /// Returns the lines of this file whose values differ from `present`, for these keys: what the
+    /// next reload would bring back.
+    pub fn lines_that_differ(&self, present: &Document, keys: &[SetKey]) -> Vec<String> {
+        file_places::lines_that_differ(self, present, keys)
+    }
+
+    /// Returns where the map of a shard rule leads this key: `{"group": "g"}` or
+    /// `{"shard": "other"}`.
+    #[must_use]
+    pub fn map_entry(&self, rule: &ObjectPath, key: &str) -> Option<Section> {
+        map_entries::map_entry(self, rule, key)
+    }
+
+    /// Returns an object; the settings and the defaults of sites exist even if they are empty.
+    #[must_use]
+    pub fn whole<'d>(&'d self, path: &'d ObjectPath) -> Option<Whole<'d>> {
+        whole::whole(self, path)
+    }
+
+    /// Returns everything that weir has written for orders.
+    #[must_use]
+    pub fn acme_records(&self) -> AcmeRecords {
+        acme_records::acme_records(self)
+    }
+
+    /// Adds the records of certificates that the document orders, or that weir has ordered by
+    /// itself, and of the account. Values that the document already has stay.
+    #[must_use]
+    pub fn with_acme_records(self, records: &AcmeRecords) -> Document {
+        acme_records::with_acme_records(self, records)
+    }
+
+    /// Returns the document with every secret hidden.
+    #[must_use]
+    pub fn without_secrets(&self) -> Document {
+        secrets::with_each_secret(self, |_, _| Some(HIDDEN.to_owned()))
+    }
+
+    /// Returns the same writes as [`Document::records_since`], with secrets sealed. `nonce` must
+    /// return a new value each time.
+    #[must_use]
+    pub fn sealed_records_since(
+        &self,
+        before: &Document,
+        vault: &Vault,
+        nonce: impl FnMut() -> [u8; NONCE_BYTES],
+    ) -> Vec<(String, Option<Vec<u8>>)> {
+        secrets::sealed_records_since(self, before, vault, nonce)
+    }
+
+    /// Returns the document with its sealed secrets opened.
+    ///
+    /// # Errors
+    /// If a sealed secret cannot be opened with any key.
+    pub fn opened(self, vault: &Vault) -> Result<Document, NotOpened> {
+        self.opened_since(&Document::default(), vault)
+    }
+
+    /// Does the same as [`Document::opened`] for the objects that differ from `before`.
+    ///
+    /// # Errors
+    /// As for [`Document::opened`].
+    pub fn opened_since(self, before: &Document, vault: &Vault) -> Result<Document, NotOpened> {
+        secrets::opened_since(self, before, vault)
     }
 }
 

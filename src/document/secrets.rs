@@ -98,15 +98,19 @@ pub(super) fn sealed_records_since(
     vault: &Vault,
     mut nonce: impl FnMut() -> [u8; NONCE_BYTES],
 ) -> Vec<(String, Option<Vec<u8>>)> {
+    let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
+    let of_trial = document.trial.writes_since(&before.trial, seal);
     let writes = document
         .differences_from(before)
         .flat_map(|(path, old, now)| {
-            let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
             let sealed = now.and_then(|entry| entry.with_secrets(path, seal));
             let now = sealed.as_ref().or(now.map(|it| &**it));
             stored_maps::writes(path, old.map(|it| &**it), now)
         });
-    writes.chain(document.applied_since(before)).collect()
+    writes
+        .chain(document.applied_since(before))
+        .chain(of_trial)
+        .collect()
 }
 
 pub(super) fn opened_since(
@@ -129,6 +133,7 @@ pub(super) fn opened_since(
             Some((path.clone(), Arc::new(now?.with_secrets(path, open)?)))
         });
     document.insert_entries(opened.collect());
+    document.trial.change_secrets_since(&before.trial, open);
     match closed {
         Some(place) => Err(NotOpened { place }),
         None => Ok(document),
@@ -167,11 +172,14 @@ pub(super) fn with_each_secret(
     });
     document.insert_entries(changed.collect());
     document
+        .trial
+        .change_secrets_since(&Default::default(), &mut change);
+    document
 }
 
 impl Entry {
     /// Returns the entry with its secrets changed, or `None` if nothing changes.
-    fn with_secrets(
+    pub(super) fn with_secrets(
         &self,
         path: &ObjectPath,
         change: &mut dyn FnMut(&str, &str) -> Option<String>,

@@ -105,12 +105,21 @@ impl TrackedTable {
         self.judge_groups();
     }
 
-    /// Returns the backends with this id, in one group or in all.
+    /// Returns the backends with this id, in all groups, or in one and its version on trial.
     pub(crate) fn named(
         &self,
         group: Option<&str>,
         id: &str,
     ) -> impl Iterator<Item = &TrackedBackend> {
+        let mut found: Vec<_> = self.with_id(group, id).collect();
+        if let Some(group) = group {
+            let on_trial = weir_config::trial_name(group);
+            found.extend(self.with_id(Some(&on_trial), id));
+        }
+        found.into_iter()
+    }
+
+    fn with_id(&self, group: Option<&str>, id: &str) -> impl Iterator<Item = &TrackedBackend> {
         let first = (
             Arc::from(id),
             Arc::from(group.unwrap_or_default()),
@@ -123,7 +132,7 @@ impl TrackedTable {
     }
 
     pub(crate) fn slot_of(&self, group: &str, id: &str, address: &Address) -> Option<BackendSlot> {
-        let mut entries = self.named(Some(group), id).map(|it| &it.entry);
+        let mut entries = self.with_id(Some(group), id).map(|it| &it.entry);
         entries.find(|it| it.address == *address).map(|it| it.slot)
     }
 

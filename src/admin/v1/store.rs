@@ -10,10 +10,11 @@ use serde_json::json;
 use weir_store::StoreError;
 
 use super::objects::tagged;
+use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::problem;
 
-pub(super) async fn restore(State(sources): State<Arc<ApiContext>>) -> Response {
+pub(super) async fn restore(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
     let served = sources.node.handle.snapshot();
     let Some(restoring) = sources.node.store.restore(&served) else {
         return problem(StatusCode::CONFLICT, "this node has no store in etcd");

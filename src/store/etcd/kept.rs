@@ -53,7 +53,9 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
     let since = Duration::from_millis(verified.saturating_sub(kept.verified_unix_millis));
     let served = shared.served.load_full();
     let revision_served = served.as_ref().map(|served| served.revision);
-    let is_recent = kept.written.is_some_and(|at| at.elapsed() < KEEP_SERVED_AFTER);
+    let is_recent = kept
+        .written
+        .is_some_and(|at| at.elapsed() < KEEP_SERVED_AFTER);
     let is_kept = content.revision == kept.content.revision
         && (revision_served == kept.served || is_recent)
         && since < KEEP_VERIFIED_EVERY;
