@@ -16,7 +16,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{EnvFilter, reload};
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
@@ -29,6 +29,7 @@ use weir_control::config_file;
 use weir_control::export;
 use weir_control::files;
 use weir_control::listen;
+use weir_control::log_level;
 use weir_control::named_files;
 use weir_control::setup::{ControlSetup, ExitOutcome, ReadyNode};
 use weir_control::signals::ControlSignal;
@@ -370,18 +371,35 @@ fn start_log(log: &weir_config::Log) {
         Some(Ok(filter)) => filter,
         Some(Err(_)) | None => EnvFilter::new(log.level.name()),
     };
+    let level = filter.to_string();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| stderr::LogLines);
     // Fails for a second node in the same process (in tests), which then uses the log of the first.
-    let _ = match log.format {
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
-        LogFormat::Text => builder.with_target(false).try_init(),
+    let started = match log.format {
+        LogFormat::Json => {
+            let builder = builder.json().flatten_event(true).with_filter_reloading();
+            let switch = level_switch(builder.reload_handle());
+            builder.try_init().map(|()| switch)
+        }
+        LogFormat::Text => {
+            let builder = builder.with_target(false).with_filter_reloading();
+            let switch = level_switch(builder.reload_handle());
+            builder.try_init().map(|()| switch)
+        }
     };
+    if let Ok(switch) = started {
+        log_level::install(level, switch);
+    }
     if refused {
         tracing::warn!(variable = LOG_VARIABLE, "invalid log filter ignored");
     }
+}
+
+fn level_switch<S: 'static>(filter: reload::Handle<EnvFilter, S>) -> log_level::ApplyLevel {
+    // This fails only if the subscriber is gone, and it lives as long as the process.
+    Box::new(move |level| drop(filter.reload(EnvFilter::new(level.name()))))
 }
 
 /// Chooses the interface to the kernel. If the configuration demands io_uring and this machine
@@ -567,7 +585,7 @@ impl Started {
     ) -> io::Result<()> {
         let (control_end, worker_end) = link(environment.kick)?;
         let stats = Arc::new(WorkerStats::default());
-        let (requester, dump_responder) = dump_channel();
+        let (requester, dump_responder) = dump_channel(&worker_end.kicked);
         let worker = weir_proxy::spawn(WorkerSetup {
             worker,
             cpu: Some(cpu),

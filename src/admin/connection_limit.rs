@@ -29,7 +29,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{Instant, Sleep, sleep, timeout};
-use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 
 use super::ClientAddress;
 use crate::v1::WAIT_SECONDS_MAX;
@@ -186,9 +185,10 @@ impl ServedConnection {
                 if is_complete {
                     waits.begin();
                 }
-                // After a takeover, closing makes clients reconnect to the new process. When more
-                // than half of the permits are taken, it makes room for other clients.
-                let is_full = places.available_permits() < ADMIN_CONNECTIONS_MAX / 2;
+                // After a takeover, closing makes clients reconnect to the new process. When all
+                // places are taken, it makes room without cutting off an idle connection, whose
+                // next request may be on its way.
+                let is_full = places.available_permits() == 0;
                 if is_full || !is_complete || open.has_changed().is_err() {
                     let close = HeaderValue::from_static("close");
                     answer.headers_mut().insert(header::CONNECTION, close);
@@ -288,6 +288,7 @@ mod tests {
     use axum::routing::get;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{UnixListener, UnixStream};
+    use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 
     use super::*;
 
@@ -350,6 +351,34 @@ mod tests {
             let read = timeout(UNREAD_MAX / 2, read).await;
             read.expect("an answer in time").unwrap();
             assert!(answer.ends_with("live"), "{page}: {answer}");
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_are_kept_alive_until_the_last_place_is_taken() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("admin.sock");
+        let router = Router::new().route("/live", get("live"));
+        let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
+        let (_going_on, open) = watch::channel(());
+        tokio::spawn(accept(
+            UnixListener::bind(&path).unwrap(),
+            router,
+            places,
+            open,
+        ));
+        let mut streams = Vec::new();
+        for count in 1..=ADMIN_CONNECTIONS_MAX {
+            let mut stream = UnixStream::connect(&path).await.unwrap();
+            let head = b"GET /live HTTP/1.1\r\nHost: a\r\n\r\n";
+            stream.write_all(head).await.unwrap();
+            let mut answer = Vec::new();
+            while !answer.ends_with(b"live") {
+                assert!(stream.read_buf(&mut answer).await.unwrap() > 0);
+            }
+            let closes = String::from_utf8_lossy(&answer).contains("connection: close");
+            assert_eq!(closes, count == ADMIN_CONNECTIONS_MAX, "{count}");
+            streams.push(stream);
         }
     }
 

@@ -26,7 +26,8 @@ use weir_telemetry::exposition::BackendDetail;
 use super::access::Access;
 use super::sessions::Sessions;
 use super::{
-    ApiContext, ClientAddress, connection_limit, health_router, listeners, profile, router, token,
+    ApiContext, ClientAddress, connection_limit, health_router, listeners, profile, recent, router,
+    token,
 };
 
 /// Opens the sockets, reusing those in `handed` that have the same address. No request is answered
@@ -50,7 +51,7 @@ struct Interface {
     sockets: AdminSockets,
     waiting: Option<Waiting>,
     answering: Vec<ActiveListener>,
-    /// Task that collects samples of the time that requests take.
+    /// Task that collects samples of the traffic, and of the time that requests take.
     profiling: Option<JoinHandle<()>>,
     /// Dropped to stop the listeners: they accept no more connections, and open connections get one
     /// more response.
@@ -214,7 +215,12 @@ impl AdminInterface for Interface {
             return;
         };
         let Waiting { sources, tcp, unix } = waiting;
-        self.profiling = Some(tokio::spawn(profile::follow(sources)));
+        self.profiling = Some(tokio::spawn(async move {
+            tokio::join!(
+                recent::follow(Arc::clone(&sources)),
+                profile::follow(sources)
+            );
+        }));
         let (going_on, over) = watch::channel(());
         self.going_on = Some(going_on);
         if let Some((listener, router)) = unix {

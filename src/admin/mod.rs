@@ -19,11 +19,13 @@
 mod access;
 mod connection_limit;
 mod dashboard;
+mod inquiries;
 mod interface;
 mod listeners;
 mod metrics;
 mod problem;
 mod profile;
+mod recent;
 mod sessions;
 mod status;
 mod streaming_body;
@@ -49,6 +51,7 @@ use weir_telemetry::exposition::BackendDetail;
 
 use self::access::Access;
 use self::profile::Profile;
+use self::recent::RecentTraffic;
 use self::streaming_body::PageSlots;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -64,6 +67,7 @@ struct ApiContext {
     shares: status::Shares,
     /// Samples of the time that requests took.
     profile: Profile,
+    recent: RecentTraffic,
     /// Start of the process.
     started: SystemTime,
 }
@@ -76,6 +80,7 @@ impl ApiContext {
             pages: Arc::default(),
             shares: status::Shares::default(),
             profile: Profile::default(),
+            recent: RecentTraffic::new(),
             started: SystemTime::now(),
         }
     }

@@ -15,6 +15,7 @@ use weir_hashing::hash_key;
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
 use super::limit::LimitReached;
 use super::network_set::NetworkSet;
+use super::own_rates::RateCounter;
 use super::rate_table::Pace;
 use super::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
@@ -51,6 +52,14 @@ impl Denial {
             Denial::Rate(seconds) => Some(seconds),
         }
     }
+}
+
+/// A denial with its cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeniedBy {
+    pub denial: Denial,
+    /// The counter that is used up, if a rate limit denies.
+    pub counter: Option<RateCounter>,
 }
 
 impl AccessRules {
@@ -92,7 +101,7 @@ impl AccessRules {
     ///
     /// # Errors
     /// If the client may not pass.
-    pub fn check<R: RequestView>(&self, request: &R, now_micros: u64) -> Result<(), Denial> {
+    pub fn check<R: RequestView>(&self, request: &R, now_micros: u64) -> Result<(), DeniedBy> {
         self.check_with(request.client(), now_micros, |rate| rate.hash_of(request))
     }
 
@@ -100,7 +109,7 @@ impl AccessRules {
     ///
     /// # Errors
     /// If the client may not pass.
-    pub fn check_connection(&self, client: IpAddr, now_micros: u64) -> Result<(), Denial> {
+    pub fn check_connection(&self, client: IpAddr, now_micros: u64) -> Result<(), DeniedBy> {
         self.check_with(Some(client), now_micros, |_| None)
     }
 
@@ -109,21 +118,28 @@ impl AccessRules {
         client: Option<IpAddr>,
         now_micros: u64,
         hash_of: impl Fn(&ClientRate) -> Option<u64>,
-    ) -> Result<(), Denial> {
+    ) -> Result<(), DeniedBy> {
         // A connection that has already ended has no address.
         let client = client
             .filter(|client| self.admits(*client))
-            .ok_or(Denial::Address)?;
+            .ok_or(DeniedBy {
+                denial: Denial::Address,
+                counter: None,
+            })?;
         let mut rates = self.rates.iter().filter(|rate| rate.counts(client));
         rates.try_for_each(|rate| {
             let hash = hash_of(rate).unwrap_or_else(|| hash_of_client(rate.seed, client));
-            rate.take(hash, now_micros)
+            rate.take(rate.counter(hash), now_micros)
         })
     }
 }
 
 /// A rate limit.
 pub struct ClientRate {
+    /// Identifies the limit in all tables, and for operators.
+    pub name: Box<str>,
+    /// The rate in words.
+    pub rule: Box<str>,
     /// `None` if the rate is limited by client address.
     key: Option<KeySource>,
     exempt: NetworkSet,
@@ -144,6 +160,8 @@ impl ClientRate {
         // The memory is allocated now and not by the first request.
         limits.rates();
         ClientRate {
+            name: name.into(),
+            rule: limit.to_string().into(),
             key: key.filter(|key| *key != KeySource::ClientAddress),
             exempt: NetworkSet::new(&limit.exempt),
             seed: limits.seed_of(name),
@@ -163,15 +181,68 @@ impl ClientRate {
         let mut room = KeyRoom::default();
         let key = self.key.as_ref()?;
         match key.extract(request, SHARD_KEY_BYTES_MAX, &mut room) {
-            // A key of four or eight bytes must not be taken for an address.
-            Extracted::Key(key) => Some(hash_key(!self.seed, key)),
+            Extracted::Key(key) => Some(self.hash_of_key(key)),
             _ => None,
         }
     }
 
-    fn take(&self, hash: u64, now_micros: u64) -> Result<(), Denial> {
-        let taken = self.limits.take(hash, self.pace, now_micros);
-        taken.map_err(|wait| Denial::Rate(whole_seconds(wait)))
+    /// Returns the number that identifies the limit in a [`RateCounter`].
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.seed
+    }
+
+    fn counter(&self, hash: u64) -> RateCounter {
+        let limit = self.seed;
+        RateCounter { limit, hash }
+    }
+
+    /// Returns the counter for the requests of a client that have no key.
+    #[must_use]
+    pub fn counter_of_client(&self, client: IpAddr) -> RateCounter {
+        self.counter(hash_of_client(self.seed, client))
+    }
+
+    /// Returns the counter for the requests with a key; `None` if the limit is by address.
+    #[must_use]
+    pub fn counter_of_key(&self, key: &[u8]) -> Option<RateCounter> {
+        self.key.as_ref()?;
+        Some(self.counter(self.hash_of_key(key)))
+    }
+
+    fn hash_of_key(&self, key: &[u8]) -> u64 {
+        // A key of four or eight bytes must not be taken for an address.
+        hash_key(!self.seed, key)
+    }
+
+    fn pace_of(&self, counter: RateCounter, now_micros: u64) -> Pace {
+        let own = self.limits.own_rates().pace_of(counter, now_micros);
+        own.unwrap_or(self.pace)
+    }
+
+    fn take(&self, counter: RateCounter, now_micros: u64) -> Result<(), DeniedBy> {
+        let pace = self.pace_of(counter, now_micros);
+        let taken = self.limits.take(counter.hash, pace, now_micros);
+        taken.map_err(|wait| DeniedBy {
+            denial: Denial::Rate(whole_seconds(wait)),
+            counter: Some(counter),
+        })
+    }
+
+    /// Returns how many requests a client may send at once to this node, and the time until it may
+    /// send one.
+    #[must_use]
+    pub fn allowance(&self, counter: RateCounter, now_micros: u64) -> (u64, Duration) {
+        let pace = self.limits.pace_here(self.pace_of(counter, now_micros));
+        let rates = self.limits.rates();
+        let wait = rates.check(counter.hash, pace, now_micros).err();
+        let remaining = rates.remaining(counter.hash, pace, now_micros);
+        (remaining, wait.unwrap_or_default())
+    }
+
+    /// Forgets the requests of a client, so that it has its whole burst again.
+    pub fn clear(&self, counter: RateCounter) {
+        self.limits.rates().clear(counter.hash);
     }
 
     /// Counts a wrong password of a client, for the client and for the client with this user name,
@@ -293,6 +364,46 @@ mod tests {
     }
 
     #[test]
+    fn rate_of_one_client_is_seen_cleared_and_replaced_for_a_time() {
+        let limits = Arc::new(ClientLimits::new(1));
+        let per_minute = |requests| RateLimit {
+            requests,
+            burst: requests,
+            per: Duration::from_secs(60),
+            ..RateLimit::default()
+        };
+        let rate = ClientRate::new(&per_minute(3), None, "web/0", &limits);
+        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let (rate, one, other) = (
+            &rules.rates()[0],
+            [10, 0, 0, 1].into(),
+            [10, 0, 0, 2].into(),
+        );
+        let passed = |client, now| {
+            let tries = (0..20).filter(|_| rules.check_connection(client, now).is_ok());
+            tries.count()
+        };
+        let counter = rate.counter_of_client(one);
+        assert_eq!(rate.allowance(counter, 5), (3, Duration::ZERO));
+        assert_eq!((passed(one, 5), passed(other, 5)), (3, 3));
+        assert_eq!(rate.allowance(counter, 5), (0, Duration::from_secs(20)));
+        assert_eq!(
+            rules.check_connection(one, 5).unwrap_err().counter,
+            Some(counter)
+        );
+        rate.clear(counter);
+        let own = crate::own_rates::OwnRate {
+            client: None,
+            rule: per_minute(10),
+            until_micros: 100,
+        };
+        assert!(limits.own_rates().set(counter, own, 5).is_ok());
+        assert_eq!((passed(one, 5), passed(other, 5)), (10, 0));
+        rate.clear(counter);
+        assert_eq!(passed(one, 100), 3);
+    }
+
+    #[test]
     fn requests_without_the_key_of_a_limit_count_for_their_address() {
         let limits = Arc::new(ClientLimits::new(1));
         let limit = RateLimit {
@@ -305,7 +416,9 @@ mod tests {
         let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
         let check = |last, key| {
             let client = [10, 0, 0, last];
-            rules.check(&Sketch { client, key }, 5)
+            rules
+                .check(&Sketch { client, key }, 5)
+                .map_err(|by| by.denial)
         };
         assert_eq!(check(1, b"a"), Ok(()));
         assert_eq!(check(2, b"a"), Err(Denial::Rate(1)));

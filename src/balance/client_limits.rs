@@ -15,6 +15,7 @@ use weir_base::counted_request::CountedRequest;
 use weir_hashing::hash_key;
 
 use super::limit::LimitReached;
+use super::own_rates::OwnRates;
 use super::rate_reports::RateReports;
 use super::rate_table::{Pace, RateTable};
 
@@ -30,6 +31,7 @@ pub struct ClientLimits {
     nodes: AtomicU32,
     rates: OnceLock<RateTable>,
     reports: RateReports,
+    own_rates: OwnRates,
     connections: OnceLock<Arc<ConnectionTable>>,
 }
 
@@ -41,6 +43,7 @@ impl ClientLimits {
             nodes: AtomicU32::new(1),
             rates: OnceLock::new(),
             reports: RateReports::default(),
+            own_rates: OwnRates::default(),
             connections: OnceLock::new(),
         }
     }
@@ -55,6 +58,21 @@ impl ClientLimits {
     #[must_use]
     pub fn reports(&self) -> &RateReports {
         &self.reports
+    }
+
+    /// Returns the rates that were set for single clients.
+    #[must_use]
+    pub fn own_rates(&self) -> &OwnRates {
+        &self.own_rates
+    }
+
+    /// Returns the pace by which this node counts the requests for a limit of all nodes.
+    pub(super) fn pace_here(&self, pace: Pace) -> Pace {
+        if pace.is_slower_than(REPORTED_INTERVAL_MIN) {
+            pace.counted_by(self.nodes())
+        } else {
+            pace.shared_by(self.nodes())
+        }
     }
 
     /// Counts a request that another node has admitted.

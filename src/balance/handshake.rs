@@ -136,7 +136,9 @@ impl Listener {
         let is_http = self.config.protocol == Protocol::Http;
         let of_listener = self.access.as_ref().filter(|_| is_http);
         let mut rules = of_listener.into_iter().chain(&self.site(at).access);
-        rules.try_for_each(|rules| rules.check_connection(client, now_micros))
+        rules
+            .try_for_each(|rules| rules.check_connection(client, now_micros))
+            .map_err(|by| by.denial)
     }
 
     /// Returns the longest silence on a relayed connection.

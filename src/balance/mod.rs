@@ -23,6 +23,7 @@ pub mod matcher;
 pub mod network_set;
 pub mod outlier;
 pub mod overload;
+pub mod own_rates;
 pub mod policy;
 pub mod queue;
 mod radix;

@@ -158,6 +158,20 @@ impl RateTable {
         pace.admit(next).map(drop)
     }
 
+    /// Returns how many requests the client with this hash may send at once.
+    pub(super) fn remaining(&self, hash: u64, pace: Pace, now_micros: u64) -> u64 {
+        let (.., next) = self.next(hash, pace, time_of(now_micros));
+        (pace.tolerance + pace.interval).saturating_sub(next) / pace.interval
+    }
+
+    /// Forgets the requests of the client with this hash.
+    pub(super) fn clear(&self, hash: u64) {
+        for word in &self.sets[hash as usize % SETS].0 {
+            let is_own = |value| (value & !TIME == hash & !TIME).then_some(0);
+            let _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_own);
+        }
+    }
+
     /// Moves the time of a client. `decide` gets how far it would be ahead after one more request,
     /// and returns how far it shall be.
     #[inline]

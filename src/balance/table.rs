@@ -29,7 +29,7 @@ use weir_hashing::hash_key;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};
 use weir_tls::{Challenges, ClientTls, ServerTls, VerifiedName};
 
-use crate::access::{AccessRules, ClientConnections, Denial};
+use crate::access::{AccessRules, ClientConnections, DeniedBy};
 use crate::availability::{Availability, AvailabilityBits, BackendAvailability, GroupStanding};
 use crate::breaker::CircuitBreaker;
 use crate::client_limits::ClientLimits;
@@ -300,7 +300,7 @@ impl Listener {
         request: &R,
         at: Option<RoutePosition>,
         now_micros: u64,
-    ) -> Result<(), Denial> {
+    ) -> Result<(), DeniedBy> {
         let mut rules = self.access_rules(at);
         rules.try_for_each(|rules| rules.check(request, now_micros))
     }

@@ -45,7 +45,7 @@ pub enum Fault {
     UpstreamTimeout,
     /// A limit of this node was reached (connections, descriptors, buffers).
     Overload,
-    /// The drain deadline passed while the exchange was running.
+    /// The drain deadline passed while the exchange was running, or an operator closed it.
     Shutdown,
     /// The client's own deadline for a gRPC call passed, which tells nothing about the backend.
     DeadlineExceeded,

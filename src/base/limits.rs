@@ -86,6 +86,16 @@ pub const SPANS_WAITING_MAX: usize = 8;
 /// on, and few enough for one housekeeping run of a worker.
 pub const DUMP_ROWS_MAX: usize = 256;
 
+/// Maximum number of connections that a worker looks at for an operator in one iteration of its
+/// loop: about 0.1 ms of work, or a few milliseconds if it closes all of them.
+pub const INSPECTED_MAX: usize = 512;
+
+/// Number of refused messages that are kept for each listener and group.
+pub const REFUSED_KEPT_MAX: usize = 3;
+
+/// Time after which a request that waits for a backend is reported as hanging.
+pub const HANGING_AFTER: Duration = Duration::from_secs(5);
+
 /// Maximum number of open connections to each address of the admin interface; further ones replace
 /// those that wait for their peer.
 pub const ADMIN_CONNECTIONS_MAX: usize = 64;

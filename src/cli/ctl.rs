@@ -11,7 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use serde_json::Value;
 
-use super::LogArgs;
+use super::{LiveCommand, LogArgs};
 
 /// The exit codes of commands that send requests to a node.
 pub const CTL_EXIT_CODES: &str = "\
@@ -185,6 +185,8 @@ pub enum CtlCommand {
         /// JSON or TOML file with a list of operations (op, path and value); - is stdin
         file: PathBuf,
     },
+    #[command(flatten)]
+    Live(LiveCommand),
 }
 
 /// Settings to change; the others stay.
@@ -283,6 +285,9 @@ pub enum BackendCommand {
     List {
         /// Name of the group
         group: Option<String>,
+        /// Only those that are down or ejected
+        #[arg(long)]
+        down: bool,
     },
     /// Put a backend into maintenance: no new requests; requests in flight may finish
     #[command(visible_alias = "disable")]

@@ -4,8 +4,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use weir_config::{Network, duration, network};
+use weir_state::RankBy;
+
+use super::live::rank_by;
 
 /// Which requests `weir ctl log` shows, and from where. They must match every filter.
 #[derive(Args, Clone, Debug, Default)]
@@ -13,7 +16,8 @@ pub struct LogArgs {
     /// Wait for further requests, as tail -f does
     #[arg(short, long)]
     pub follow: bool,
-    /// Show only the last NUMBER requests [default: 10 with --follow, otherwise all]
+    /// Show only the last NUMBER requests [default: 10 with --follow, otherwise all], or NUMBER rows
+    /// of a summary [default: 20]
     #[arg(short = 'n', long, value_name = "NUMBER")]
     pub lines: Option<usize>,
     /// Only these statuses, such as 404 or 5xx; several with commas
@@ -51,9 +55,40 @@ pub struct LogArgs {
     /// 2026-12-31T23:00
     #[arg(long, value_name = "TIME", help_heading = "Filters")]
     pub since: Option<Since>,
-    /// Read this file instead of the node's current log; - is stdin
+    /// Only the request with this X-Request-Id
+    #[arg(long, value_name = "ID", help_heading = "Filters")]
+    pub request_id: Option<String>,
+    /// Instead of the requests, show their number and percentiles by status, backend and path
+    #[arg(
+        long,
+        group = "sums",
+        conflicts_with = "follow",
+        help_heading = "Summaries"
+    )]
+    pub summary: bool,
+    /// Instead of the requests, show the busiest paths, clients and so on, with percentiles
+    #[arg(long, value_name = "WHAT", value_enum, num_args = 0..=1, default_missing_value = "path")]
+    #[arg(group = "sums", conflicts_with = "follow", help_heading = "Summaries")]
+    pub top: Option<SummaryKey>,
+    /// The figure to rank by; mean finds the slowest [default: requests]
+    #[arg(long, value_name = "FIGURE", value_parser = rank_by(), requires = "sums")]
+    #[arg(help_heading = "Summaries")]
+    pub by: Option<RankBy>,
+    /// Read this file instead of the node's current log: JSON of weir, or combined or httplog of any
+    /// server; - is stdin
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+}
+
+/// The value by which a summary counts requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum SummaryKey {
+    Backend,
+    Client,
+    Host,
+    #[value(alias = "url")]
+    Path,
+    Status,
 }
 
 /// A status, or a class of them such as `5xx`.

@@ -12,6 +12,7 @@ mod check_machine;
 mod ctl;
 mod hints;
 mod import;
+mod live;
 mod log;
 pub mod output;
 mod plan_explain;
@@ -28,7 +29,11 @@ pub use ctl::{
 };
 pub use hints::refused;
 pub use import::ImportArgs;
-pub use log::{LogArgs, Since, StatusFilter};
+pub use live::{
+    ConnectionCommand, LimitedClientName, LiveCommand, RateLimitCommand, RequestCommand,
+    RequestSelection, TopList,
+};
+pub use log::{LogArgs, Since, StatusFilter, SummaryKey};
 pub use plan_explain::{Explain, HeaderField, PlanArgs, Top, Url};
 pub use sim::Sim;
 

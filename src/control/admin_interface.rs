@@ -19,7 +19,7 @@ use weir_link::connection_dump::DumpRequester;
 use weir_store::{Following, Store};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
-use crate::access_log::AccessLogOutput;
+use crate::access_log::AccessLogSwitch;
 use crate::certificates::CertificateReader;
 use crate::cluster::ClusterHandle;
 use crate::handle::Handle;
@@ -84,7 +84,7 @@ pub struct NodeState {
     /// State of the other nodes, in a cluster.
     pub cluster: Option<ClusterHandle>,
     pub logs: LogState,
-    /// Requesters of connection dumps, one for each worker.
+    /// Send inquiries, one to each worker.
     pub dump_requesters: Mutex<Vec<DumpRequester>>,
     pub config_path: PathBuf,
     pub certificates: CertificateReader,
@@ -107,8 +107,7 @@ pub struct StoreState {
 pub struct LogState {
     /// Counters of the log thread.
     pub stats: Option<Arc<LogStats>>,
-    /// The access log, if there is one.
-    pub access_log: Option<AccessLogOutput>,
+    pub access_log: AccessLogSwitch,
     /// The directory of the access logs of sites.
     pub site_directory: PathBuf,
 }

@@ -25,6 +25,7 @@ mod health_thread;
 mod housekeeping;
 pub mod listen;
 mod log_labels;
+pub mod log_level;
 pub mod monitor;
 pub mod named_files;
 mod notify;

@@ -93,7 +93,6 @@ pub(crate) fn needs_restart(started: &Config, now: &Config, lasting: bool) -> Ve
         ("log", started.log != now.log),
         ("upgrade", started.upgrade != now.upgrade),
         ("store", started.store != now.store),
-        ("access_log", started.access_log != now.access_log),
         ("tracing", started.tracing != now.tracing),
     ];
     differing

@@ -90,6 +90,12 @@ pub(crate) async fn start(
             split: initial.file,
             started_with: initial.config.clone(),
             is_overridden: initial.lasting,
+            access_log: parts
+                .tables
+                .log
+                .as_ref()
+                .map(LogHandle::switch)
+                .unwrap_or_default(),
             reloads: Arc::clone(parts.signals.reloads()),
             stats,
         },
@@ -251,7 +257,11 @@ impl StartingParts {
             monitor: tables.monitor.clone(),
             logs: LogState {
                 stats: tables.log.as_ref().map(|log| Arc::clone(log.stats())),
-                access_log: tables.log.as_ref().and_then(LogHandle::output).cloned(),
+                access_log: tables
+                    .log
+                    .as_ref()
+                    .map(LogHandle::switch)
+                    .unwrap_or_default(),
                 site_directory: setup.initial.config.log.site_directory.clone(),
             },
             dump_requesters: std::mem::take(&mut setup.dump_requesters).into(),

@@ -1,5 +1,7 @@
 //! Translates commands to API requests. Pure: files are read by the caller.
 
+mod live;
+
 use axum::http::Method;
 use serde_json::{Map, Value, json};
 use weir_cli::{
@@ -8,6 +10,7 @@ use weir_cli::{
     RouteName, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand, Wait,
 };
 
+pub(super) use self::live::with_query;
 use super::client::ApiRequest;
 use super::show::ResponseFormat;
 
@@ -33,6 +36,7 @@ pub(super) fn of(
         CtlCommand::Epoch => read("/v1/status", ResponseFormat::Epoch),
         CtlCommand::Group(verb) => group(verb),
         CtlCommand::Listener(verb) => listener(verb),
+        CtlCommand::Live(command) => live::of(command),
         CtlCommand::Node(NodeCommand::List) => read("/v1/status", ResponseFormat::Nodes),
         CtlCommand::Reload => (
             Method::POST,
@@ -53,7 +57,7 @@ pub(super) fn of(
         CtlCommand::Status => read("/v1/status?backends", ResponseFormat::Status),
         CtlCommand::Store(StoreCommand::Restore) => post("/v1/store/restore", "restored"),
     };
-    let changes = method != Method::GET;
+    let changes = method != Method::GET && !matches!(ctl.command, CtlCommand::Live(_));
     let request = ApiRequest {
         target: match ctl.wait.filter(|_| changes) {
             Some(Wait::Cluster) => waiting(target, "cluster"),
@@ -115,10 +119,12 @@ fn backend(verb: &BackendCommand) -> RequestParts {
             let timeout = timeout.as_ref().map(|timeout| json!({"timeout": timeout}));
             (method, target, timeout.or(body), shape)
         }
-        BackendCommand::List { group: None } => read("/v1/backends", ResponseFormat::Backends),
-        BackendCommand::List { group: Some(group) } => {
-            let target = format!("/v1/backends?group={}", encoded(group));
-            read(&target, ResponseFormat::Backends)
+        BackendCommand::List { group, down } => {
+            let query = json!({"group": group, "down": down.then_some(true)});
+            read(
+                &with_query("/v1/backends", &query),
+                ResponseFormat::Backends,
+            )
         }
         BackendCommand::Maint { backend, scope } => {
             let here = "is in maintenance on this node only";

@@ -10,6 +10,7 @@ use weir_state::{
     Status,
 };
 
+pub(super) mod live;
 mod nodes;
 mod plan_explain;
 mod status;
@@ -35,6 +36,7 @@ pub(super) enum ResponseFormat {
     Groups,
     Handover,
     Listeners,
+    Live(live::LiveFormat),
     Nodes,
     Object,
     Plan {
@@ -66,6 +68,7 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Groups => groups(body),
         ResponseFormat::Handover => plan_explain::handover(&Handover::deserialize(body)?),
         ResponseFormat::Listeners => listeners(body),
+        ResponseFormat::Live(format) => live::render(format, body)?,
         ResponseFormat::Nodes => nodes::list_of(&Status::deserialize(body)?.cluster),
         ResponseFormat::Object => object(body),
         ResponseFormat::Plan { verbose } => {
@@ -127,7 +130,7 @@ fn backends(backends: &[Backend]) -> String {
         "STATUS",
     ];
     let mut table = Table::new(&heads);
-    for backend in backends.iter().filter(|backend| backend.state != "removed") {
+    for backend in backends {
         table.row([
             in_one_line(&backend.group),
             in_one_line(&backend.id),

@@ -24,6 +24,7 @@ mod head;
 mod host;
 mod legacy;
 mod local_reply;
+mod masked;
 mod passthrough;
 pub mod proxy_protocol;
 mod refusal;
@@ -45,6 +46,7 @@ pub use head::{
 };
 pub use legacy::{LegacyHead, rewrite_response};
 pub use local_reply::{LocalReply, reason_phrase, write_local_reply};
+pub use masked::MaskedHead;
 pub use refusal::{Refusal, RefusalReason};
 pub use request::{RequestHead, parse_request};
 pub use response::{Delivery, ResponseHead, parse_response};

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use weir_config::Config;
+use weir_telemetry::access_log::text_line::{HttplogFields, TextLine};
 
 use crate::model::LogHints;
 
@@ -180,59 +181,38 @@ impl<'l> OldRequest<'l> {
 }
 
 fn of_text<'l>(line: &'l str, hints: &'l LogHints) -> Option<OldRequest<'l>> {
-    let (before, rest) = line.split_once(" [")?;
-    let (_, rest) = rest.split_once("] ")?;
-    match rest.strip_prefix('"') {
-        Some(rest) => of_combined(before, rest),
-        None => of_httplog(before, rest, hints),
-    }
-}
-
-/// Reads what stands before the time, and what follows it from inside the quotes of the request.
-fn of_combined<'l>(before: &'l str, rest: &'l str) -> Option<OldRequest<'l>> {
-    let mut parts = rest.split('"');
-    let mut request = OldRequest::of_line(parts.next()?)?;
-    request.status = parts
-        .next()?
-        .split_ascii_whitespace()
-        .next()?
-        .parse()
-        .ok()?;
-    for (name, value) in ["referer", "user-agent"].into_iter().zip(parts.step_by(2)) {
-        request.add_header(name, value);
-    }
-    let mut words = before.rsplit(' ').skip(2);
-    request.client = words.next()?.parse().ok();
-    if let Some(host) = words.next().filter(|it| !it.ends_with(':')) {
+    let line = TextLine::parse(line)?;
+    let mut request = OldRequest::of_line(line.request)?;
+    request.status = line.status;
+    request.client = line.client.parse().ok();
+    request.add_header("referer", line.referer);
+    request.add_header("user-agent", line.user_agent);
+    if let Some(host) = line.virtual_host {
         let (host, port) = host.rsplit_once(':').unwrap_or((host, ""));
         request.host = Some(host);
         request.port = port.parse().ok();
     }
+    if let Some(fields) = line.httplog {
+        add_httplog(&mut request, fields, hints);
+    }
     Some(request)
 }
 
-fn of_httplog<'l>(before: &'l str, rest: &'l str, hints: &'l LogHints) -> Option<OldRequest<'l>> {
-    let (fields, line) = rest.split_once(" \"")?;
-    let mut request = OldRequest::of_line(line)?;
-    let (fields, captures) = fields.split_once(" {").unwrap_or((fields, ""));
-    let mut words = fields.split(' ');
-    let (frontend, (backend, server)) = (words.next()?, words.next()?.split_once('/')?);
-    request.status = words.nth(1)?.parse().ok()?;
-    let is_local = words.nth(3)?.starts_with(['L', 'P']);
-    request.is_tls = Some(frontend.ends_with('~'));
-    let frontend = frontend.trim_end_matches('~');
+fn add_httplog<'l>(request: &mut OldRequest<'l>, fields: HttplogFields<'l>, hints: &'l LogHints) {
+    let is_local = fields.termination.starts_with(['L', 'P']);
+    request.is_tls = Some(fields.frontend.ends_with('~'));
+    let frontend = fields.frontend.trim_end_matches('~');
     request.frontend = Some(frontend);
-    request.responder = if server.starts_with('<') && (is_local || backend == frontend) {
+    let has_no_server = fields.server.starts_with('<');
+    request.responder = if has_no_server && (is_local || fields.backend == frontend) {
         LoggedResponder::Proxy
     } else {
-        LoggedResponder::Backend(backend)
+        LoggedResponder::Backend(fields.backend)
     };
-    request.client = before.rsplit(' ').next()?.rsplit_once(':')?.0.parse().ok();
     let names = hints.captures.get(frontend).into_iter().flatten();
-    for (name, value) in names.zip(captures.split('}').next()?.split('|')) {
+    for (name, value) in names.zip(fields.captures.split('|')) {
         request.add_header(name, value);
     }
-    Some(request)
 }
 
 fn of_json(object: &Value) -> Option<OldRequest<'_>> {

@@ -1,13 +1,109 @@
-//! Requests a list of a worker's connections, without delaying the worker.
+//! Asks a worker about its connections, requests and counts, without delaying its traffic.
 //!
-//! Requests for a dump have a ring of their own, which the worker reads once a second. So they do
-//! not slow down traffic, and take no slots that the other rings reserve for tables. One request is
-//! pending at a time; a reply has a bounded number of rows.
+//! Inquiries have a ring of their own, so they take no slots that the other rings reserve for
+//! tables. Each brings the channel for its reply, so a late reply is never taken for that to
+//! another inquiry. Every reply has a bounded size.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 
 use rtrb::{Consumer, Producer, RingBuffer};
-use weir_base::id::{BackendSlot, ListenerSlot};
+use weir_balance::network_set::NetworkSet;
+use weir_base::id::{BackendSlot, ListenerSlot, WorkerId};
+use weir_base::limits::ADMIN_CONNECTIONS_MAX;
+use weir_base::slab::Key;
+use weir_runtime::kick::Kick;
+use weir_state::{RefusedMessage, RequestInProgress, RequestPhase};
+use weir_telemetry::top::TakenCounts;
+
+/// A question or an order for a worker, with the channel for its reply.
+pub enum Inquiry {
+    /// List the first connections.
+    Connections(SyncSender<ConnectionDump>),
+    /// List the oldest requests that match, at most this many.
+    Requests(Arc<RequestFilter>, usize, SyncSender<RequestDump>),
+    /// Close the connections of clients that match, and reply with their number.
+    Close(Arc<RequestFilter>, SyncSender<u64>),
+    /// Hand over the counts of the busiest clients and paths, and go on with this seed.
+    Counts(u64, SyncSender<TakenCounts>),
+    /// List the last refused messages.
+    Refused(SyncSender<Vec<RefusedMessage>>),
+}
+
+/// Selects requests and connections: those that meet every condition.
+#[derive(Debug, Default)]
+pub struct RequestFilter {
+    pub id: Option<ConnectionId>,
+    pub client: Option<NetworkSet>,
+    pub listener: Option<String>,
+    pub group: Option<String>,
+    /// The id of a backend.
+    pub backend: Option<String>,
+    pub host: Option<String>,
+    /// The beginning of the target.
+    pub path: Option<String>,
+    pub phase: Option<RequestPhase>,
+    pub age_min_micros: u64,
+}
+
+/// Identifies the connection of a client, or an HTTP/2 stream, in this process. It is not reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionId {
+    pub worker: WorkerId,
+    pub key: Key,
+}
+
+impl fmt::Display for ConnectionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ConnectionId { worker, key } = self;
+        write!(f, "{}-{}-{}", worker.0, key.index(), key.generation())
+    }
+}
+
+impl FromStr for ConnectionId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let numbers: Result<Vec<u32>, _> = text.split('-').map(str::parse).collect();
+        match numbers.as_deref() {
+            Ok(&[worker, index, generation]) if worker <= u16::MAX.into() => Ok(ConnectionId {
+                worker: WorkerId(worker as u16),
+                key: Key::new(index, generation),
+            }),
+            _ => Err("write an id as the list of requests shows it, such as 0-17-3"),
+        }
+    }
+}
+
+/// The requests of one worker that match a filter.
+#[derive(Clone, Debug, Default)]
+pub struct RequestDump {
+    /// The oldest ones, the oldest first.
+    pub rows: Vec<RequestInProgress>,
+    /// The number of all of them, by [`RequestPhase`].
+    pub phases: [u64; RequestPhase::ALL.len()],
+    /// Those that have waited for a backend for a long time, by group and backend. Those in the
+    /// queue of a group have no backend.
+    pub hanging: BTreeMap<(Arc<str>, Option<Arc<str>>), HangingRequests>,
+}
+
+/// Requests that have waited for one backend for a long time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HangingRequests {
+    pub count: u64,
+    pub longest_micros: u64,
+}
+
+impl HangingRequests {
+    pub fn add(&mut self, more: HangingRequests) {
+        self.count += more.count;
+        self.longest_micros = self.longest_micros.max(more.longest_micros);
+    }
+}
 
 /// One connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,55 +133,44 @@ pub struct ConnectionDump {
     pub rows: Vec<ConnectionInfo>,
 }
 
-/// The control thread's end, which requests dumps.
+/// The control thread's end, which sends inquiries.
 pub struct DumpRequester {
-    requests: Producer<()>,
-    dumps: Consumer<ConnectionDump>,
+    inquiries: Producer<Inquiry>,
+    worker: Kick,
 }
 
 /// The worker's end, which replies.
-pub struct DumpResponder {
-    requests: Consumer<()>,
-    dumps: Producer<ConnectionDump>,
-}
+pub struct DumpResponder(Consumer<Inquiry>);
 
-/// Creates both ends for one worker.
+/// Creates both ends for the worker that `kick` wakes.
 #[must_use]
-pub fn dump_channel() -> (DumpRequester, DumpResponder) {
-    let (to_worker, from_control) = RingBuffer::new(1);
-    let (to_control, from_worker) = RingBuffer::new(1);
-    let requester = DumpRequester {
-        requests: to_worker,
-        dumps: from_worker,
-    };
-    let responder = DumpResponder {
-        requests: from_control,
-        dumps: to_control,
-    };
-    (requester, responder)
+pub fn dump_channel(kick: &Kick) -> (DumpRequester, DumpResponder) {
+    let (inquiries, from_control) = RingBuffer::new(ADMIN_CONNECTIONS_MAX);
+    let worker = kick.clone();
+    (
+        DumpRequester { inquiries, worker },
+        DumpResponder(from_control),
+    )
 }
 
 impl DumpRequester {
-    /// Requests a dump. Discards an unread reply to an earlier request.
-    pub fn ask(&mut self) {
-        let _ = self.dumps.pop();
-        // If the ring is full, an earlier request is still pending, and one reply is enough.
-        let _ = self.requests.push(());
-    }
-
-    /// Returns the reply, once there is one.
-    pub fn answer(&mut self) -> Option<ConnectionDump> {
-        self.dumps.pop().ok()
+    /// Sends an inquiry. If too many are waiting, it is dropped, which closes its channel.
+    pub fn ask(&mut self, inquiry: Inquiry) {
+        if self.inquiries.push(inquiry).is_ok() {
+            self.worker.kick();
+        }
     }
 }
 
 impl DumpResponder {
-    /// Replies with the result of `list`, if a dump was requested.
-    pub fn answer(&mut self, list: impl FnOnce() -> ConnectionDump) {
-        if self.requests.pop().is_ok() {
-            // If the ring is full, an earlier reply has not been read yet, and this one is dropped.
-            let _ = self.dumps.push(list());
-        }
+    #[inline]
+    #[must_use]
+    pub fn has_inquiry(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    pub fn next_inquiry(&mut self) -> Option<Inquiry> {
+        self.0.pop().ok()
     }
 }
 
@@ -93,25 +178,12 @@ impl DumpResponder {
 mod tests {
     use super::*;
 
-    fn of(total: usize) -> ConnectionDump {
-        ConnectionDump {
-            total,
-            ..ConnectionDump::default()
-        }
-    }
-
     #[test]
-    fn request_is_answered_once_and_an_unread_reply_is_discarded() {
-        let (mut requester, mut responder) = dump_channel();
-        responder.answer(|| panic!("no dump was requested"));
-        requester.ask();
-        requester.ask();
-        assert_eq!(requester.answer(), None);
-        responder.answer(|| of(1));
-        responder.answer(|| panic!("both requests were answered"));
-        requester.ask();
-        responder.answer(|| of(2));
-        assert_eq!(requester.answer(), Some(of(2)));
-        assert_eq!(requester.answer(), None);
+    fn id_is_read_as_it_is_written() {
+        let id: ConnectionId = "3-17-2".parse().unwrap();
+        assert_eq!(id.to_string(), "3-17-2");
+        for text in ["", "3-17", "3-17-2-1", "70000-1-1", "a-b-c"] {
+            assert!(text.parse::<ConnectionId>().is_err(), "{text}");
+        }
     }
 }

@@ -1,18 +1,13 @@
 //! Starts the log thread with the configured outputs: access log and trace spans.
 
 use std::io;
-use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use weir_base::limits::SPANS_WAITING_MAX;
 use weir_config::Config;
-use weir_config::{AccessLog, LogDestination, LogReceiver};
-use weir_control::access_log::{
-    self, AccessLogOutput, DatagramReceiver, LogHandle, LogOutputs, LogTarget, SpanTarget, Syslog,
-};
+use weir_control::access_log::{self, LogHandle, LogOutputs, SpanTarget};
 use weir_control::collector::SpanExporter;
 use weir_telemetry::access_log::AccessLogSender;
-use weir_telemetry::access_log::format::LineFormat;
 
 /// The parts of logging that are running.
 pub(super) struct Logs {
@@ -25,13 +20,13 @@ pub(super) struct Logs {
     pub(super) traces: Option<u32>,
 }
 
-/// Opens the configured logs and starts the thread. It runs without logs, too, because a site may
-/// get one later.
+/// Opens the configured logs and starts the thread. It runs without logs, too, because a reload or a
+/// new site may bring one.
 pub(super) fn start(config: &Config, workers: usize) -> io::Result<Logs> {
     let tracing = config.tracing.as_ref();
     let (batches, spans) = mpsc::channel(SPANS_WAITING_MAX);
     let wanted = LogOutputs {
-        lines: config.access_log.as_ref().map(lines_of),
+        lines: config.access_log.as_ref().map(Into::into),
         spans: tracing.map(|tracing| SpanTarget {
             service: tracing.service.to_string(),
             batches,
@@ -50,28 +45,4 @@ pub(super) fn start(config: &Config, workers: usize) -> io::Result<Logs> {
         senders,
         traces: tracing.map(|tracing| tracing.sample),
     })
-}
-
-fn lines_of(log: &AccessLog) -> AccessLogOutput {
-    let target = match &log.destination {
-        LogDestination::File(path) => LogTarget::File(path.clone()),
-        LogDestination::Syslog(receiver) => {
-            let receiver = match receiver {
-                LogReceiver::Udp(address) => DatagramReceiver::Udp(*address),
-                LogReceiver::Unix(path) => DatagramReceiver::Unix(path.clone()),
-            };
-            let facility = log.facility.number();
-            LogTarget::Datagrams(receiver, Some(Syslog { facility }))
-        }
-        LogDestination::Udp(address) => LogTarget::Datagrams(DatagramReceiver::Udp(*address), None),
-    };
-    let format = match (&log.template, log.format) {
-        (Some(template), _) => LineFormat::Template(Arc::new(template.clone())),
-        (None, format) => access_log::line_format(format),
-    };
-    AccessLogOutput {
-        target,
-        format,
-        sample: log.sample,
-    }
 }

@@ -4,15 +4,16 @@
 
 use std::net::IpAddr;
 
-use weir_balance::access::Denial;
 use weir_balance::client_limits::ClientPermit;
 use weir_balance::limit::LimitReached;
+use weir_balance::shard::key::RequestView as _;
 use weir_balance::table::{Listener, Protocol};
 use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
 use crate::connections::peer::Arrival;
 use crate::incoming_request::{HeadView, IncomingRequest};
+use crate::journal::Journal;
 use crate::parts::Parts;
 use crate::request_head::{FoundRoute, MatchedBy, RouteDecision};
 use crate::{authentication, proxy_header};
@@ -56,8 +57,9 @@ pub(super) fn check_request<D: Driver>(
         parts.conns.remember_address(request.client);
         let now = parts.conns.clock.now.unix_micros();
         let view = HeadView::new(request, &parts.conns);
-        if let Err(denial) = request.listener.check_access(&view, route, now) {
-            return (Passage::Refused(RouteDecision::Denied(denial)), matched);
+        if let Err(by) = request.listener.check_access(&view, route, now) {
+            parts.journal.count_denied(view.client(), by);
+            return (Passage::Refused(RouteDecision::Denied(by.denial)), matched);
         }
     }
     // Browsers send no credentials with a preflight.
@@ -79,7 +81,7 @@ pub(super) fn check<D: Driver>(
     // A connection that has already ended has no address.
     let address = arrival.address(&parts.conns).ok_or(Fault::ClientAborted);
     let checked = address.and_then(|address| {
-        let permit = permit_of(listener, address.ip(), now)?;
+        let permit = permit_of(&mut parts.journal, listener, address.ip(), now)?;
         Ok((address, permit))
     });
     match (checked, arrival) {
@@ -103,6 +105,7 @@ pub(super) fn check<D: Driver>(
 
 /// Returns the permit that the connection of a client needs, if any.
 fn permit_of(
+    journal: &mut Journal,
     listener: &Listener,
     client: IpAddr,
     now_micros: u64,
@@ -110,7 +113,10 @@ fn permit_of(
     if listener.config.protocol == Protocol::Tcp {
         let mut rules = listener.access_rules(None);
         let checked = rules.try_for_each(|rules| rules.check_connection(client, now_micros));
-        checked.map_err(Denial::fault)?;
+        if let Err(by) = checked {
+            journal.count_denied(Some(client), by);
+            return Err(by.denial.fault());
+        }
     }
     // The limit does not apply to trusted proxies, which connect for many clients.
     let limit = listener

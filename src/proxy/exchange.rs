@@ -67,12 +67,14 @@ use crate::upstreams::{FailedAttempt, private};
 
 mod body_limits;
 mod exchanges;
+mod label;
 mod persistence;
 mod times;
 
 use body_limits::empty_body;
 pub(super) use body_limits::{request_limits, response_limits};
 pub(super) use exchanges::{ExchangeId, Exchanges};
+pub(super) use label::RequestLabel;
 pub(super) use persistence::Persistence;
 pub(super) use times::Silence;
 use times::Times;
@@ -172,6 +174,7 @@ pub(super) struct Exchange {
     pub(super) readers: Readers,
     /// Its access log record; the texts are filled in once the head was parsed.
     pub(super) record: RecordBuilder,
+    pub(super) label: RequestLabel,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -356,6 +359,7 @@ impl Exchange {
             number: 0,
             readers: Readers::default(),
             record: RecordBuilder::default(),
+            label: RequestLabel::EMPTY,
         }
     }
 

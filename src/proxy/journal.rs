@@ -1,8 +1,9 @@
 //! The records of finished requests and connections: counters, log, traces.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use weir_balance::access::DeniedBy;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
@@ -10,12 +11,14 @@ use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::tls_suite::TlsSuite;
 use weir_config::CertificateField;
 use weir_http::{Method, ResponseHead, UnreadableRequest, Version};
+use weir_state::RequestSums;
 use weir_telemetry::access_log::frame::RecordTexts;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{
     AccessLogSender, AccessRecord, Reached, Readers, SiteLog, Stickiness,
 };
 use weir_telemetry::stats::WorkerStats;
+use weir_telemetry::top::{LimitedClient, TopCounts};
 use weir_tls::ClientCertificate;
 
 use crate::changed_body;
@@ -24,6 +27,8 @@ use crate::exchange::Exchange;
 use crate::incoming_request::IncomingRequest;
 use crate::message_rules::RequestFacts;
 use crate::old_tables::shard_name;
+use crate::placement::Placement;
+use crate::refusals::RecentRefusals;
 use crate::relay::{Origin, Relay};
 use crate::request_head::MatchedBy;
 use crate::trace::{Trace, Traces};
@@ -47,6 +52,8 @@ pub(super) struct Journal {
     traces: Option<Traces>,
     pub(super) forwarded: ForwardedMessages,
     stats: Arc<WorkerStats>,
+    pub(super) top: TopCounts,
+    pub(super) refused: RecentRefusals,
 }
 
 impl Journal {
@@ -69,6 +76,18 @@ impl Journal {
             traces: sample.map(|sample| Traces::new(seed, sample)),
             forwarded: ForwardedMessages::default(),
             stats,
+            top: TopCounts::new(seed),
+            refused: RecentRefusals::default(),
+        }
+    }
+
+    /// Takes over the settings of the access log if a reload has changed them.
+    #[inline]
+    pub(super) fn follow_log_settings(&mut self) {
+        if let Some(log) = &mut self.log
+            && unlikely(log.follow_settings())
+        {
+            self.captures_responses = !log.captured().response.is_empty();
         }
     }
 
@@ -105,8 +124,13 @@ impl Journal {
                 .map_or(SiteLog::Shared, |at| listener.site(at).log),
             ..Readers::default()
         };
-        exchange.readers = readers;
         let is_reportable = self.is_reportable(readers);
+        // A log that is started later does not get this request, whose texts are not copied.
+        exchange.readers = if is_reportable {
+            readers
+        } else {
+            Readers::NONE
+        };
         if unlikely(listener.config.request_id || is_reportable) {
             exchange.number = self.next_number();
         }
@@ -198,6 +222,7 @@ impl Journal {
                     stats.broken.inc();
                 }
             }
+            self.count_request(exchange, duration);
         }
         let (times, connect) = (exchange.times, exchange.connect_micros().unwrap_or(0));
         self.stats.phases.record(times.head, times.queue, connect);
@@ -207,6 +232,48 @@ impl Journal {
                 let record = exchange.to_record(client, tls, duration, now);
                 self.push(&record, &mut exchange.record);
             }
+        }
+    }
+
+    /// Counts a request for its client, host, path and backend.
+    #[inline(always)]
+    fn count_request(&mut self, exchange: &Exchange, duration_micros: u64) {
+        let times = exchange.times;
+        let sums = RequestSums {
+            requests: 1,
+            errors: u64::from(exchange.status >= 400 || exchange.fault.is_some()),
+            bytes: exchange.bytes_received + exchange.bytes_sent,
+            micros: match exchange.status {
+                101 => times.answered.saturating_sub(times.started),
+                _ => duration_micros,
+            },
+        };
+        self.count_ends(exchange.label.client, &exchange.placement, sums);
+        if !exchange.is_unreadable {
+            let [_, host, target] = exchange.label.texts();
+            self.top.count_url(host, target, sums);
+        }
+    }
+
+    /// Counts a request or a TCP connection for its client and its backend.
+    #[inline(always)]
+    fn count_ends(&mut self, client: Option<SocketAddr>, placement: &Placement, sums: RequestSums) {
+        if let Some(client) = client {
+            self.top.count_client(client.ip(), sums);
+        }
+        if let Some(backend) = placement.backend() {
+            self.top.count_backend(backend.slot, backend.identity, sums);
+        }
+    }
+
+    /// Counts a request or a connection that was denied, if a rate limit has denied it.
+    pub(super) fn count_denied(&mut self, client: Option<IpAddr>, denied: DeniedBy) {
+        if let Some((client, counter)) = client.zip(denied.counter) {
+            self.top.count_limited(LimitedClient {
+                client,
+                limit: counter.limit,
+                counter: counter.hash,
+            });
         }
     }
 
@@ -222,7 +289,7 @@ impl Journal {
         self.push(record, &mut texts);
     }
 
-    /// Logs a finished TCP connection, with status 0.
+    /// Counts and logs a finished TCP connection, with status 0.
     pub(super) fn record_relay(
         &mut self,
         relay: &Relay,
@@ -232,6 +299,13 @@ impl Journal {
         client: Option<SocketAddr>,
         tls: Option<TlsSuite>,
     ) {
+        let sums = RequestSums {
+            requests: 1,
+            errors: u64::from(fault.is_some()),
+            bytes: bytes_received + bytes_sent,
+            micros: 0,
+        };
+        self.count_ends(client, &relay.placement, sums);
         let (Some(client), true) = (client, self.is_logging()) else {
             return;
         };

@@ -31,6 +31,7 @@ mod exchange_events;
 mod failures;
 mod grpc;
 mod incoming_request;
+mod inspection;
 mod journal;
 mod listeners;
 mod message_rules;
@@ -87,7 +88,7 @@ pub struct WorkerSetup {
     pub cpu: Option<usize>,
     /// Its end of the link to the control thread.
     pub link: WorkerEnd,
-    /// Receives requests for a dump of its connections.
+    /// Receives the inquiries of operators.
     pub dump_responder: DumpResponder,
     /// Receives access log records, if an access log is configured.
     pub access_log: Option<AccessLogSender>,

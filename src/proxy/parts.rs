@@ -8,7 +8,7 @@ use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
-use weir_http::RefusalReason;
+use weir_http::{MaskedHead, RefusalReason};
 use weir_runtime::driver::Driver;
 
 use crate::authentication::Authentications;
@@ -116,6 +116,15 @@ impl<D: Driver> Parts<D> {
         let Some(refusal) = exchange.refusal.filter(|_| is_refusal) else {
             return;
         };
+        // An invalid head was kept when its bytes were at hand.
+        let is_of_body = match fault {
+            Fault::ClientBadRequest => !exchange.is_unreadable,
+            _ => fault == Fault::UpstreamBadResponse && exchange.times.answered > 0,
+        };
+        if is_of_body {
+            let (refused, now) = (&mut self.journal.refused, self.conns.clock.now);
+            refused.add(exchange, refusal, MaskedHead::default(), now);
+        }
         if fault == Fault::ClientBadRequest {
             let address = self.conns.address(exchange.client);
             let texts = exchange.record.texts();

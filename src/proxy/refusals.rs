@@ -1,10 +1,13 @@
 //! Why messages are refused, and what happens to responses that the parser refuses: if their group
 //! has `legacy_responses`, they are rewritten so that the parser accepts them.
 
+mod recent;
+
 use weir_base::slab::Key;
-use weir_http::{LegacyHead, RefusalReason, rewrite_response};
+use weir_http::{LegacyHead, MaskedHead, RefusalReason, rewrite_response};
 use weir_runtime::driver::Driver;
 
+pub(super) use self::recent::RecentRefusals;
 use crate::changed_body::finish_head;
 use crate::exchange::{Event, ExchangeId};
 use crate::exchange_events::on_event;
@@ -13,6 +16,7 @@ use crate::read_buffer::{Input, ReadBuffer};
 use crate::relay::Tunnel;
 use crate::requests::Http;
 use crate::response_head::ResponseOutcome;
+use crate::responses::head_limits_of;
 
 /// Why a request, or the response to it, was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +99,11 @@ pub(super) fn read_again<D: Driver>(
         }
     }
     if let Some(exchange) = http.exchanges.at(id) {
-        exchange.refusal = Some(RefusalCause::Response(reason));
+        let cause = RefusalCause::Response(reason);
+        exchange.refusal = Some(cause);
+        let head = MaskedHead::of_response(received.bytes(), &head_limits_of(exchange));
+        let now = parts.conns.clock.now;
+        parts.journal.refused.add(exchange, cause, head, now);
     }
     on_event(http, parts, id, Event::BadResponse);
     None

@@ -171,10 +171,8 @@ impl Relays {
             id = Some(relay);
             Role::Relay(RelaySide::client(relay))
         });
-        if parts.journal.is_logging() {
-            // The address is looked up now, because a closed connection no longer has one to log.
-            parts.conns.remember_address(client);
-        }
+        // The address is looked up now, because a closed connection no longer has one.
+        parts.conns.remember_address(client);
         let timeout = tls.map_or(idle, |tls| tls.handshake_timeout);
         parts.conns.set_deadline(client, timeout.ticks());
         id

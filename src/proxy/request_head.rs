@@ -409,7 +409,7 @@ const PARENT_SEGMENT: Reply = Reply {
 /// Number of bytes reserved for the fields that weir adds to a head.
 const ADDED_BYTES: usize = 256;
 
-fn head_limits(limits: &ListenerLimits) -> HeadLimits {
+pub(super) fn head_limits(limits: &ListenerLimits) -> HeadLimits {
     HeadLimits {
         head_bytes: limits.head_bytes.size(),
         fields: limits.fields,

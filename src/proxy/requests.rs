@@ -17,7 +17,7 @@ use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_http::{FieldStorage, NoHead, Refusal};
+use weir_http::{FieldStorage, MaskedHead, NoHead, Refusal};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
@@ -42,8 +42,8 @@ use crate::parts::Parts;
 use crate::proxy_header::with_proxy_header;
 use crate::read_buffer::Input;
 use crate::request_head::{
-    MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, parse_head, route_request,
-    write_head,
+    MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, head_limits, parse_head,
+    route_request, write_head,
 };
 use crate::{authentication, mirror};
 
@@ -101,9 +101,8 @@ impl Http {
         let tls = listener.tls.as_ref();
         client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
         let key = admit(&mut parts.conns, arrival, tls, |_| Role::Client(client));
-        if parts.journal.is_logging() {
-            parts.conns.remember_address(key);
-        }
+        // Every request is counted for its client.
+        parts.conns.remember_address(key);
         let timeouts = listener.config.timeouts;
         let mut timeout = timeouts.head.min(timeouts.idle);
         if let Some(tls) = tls {
@@ -207,6 +206,12 @@ impl Http {
         client.exchange = Some(id);
         if let Some(exchange) = self.exchanges.at(id) {
             parts.journal.begin_unreadable(exchange, bytes);
+            exchange.label.client = parts.conns.address(key);
+            if let Some((cause, listener)) = reply.refusal.zip(exchange.listener()) {
+                let head = MaskedHead::of_request(bytes, &head_limits(&listener.config.limits));
+                let now = parts.conns.clock.now;
+                parts.journal.refused.add(exchange, cause, head, now);
+            }
         }
         self.respond(parts, id, reply);
     }
@@ -571,6 +576,8 @@ fn begin_exchange<'e, D: Driver>(
     }
     exchange.route = route;
     exchange.named_client = request.source.client;
+    exchange.label.client = (request.source.client).or_else(|| parts.conns.address(request.client));
+    exchange.label.copy_from(head);
     let limits = route.and_then(|at| listener.route(at).limits);
     exchange.placement.limits = limits.map(Box::new);
     Some(exchange)

@@ -150,12 +150,7 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return ResponseOutcome::Again;
         };
-        let group = exchange.placement.group();
-        let limits = HeadLimits {
-            head_bytes: group.map_or(0, |group| group.head_bytes_max),
-            fields: FIELDS_MAX,
-            target_bytes: 0,
-        };
+        let limits = head_limits_of(exchange);
         let mut storage = FieldStorage::new();
         let parsed = parse_response(bytes, &limits, &mut storage);
         let head = match &parsed {
@@ -554,6 +549,17 @@ impl Http {
             ahead,
             early,
         }))
+    }
+}
+
+/// Returns the limits for the head of the response.
+#[inline(always)]
+pub(super) fn head_limits_of(exchange: &Exchange) -> HeadLimits {
+    let group = exchange.placement.group();
+    HeadLimits {
+        head_bytes: group.map_or(0, |group| group.head_bytes_max),
+        fields: FIELDS_MAX,
+        target_bytes: 0,
     }
 }
 

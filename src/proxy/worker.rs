@@ -9,7 +9,6 @@ use weir_balance::queue::Calls;
 use weir_balance::table::Table;
 use weir_base::cold::unlikely;
 use weir_base::ticks::TICK_MILLIS;
-use weir_link::connection_dump::DumpResponder;
 use weir_link::worker_side::WorkerSide;
 use weir_link::{DrainLimits, ListenSocket, ToWorker};
 use weir_runtime::driver::Driver;
@@ -20,10 +19,10 @@ use crate::WorkerSetup;
 use crate::authentication::Authentications;
 use crate::buffering::space::BufferStore;
 use crate::compression::{self, Compressor};
-use crate::connection_dump::list_connections;
 use crate::connections::{Connections, streams};
 use crate::data_plane::DataPlane;
 use crate::eviction::relieve_pressure;
+use crate::inspection::Inspector;
 use crate::journal::Journal;
 use crate::listeners::{DrainStep, Listeners};
 use crate::old_tables::OldTables;
@@ -46,7 +45,7 @@ pub(super) struct Worker<D> {
     pub(super) data_plane: DataPlane<D>,
     removed: RemovedBackends,
     link: WorkerSide,
-    dump: DumpResponder,
+    inspector: Inspector,
     stats: Arc<WorkerStats>,
     old_tables: OldTables,
     housekeeping_tick: u64,
@@ -81,7 +80,7 @@ impl<D: Driver> Worker<D> {
             },
             removed: RemovedBackends::default(),
             link: WorkerSide::new(setup.link),
-            dump: setup.dump_responder,
+            inspector: Inspector::new(setup.dump_responder),
             stats,
             old_tables: OldTables::default(),
             housekeeping_tick: 0,
@@ -243,8 +242,7 @@ impl<D: Driver> Worker<D> {
             // Nothing can use a removed backend any more.
             self.removed = RemovedBackends::default();
         }
-        let (conns, relays) = (&mut parts.conns, &self.data_plane.relays);
-        self.dump.answer(|| list_connections(conns, relays));
+        let conns = &mut parts.conns;
         if conns.release_memory() {
             self.stats.released.inc();
         }
@@ -255,15 +253,25 @@ impl<D: Driver> Worker<D> {
 
 impl<D: Driver> EventLoop for Worker<D> {
     fn tick(&mut self) -> bool {
-        let sleep_max = self.data_plane.time_to_next_task(SLEEP_MAX);
+        let is_inspected = unlikely(self.inspector.has_work());
+        let most = if is_inspected {
+            Duration::ZERO
+        } else {
+            SLEEP_MAX
+        };
+        let sleep_max = self.data_plane.time_to_next_task(most);
         let parts = &mut self.data_plane.parts;
         if let Err(error) = parts.conns.driver.wait(sleep_max) {
             tracing::error!(%error, worker = parts.worker.0, "I/O driver failed");
             return false;
         }
         parts.conns.clock.advance(&parts.conns.driver);
+        parts.journal.follow_log_settings();
         let forwarded = parts.journal.forwarded;
         self.data_plane.run_once();
+        if is_inspected {
+            self.inspector.step(&mut self.data_plane);
+        }
         self.pass_reports();
         self.take_messages();
         self.check_pressure_when_due();

@@ -25,8 +25,7 @@ pub struct Backend {
     pub address: String,
     /// Identifies the backend as long as this process has its counters; none without an address.
     pub slot: Option<u32>,
-    /// The configured state: `ready`, `drain` or `maint`; `removed` once it has left the
-    /// configuration, while requests may still be in flight.
+    /// The configured state: `ready`, `drain` or `maint`.
     pub state: Word,
     /// False if it was discovered through DNS or a file.
     pub configured: bool,

@@ -9,6 +9,7 @@ mod backend;
 mod change;
 mod explanation;
 mod history;
+mod live;
 mod node;
 mod plan;
 mod traffic;
@@ -29,6 +30,10 @@ pub use explanation::{
     ShardStep,
 };
 pub use history::{BackendHistory, BackendSample, History, NodeHistory, NodeSample, Samples};
+pub use live::{
+    Busiest, ClientRateState, ClientRates, ClosedConnections, CurrentLogLevel, RankBy, RankedName,
+    RefusedMessage, RefusedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,
+};
 pub use node::{
     AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, HealthEvent, Listener, Member,
     Node, Overload, OwnedKeys, PartOfTime, Profile, RefusedBackend, Shard, Site, SiteLog, Status,
@@ -66,12 +71,18 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
     schemas! {
         "BackendDetails" => BackendDetails,
         "Backends" => Backends,
+        "Busiest" => Busiest,
         "Certificates" => Certificates,
+        "ClientRates" => ClientRates,
+        "ClosedConnections" => ClosedConnections,
         "Explanation" => Explanation,
         "Handover" => Handover,
         "History" => History,
+        "LogLevel" => CurrentLogLevel,
         "PlannedChange" => Plan,
+        "RefusedMessages" => RefusedMessages,
         "Reload" => Reload,
+        "RequestList" => RequestList,
         "Status" => Status,
     }
 }

@@ -21,6 +21,9 @@ pub struct Status {
     pub cluster: Vec<Member>,
     /// The requests of all nodes together in the last minute.
     pub system: SystemTraffic,
+    /// One sentence for each listener of this node with a high share of errors.
+    #[serde(default)]
+    pub attention: Vec<String>,
     pub profile: Profile,
     pub overload: Overload,
     pub access_log: Option<AccessLog>,

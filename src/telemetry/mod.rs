@@ -12,4 +12,5 @@ pub mod quantiles;
 mod route_status;
 pub mod spans;
 pub mod stats;
+pub mod top;
 pub mod totals;

@@ -284,7 +284,7 @@ impl HealthTracker {
                 group.standing.set_panicking(panicking);
                 tracing::warn!("{}", rules.panic_message(counts));
             }
-            rules.log_availability(counts);
+            rules.log_availability(counts, group);
             if rules.outage_begins(counts) {
                 let pace = rules.pace;
                 for backend in &group.backends {

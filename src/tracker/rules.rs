@@ -6,6 +6,7 @@ use std::time::Duration;
 use weir_balance::availability::GroupStanding;
 use weir_balance::outlier::Outlier;
 use weir_balance::queue::WaitQueue;
+use weir_balance::restart::RestartPhase;
 use weir_balance::table::Group;
 use weir_base::id::GroupSlot;
 use weir_config::{Adaptive, AgentConfig, Check, CheckKind, CheckTls};
@@ -180,10 +181,20 @@ impl GroupRules {
 
     /// Logs when the last backend becomes unavailable, and when one is available again. Call it
     /// after [`GroupRules::panic`].
-    pub(crate) fn log_availability(&mut self, counts: HealthCounts) {
+    pub(crate) fn log_availability(&mut self, counts: HealthCounts, group: &Group) {
         let is_unavailable = counts.healthy == 0 && !self.panicking;
         let before = std::mem::replace(&mut self.is_unavailable, is_unavailable);
+        let queue = &group.queue.limits;
+        // At the time 0 no wait has ended yet, so this tells whether all backends refuse.
+        let pauses =
+            || queue.requests_max > 0 && RestartPhase::of(group, 0) == RestartPhase::Restarting;
         match (before, is_unavailable) {
+            (false, true) if pauses() => tracing::warn!(
+                "group {} has no available backend: requests wait until one accepts connections \
+                 again, for at most {} (queue.timeout)",
+                self.name,
+                weir_config::duration_text(&queue.timeout)
+            ),
             (false, true) => {
                 tracing::error!(
                     "group {} has no available backend: requests fail",

@@ -114,7 +114,7 @@ fn status_shows_a_drained_backend_and_when_it_changed() {
     let target = format!("/v1/groups/app/backends/{address}?wait=node");
     api.delete(&target).expect(200);
     let status = api.get("/v1/status?backends").expect(200);
-    let of_two = |row: &Value| row["id"] != *address || row["state"] == "removed";
+    let of_two = |row: &Value| row["id"] != *address;
     let mut backends = status["backends"].as_array().unwrap().iter();
     assert!(backends.all(of_two), "{status}");
 }

@@ -78,9 +78,9 @@ test("whom a worker ejected is down, whatever the control thread thinks", () => 
   assert.equal(found.state, "down");
 });
 
-test("groups add up, and who left is not of them", () => {
-  const before = answer({ backends: [backend({}), backend({ slot: 2, id: "b2" }), backend({ slot: 3, id: "b3", state: "removed" })] });
-  const now = later({ backends: [backend({ requests: { 200: 2 } }), backend({ slot: 2, id: "b2", requests: { 200: 6 }, status: "down" }), backend({ slot: 3, id: "b3", state: "removed" })] });
+test("groups add up", () => {
+  const before = answer({ backends: [backend({}), backend({ slot: 2, id: "b2" })] });
+  const now = later({ backends: [backend({ requests: { 200: 2 } }), backend({ slot: 2, id: "b2", requests: { 200: 6 }, status: "down" })] });
   const [group] = rates.groups(now, rates.backends(now, before));
   assert.deepEqual([group.whole, group.up, group.requests, group.share], [2, 1, 4, 1]);
 });

@@ -91,7 +91,12 @@ fn node_without_a_log_file_says_what_to_do() {
             .run("log")
             .contains("\"GET /a HTTP/1.1\" 200")
     );
-    let refused = combined.ctl().refused("log --status 404");
+    let missing = combined.ctl().run("log --status 404 --since 1h");
+    assert!(
+        missing.lines().count() == 1 && missing.contains("/missing"),
+        "{missing}"
+    );
+    let refused = combined.ctl().refused("log --slower 1s");
     assert!(refused.contains("format = \"json\""), "{refused}");
 }
 

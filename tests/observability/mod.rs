@@ -4,6 +4,7 @@ mod access_log;
 mod counts;
 mod ctl_log;
 mod failures;
+mod live;
 mod routes;
 mod traces;
 mod truth;

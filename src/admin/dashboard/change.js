@@ -13,7 +13,7 @@ const patch = (row, value) => [{ op: "patch", path: path(row), value }];
 
 /** Returns the buttons for a backend, which depend on its configured state. */
 export function actions(row, policies) {
-  if (row.wish === "removed" || !row.configured) return [];
+  if (!row.configured) return [];
   const states = [
     ["ready", "Make ready", null],
     ["drain", "Drain", "drain"],

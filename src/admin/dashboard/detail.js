@@ -39,10 +39,7 @@ function draw(row) {
   const buttons = actions(row);
   place.replaceChildren(...buttons);
   if (buttons.length === 0) {
-    const why = row.wish === "removed"
-      ? "Being removed; requests in flight may finish."
-      : "Discovered through DNS or a file; change it there.";
-    place.append(el("p", { class: "quiet" }, why));
+    place.append(el("p", { class: "quiet" }, "Discovered through DNS or a file; change it there."));
   }
   if (hadFocus) (place.querySelector("button") ?? byId("detail-close")).focus();
 }

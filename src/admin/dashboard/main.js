@@ -7,6 +7,7 @@ import { refresh, show as showDetail } from "./detail.js";
 import { byId, choice, el, put, say, set } from "./dom.js";
 import { clock, count, span, time } from "./format.js";
 import { History, OF_NODE } from "./history.js";
+import { Live } from "./live.js";
 import {
   backendsTable, Cluster, Events, Faults, groupsTable, listenersTable, Nodes, Problems, Shards, sitesTable, System, Tiles,
 } from "./panels.js";
@@ -25,6 +26,8 @@ let held = false;
 let away = null;
 let timer = 0;
 let latencies = [];
+/** The problems that the last status shows. */
+let found = [];
 
 const chosen = { listener: "", group: "", state: "", find: "" };
 const tiles = new Tiles(byId("tiles"));
@@ -49,6 +52,7 @@ const problems = new Problems(byId("problems"), (name) => {
   byId("of-state").value = "down";
   choose("group", name);
 });
+const live = new Live(showProblems);
 const listeners = listenersTable(byId("listeners"));
 const sites = sitesTable(byId("sites"));
 const groups = groupsTable(byId("groups"), (name) => choose("group", name), () => last.policies);
@@ -80,6 +84,12 @@ function refreshed(answer) {
   performance.measure("weir-refresh", "weir-answer");
   performance.clearMarks("weir-answer");
   history.follow();
+  live.refresh();
+}
+
+/** Shows the problems of the status with those of the requests in progress, the worst first. */
+function showProblems() {
+  problems.show([...found, ...live.attention.map((text) => ({ text, weight: 1 }))].sort((a, b) => a.weight - b.weight));
 }
 
 /** Processes a response. */
@@ -95,7 +105,8 @@ function take(answer) {
   const members = rates.members(answer);
   listeners.show(rates.listeners(answer, last));
   showSites(answer);
-  problems.show(rates.problems(rows, byGroup, members, answer));
+  found = rates.problems(rows, byGroup, members, answer);
+  showProblems();
   last = answer;
   const days = node.certificate_days_left;
   const expiry = Number.isInteger(days) ? `, certificates valid for ${Math.max(0, days)} days` : "";

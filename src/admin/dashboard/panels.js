@@ -194,7 +194,7 @@ export function backendsTable(place, open) {
   const state = {
     make: () => el("span"),
     show: (node, row) => {
-      put(node, row.state === "removed" ? "removing" : row.state);
+      put(node, row.state);
       set(node, "class", `state ${row.state}`);
     },
   };

@@ -107,7 +107,7 @@ export function frame(now, before, listener = "") {
 }
 
 /** The order of backends: those with trouble first. */
-const RANKS = ["down", "maint", "drain", "unknown", "up", "removed"];
+const RANKS = ["down", "maint", "drain", "unknown", "up"];
 
 /** Reports whether a backend with this status gets traffic, which begins before its first check. */
 export const isUsed = (status) => status === "up" || status === "unknown";
@@ -144,7 +144,7 @@ export function backends(now, before) {
     const rate = (name) => (was ? more(name) / over : null);
     const [requests, answered] = [more("requests"), more("answered")];
     const isEjected = is.ejected === true && isUsed(is.status);
-    const shown = is.state === "removed" ? is.state : isEjected ? "down" : is.status || "unknown";
+    const shown = isEjected ? "down" : is.status || "unknown";
     return {
       slot: is.slot,
       group: is.group,
@@ -180,7 +180,7 @@ export function groups(now, rows) {
   const byGroup = new Map(now.groups.map((group) => [group.name, []]));
   for (const row of rows) byGroup.get(row.group)?.push(row);
   return now.groups.map((group) => {
-    const mine = byGroup.get(group.name).filter((row) => row.wish !== "removed" || group.policy === null);
+    const mine = byGroup.get(group.name);
     const of = (name) => sum(mine.map((row) => row[name] ?? 0));
     const requests = of("requests");
     const answered = mine.filter((row) => row.mean !== null);
@@ -318,8 +318,8 @@ function some(rows) {
 }
 
 /** Returns { text, group } for each problem, the worst first; `group` has the affected backends. */
-export function problems(rows, byGroup, cluster, { node, workers, store }) {
-  const found = [];
+export function problems(rows, byGroup, cluster, { node, workers, store, attention = [] }) {
+  const found = attention.map((text) => ({ text, weight: 1 }));
   const downs = new Map();
   for (const row of rows) {
     if (row.state !== "down") continue;

@@ -32,8 +32,7 @@ impl BackendFilter {
     }
 }
 
-/// Returns the selected backends: by group, in the order of the configuration, then removed ones
-/// that still have requests or were used lately.
+/// Returns the selected backends: by group, in the order of the configuration.
 pub(crate) fn backends(
     view: &TableMetadata,
     snapshot: &Snapshot,
@@ -67,14 +66,6 @@ pub(crate) fn backends(
         }
         shown.extend(unresolved(snapshot, &family, &group.backends, filter));
     }
-    let removed = entries
-        .iter()
-        .filter(|entry| !entry.live)
-        .filter(|entry| filter.has_name(&entry.group, &entry.id));
-    shown.extend(removed.map(|entry| state::Backend {
-        state: "removed".into(),
-        ..counted(entry, HealthBrief::default(), filter)
-    }));
     shown.retain(|backend| !filter.down || backend.ejected || backend.status == "down");
     shown
 }

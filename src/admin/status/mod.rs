@@ -71,14 +71,15 @@ pub(super) async fn status(
             .map(|following| store(following, sources)),
         cluster: members::all(sources),
         system: sources.system(),
+        attention: super::recent::failing_listeners(sources),
         profile: super::profile::show(sources),
         overload: overload_totals(&sources.node.workers),
         access_log: sources
             .node
             .logs
             .access_log
-            .as_ref()
-            .map(|log| access_log(log, sources)),
+            .output()
+            .map(|log| access_log(&log, sources)),
         listeners: view.map(listeners::all).unwrap_or_default(),
         shards,
         groups: view.map(|view| groups(view, health)).unwrap_or_default(),
@@ -174,19 +175,9 @@ fn store(following: &Following, sources: &ApiContext) -> state::Store {
     }
 }
 
-/// Returns the groups of the current table, then removed ones that still have backends.
 fn groups(view: &TableMetadata, health: &HealthHandle) -> Vec<state::Group> {
     let planned = view.table.whole_groups();
-    let mut groups: Vec<_> = planned.map(|group| group_state(group, health)).collect();
-    for entry in view.backends().iter().filter(|entry| !entry.live) {
-        if groups.iter().all(|group| *group.name != *entry.group) {
-            groups.push(state::Group {
-                name: entry.group.to_string(),
-                ..state::Group::default()
-            });
-        }
-    }
-    groups
+    planned.map(|group| group_state(group, health)).collect()
 }
 
 pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group {

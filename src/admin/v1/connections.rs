@@ -1,30 +1,22 @@
-//! `/v1/debug/connections`: the connections of each worker. Workers report them in their next
-//! housekeeping, at most a second later. A worker that does not report in time is listed with
-//! `"answered": false`.
+//! `/v1/debug/connections`: the connections of each worker. A worker that does not report in time
+//! is listed with `"answered": false`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_control::table_metadata::TableMetadata;
-use weir_link::connection_dump::{ConnectionDump, ConnectionInfo};
+use weir_link::connection_dump::{ConnectionInfo, Inquiry};
 
+use crate::inquiries::WorkerReplies;
 use crate::{ApiContext, answer};
 
-/// Time limit for the reports. A healthy worker checks once a second whether one is requested.
-const WITHIN: Duration = Duration::from_secs(5);
-
-/// Polling interval for reports.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-
 pub(super) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
-    let found = ask(&sources).await;
+    let found = WorkerReplies::to(&sources, Inquiry::Connections).await.0;
     let view = sources.node.view.load();
     let workers = found.iter().enumerate().map(|(worker, dump)| match dump {
         None => json!({"worker": worker, "answered": false}),
@@ -40,25 +32,6 @@ pub(super) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
     });
     let page = json!({"workers": workers.collect::<Vec<_>>()});
     answer(StatusCode::OK, "application/json", format!("{page:#}\n"))
-}
-
-/// Requests a report from every worker; concurrent requests wait for their turn.
-async fn ask(sources: &ApiContext) -> Vec<Option<ConnectionDump>> {
-    let mut dump_requesters = sources.node.dump_requesters.lock().await;
-    dump_requesters
-        .iter_mut()
-        .for_each(|requester| requester.ask());
-    let mut found: Vec<Option<ConnectionDump>> = dump_requesters.iter().map(|_| None).collect();
-    let deadline = Instant::now() + WITHIN;
-    while found.iter().any(Option::is_none) && Instant::now() < deadline {
-        for (place, requester) in found.iter_mut().zip(dump_requesters.iter_mut()) {
-            if place.is_none() {
-                *place = requester.answer();
-            }
-        }
-        sleep(LOOK_EVERY).await;
-    }
-    found
 }
 
 fn row(facts: &ConnectionInfo, view: Option<&TableMetadata>) -> Value {

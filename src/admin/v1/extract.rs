@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
@@ -291,6 +292,20 @@ pub(super) fn removed_by(ops: &[Operation]) -> Vec<ObjectPath> {
         _ => None,
     });
     removed.collect::<Option<_>>().unwrap_or_default()
+}
+
+/// The parameters in the query of a request.
+pub(super) struct QueryParams<T>(pub(super) T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T> {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        let query = Query::try_from_uri(&parts.uri);
+        let Query(params) =
+            query.map_err(|it| problem(StatusCode::BAD_REQUEST, &it.body_text()))?;
+        Ok(QueryParams(params))
+    }
 }
 
 /// A body that is a JSON object, or empty.

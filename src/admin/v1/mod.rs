@@ -14,16 +14,20 @@ mod explain;
 mod extract;
 mod handover;
 mod health;
+mod log_level;
 mod map_entries;
 mod monitor;
 mod objects;
 mod pages;
 mod plan;
+mod rate_limits;
 mod reload;
+mod requests;
 mod rpc;
 mod store;
 #[cfg(test)]
 mod tests;
+mod top;
 mod transaction;
 mod waiting;
 
@@ -57,6 +61,15 @@ endpoints! {
     get "/v1/monitor" => monitor::show,
     get "/v1/status" => pages::status,
     get "/v1/debug/connections" => connections::show,
+    get "/v1/requests" => requests::list,
+    post "/v1/connections/close" => requests::close,
+    get "/v1/refusals" => requests::refusals,
+    get "/v1/top" => top::show,
+    get "/v1/rate_limits" => rate_limits::list,
+    put "/v1/rate_limits" => rate_limits::set,
+    delete "/v1/rate_limits" => rate_limits::clear,
+    get "/v1/log_level" => log_level::show,
+    put "/v1/log_level" => log_level::set,
     get "/v1/export" => pages::export,
     get "/v1/openapi.json" => pages::openapi,
     get "/v1/settings" => objects::read,

@@ -12,6 +12,7 @@ mod record_outputs;
 mod sink;
 mod site_files;
 mod span_batches;
+mod switch;
 
 use std::io;
 use std::path::PathBuf;
@@ -19,21 +20,21 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver as Commands, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rtrb::RingBuffer;
 use weir_base::limits::LOG_RING_BYTES;
-use weir_base::log_template::CapturedHeaders;
 use weir_config::AccessLogFormat;
-use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::access_log::format::LineFormat;
 use weir_telemetry::access_log::frame::RecordReader;
 use weir_telemetry::access_log::names::LogNames;
+use weir_telemetry::access_log::{AccessLogSender, SenderSettings};
 use weir_telemetry::stats::LogStats;
 
-use self::record_outputs::RecordOutputs;
+use self::record_outputs::{OpenLines, RecordOutputs};
 pub use self::sink::{DatagramReceiver, LogTarget, Syslog};
 pub use self::site_files::SiteLogs;
 pub use self::span_batches::{SpanBatch, SpanTarget};
+pub use self::switch::AccessLogSwitch;
 
 /// Shortest and longest pause between two polls. If load rises suddenly, the rings must not
 /// overflow during the longest pause. The shortest one keeps batches large enough for efficient
@@ -48,18 +49,20 @@ const FINAL_BATCHES_MAX: usize = 4096;
 enum WriterCommand {
     Finish,
     Reopen,
+    /// Replaces the access log.
+    Replace(Option<Box<OpenLines>>),
     /// Wakes the thread, because sites have other logs.
     Update,
 }
 
 /// A handle to the log thread.
 pub struct LogHandle {
-    commands: SyncSender<WriterCommand>,
+    commands: Arc<SyncSender<WriterCommand>>,
     finished: Commands<()>,
     names: Arc<ArcSwap<LogNames>>,
     site_logs: Arc<ArcSwap<SiteLogs>>,
     stats: Arc<LogStats>,
-    output: Option<AccessLogOutput>,
+    switch: AccessLogSwitch,
 }
 
 impl LogHandle {
@@ -84,10 +87,10 @@ impl LogHandle {
         }
     }
 
-    /// Returns the settings of the access log, if there is one.
+    /// Returns the switch that shows and replaces the settings of the access log.
     #[must_use]
-    pub(crate) fn output(&self) -> Option<&AccessLogOutput> {
-        self.output.as_ref()
+    pub(crate) fn switch(&self) -> AccessLogSwitch {
+        self.switch.clone()
     }
 
     /// Returns the counters of written and lost records.
@@ -144,19 +147,26 @@ pub fn start(wanted: LogOutputs, workers: usize) -> io::Result<(LogHandle, Vec<A
     let stats = Arc::new(LogStats::default());
     let lines = wanted.lines.as_ref();
     let sample = lines.map(|lines| lines.sample);
-    let captured = match lines.map(|lines| &lines.format) {
-        Some(LineFormat::Template(template)) => template.captured(),
-        _ => CapturedHeaders::default(),
-    };
+    let captured = lines.map(AccessLogOutput::captured).unwrap_or_default();
+    let settings = Arc::<SenderSettings>::default();
     let (senders, readers): (Vec<_>, Vec<_>) = (0..workers)
         .map(|_| RingBuffer::new(LOG_RING_BYTES))
         .map(|(producer, consumer)| {
             let sender = AccessLogSender::new(producer, sample).with_captured(captured.clone());
-            (sender, RecordReader::new(consumer))
+            (
+                sender.following(Arc::clone(&settings)),
+                RecordReader::new(consumer),
+            )
         })
         .unzip();
-    let output = wanted.lines.clone();
     let (commands, receiver) = sync_channel(4);
+    let commands = Arc::new(commands);
+    let switch = AccessLogSwitch {
+        commands: Arc::downgrade(&commands),
+        senders: settings,
+        output: Arc::new(ArcSwapOption::from_pointee(wanted.lines.clone())),
+        stats: Arc::clone(&stats),
+    };
     let (done, finished) = sync_channel(1);
     let names = Arc::new(ArcSwap::from_pointee(LogNames::default()));
     let site_logs = Arc::new(ArcSwap::from_pointee(SiteLogs::default()));
@@ -180,7 +190,7 @@ pub fn start(wanted: LogOutputs, workers: usize) -> io::Result<(LogHandle, Vec<A
             names,
             site_logs,
             stats,
-            output,
+            switch,
         },
         senders,
     ))
@@ -208,6 +218,12 @@ impl LogThread {
                 Ok(WriterCommand::Reopen) => {
                     self.poll(usize::MAX);
                     self.outputs.reopen();
+                }
+                Ok(WriterCommand::Replace(lines)) => {
+                    if self.outputs.lines.is_some() {
+                        self.poll(FINAL_BATCHES_MAX);
+                    }
+                    self.outputs.lines = lines.map(|lines| *lines);
                 }
                 Ok(WriterCommand::Finish) | Err(RecvTimeoutError::Disconnected) => {
                     self.poll(FINAL_BATCHES_MAX);

@@ -11,13 +11,26 @@ use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::access_log::{AccessRecord, SiteLog};
 use weir_telemetry::stats::LogStats;
 
-use super::LogOutputs;
 use super::sink::Sink;
 use super::site_files::{SiteFiles, SiteLogs};
 use super::span_batches::SpanBatches;
+use super::{AccessLogOutput, LogOutputs};
+
+/// Formats the lines of the access log, and writes them.
+pub(super) type OpenLines = (LineWriter, Sink);
+
+pub(super) fn open_lines(lines: &AccessLogOutput, stats: &Arc<LogStats>) -> io::Result<OpenLines> {
+    let sink = Sink::open(&lines.target, Arc::clone(stats)).map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("access log {}: {error}", lines.target),
+        )
+    })?;
+    Ok((LineWriter::new(lines.format.clone()), sink))
+}
 
 pub(super) struct RecordOutputs {
-    lines: Option<(LineWriter, Sink)>,
+    pub(super) lines: Option<OpenLines>,
     batch: Batch,
     site_files: SiteFiles,
     spans: Option<SpanBatches>,
@@ -34,13 +47,7 @@ impl RecordOutputs {
             stats: Arc::clone(stats),
         };
         if let Some(lines) = &wanted.lines {
-            let sink = Sink::open(&lines.target, Arc::clone(stats)).map_err(|error| {
-                io::Error::new(
-                    error.kind(),
-                    format!("access log {}: {error}", lines.target),
-                )
-            })?;
-            outputs.lines = Some((LineWriter::new(lines.format.clone()), sink));
+            outputs.lines = Some(open_lines(lines, stats)?);
         }
         outputs.spans = wanted
             .spans

@@ -10,14 +10,18 @@ use weir_document::{Document, Family, Split};
 use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, listed};
+use crate::access_log::AccessLogSwitch;
 use crate::change::Snapshot;
+use crate::log_level;
 use crate::reload::{self, ReloadRequests};
 
 /// The configuration file as it was last read.
 pub(crate) struct ReloadedFile {
     pub(crate) path: PathBuf,
     pub(crate) split: Split,
+    /// The settings of the process that are in effect.
     pub(crate) started_with: Config,
+    pub(crate) access_log: AccessLogSwitch,
     /// True if the store is persistent; then only the settings of the process come from the file.
     pub(crate) is_overridden: bool,
     /// Receives the result of each reload.
@@ -42,7 +46,12 @@ impl ReloadedFile {
         }
         self.split = split;
         self.warn_if_ignored(present);
-        self.report([self.restart_warning(&config), self.surplus_warning(present)]);
+        let logs = self.change_logs(&config);
+        self.report([
+            logs,
+            self.restart_warning(&config),
+            self.surplus_warning(present),
+        ]);
         None
     }
 
@@ -51,11 +60,33 @@ impl ReloadedFile {
     }
 
     /// Reports a reload that has replaced the configuration `before` by the `present` one.
-    pub(super) fn reloaded(&self, before: &Snapshot, present: &ValidConfig) {
+    pub(super) fn reloaded(&mut self, before: &Snapshot, present: &ValidConfig) {
+        let logs = self.change_logs(&present.config);
         self.report([
+            logs,
             undone_warning("reload", &before.document, &present.document, &before.file),
             self.restart_warning(&present.config),
         ]);
+    }
+
+    /// Applies the log level and the access log of the file, if they have changed. Returns a warning
+    /// if that fails.
+    fn change_logs(&mut self, config: &Config) -> Option<String> {
+        let current = &mut self.started_with;
+        if current.log.level != config.log.level {
+            current.log.level = config.log.level;
+            log_level::set(config.log.level);
+        }
+        if current.access_log != config.access_log {
+            if let Err(error) = self
+                .access_log
+                .set(config.access_log.as_ref().map(Into::into))
+            {
+                return Some(format!("the access log stays as it was: {error}"));
+            }
+            current.access_log.clone_from(&config.access_log);
+        }
+        None
     }
 
     pub(super) fn reload_failed(&self, why: &dyn Display) {
@@ -101,7 +132,7 @@ impl ReloadedFile {
         is_ignored
     }
 
-    fn report(&self, warnings: [Option<String>; 2]) {
+    fn report(&self, warnings: [Option<String>; 3]) {
         let warnings: Vec<String> = warnings.into_iter().flatten().collect();
         for warning in &warnings {
             tracing::warn!("{warning}");

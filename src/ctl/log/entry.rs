@@ -1,12 +1,14 @@
 //! A line of the access log: its values, the filters, and the columns in which it is shown.
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::Deserialize;
 use weir_balance::network_set::NetworkSet;
+use weir_base::date::{time_of, time_text};
 use weir_cli::{LogArgs, Since, StatusFilter};
+use weir_telemetry::access_log::text_line::TextLine;
 use weir_telemetry::access_log::timestamp::Timestamp;
 
 /// The beginning of each line.
@@ -25,18 +27,93 @@ pub(super) struct LogEntry<'l> {
     #[serde(borrow)]
     target: Cow<'l, str>,
     #[serde(borrow)]
-    host: Cow<'l, str>,
+    pub(super) host: Cow<'l, str>,
     #[serde(borrow)]
     group: Cow<'l, str>,
     #[serde(borrow)]
     backend: Cow<'l, str>,
     #[serde(borrow)]
-    fault: Cow<'l, str>,
+    pub(super) fault: Cow<'l, str>,
     #[serde(borrow)]
     refusal: Cow<'l, str>,
-    status: u16,
-    duration_ms: f64,
+    #[serde(borrow)]
+    request_id: Cow<'l, str>,
+    pub(super) status: u16,
+    pub(super) duration_ms: Option<f64>,
+    pub(super) bytes_received: u64,
+    pub(super) bytes_sent: u64,
     retries: u32,
+    /// The whole line, if it is not JSON.
+    #[serde(skip)]
+    pub(super) text: Option<&'l str>,
+}
+
+impl<'l> LogEntry<'l> {
+    /// Reads a line in JSON, the combined format or `httplog`.
+    pub(super) fn parse(line: &'l str) -> Option<LogEntry<'l>> {
+        if line.starts_with('{') {
+            return serde_json::from_str(line).ok();
+        }
+        let parsed = TextLine::parse(line)?;
+        let mut words = parsed.request.split(' ');
+        let (method, url) = (words.next()?, words.next().unwrap_or_default());
+        // HAProxy logs the whole URL of a request over HTTP/2.
+        let (host, target) = match url.split_once("://").filter(|_| !url.starts_with('/')) {
+            Some((_, rest)) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
+            None => (parsed.virtual_host.unwrap_or_default(), url),
+        };
+        let served = parsed.httplog.filter(|it| !it.server.starts_with('<'));
+        Some(LogEntry {
+            time: utc_of(parsed.time).unwrap_or_default().into(),
+            client: parsed.client.into(),
+            method: method.into(),
+            target: target.into(),
+            host: host.into(),
+            group: served.map_or("", |it| it.backend).into(),
+            backend: served.map_or("", |it| it.server).into(),
+            status: parsed.status,
+            duration_ms: parsed.httplog.and_then(|it| Some(it.duration_ms? as f64)),
+            bytes_sent: parsed.bytes_sent,
+            retries: parsed.httplog.map_or(0, |it| it.retries),
+            text: Some(line),
+            ..LogEntry::default()
+        })
+    }
+
+    pub(super) fn client_address(&self) -> Option<IpAddr> {
+        let with_port = self.client.parse::<SocketAddr>().map(|it| it.ip());
+        with_port.or_else(|_| self.client.parse()).ok()
+    }
+
+    /// Returns `GROUP/ID`, or nothing.
+    pub(super) fn backend_name(&self) -> String {
+        match &*self.backend {
+            "" => String::new(),
+            id => format!("{}/{id}", self.group),
+        }
+    }
+
+    /// Returns the path with its query.
+    pub(super) fn path(&self) -> Cow<'_, str> {
+        decoded(&self.target)
+    }
+}
+
+/// Converts a time such as `31/Dec/2026:23:00:07 +0100` to that of a JSON line. A time without a
+/// zone is taken as UTC.
+fn utc_of(time: &str) -> Option<String> {
+    const MONTHS: &str = "JanFebMarAprMayJunJulAugSepOctNovDec";
+    let (day, month, year) = (time.get(..2)?, time.get(3..6)?, time.get(7..11)?);
+    let month = MONTHS.find(month)? / 3 + 1;
+    let local = time_of(&format!("{year}-{month:02}-{day}T{}Z", time.get(12..20)?))?;
+    let zone: i64 = time[20..]
+        .strip_prefix(' ')
+        .map_or(Some(0), |it| it.parse::<i16>().ok())?
+        .into();
+    let seconds = local
+        .as_secs()
+        .checked_add_signed(-60 * (zone / 100 * 60 + zone % 100))?;
+    Some(time_text(Duration::from_secs(seconds)))
 }
 
 /// The conditions that a line must meet.
@@ -49,6 +126,7 @@ pub(super) struct EntryFilter {
     path: Option<String>,
     client: Option<NetworkSet>,
     slower: Option<Duration>,
+    request_id: Option<String>,
     /// Lines with an earlier time do not match. This may be only the beginning of a time.
     since: String,
 }
@@ -74,6 +152,7 @@ impl EntryFilter {
             path: args.path.clone(),
             client: args.client.map(|network| NetworkSet::new(&[network])),
             slower: args.slower,
+            request_id: args.request_id.clone(),
             since,
         }
     }
@@ -85,13 +164,37 @@ impl EntryFilter {
 
     /// Reports whether every line matches.
     pub(super) fn is_empty(&self) -> bool {
-        let texts = [&self.group, &self.backend, &self.path];
+        let texts = [&self.group, &self.backend, &self.path, &self.request_id];
         self.status.is_empty()
             && self.hosts.is_empty()
             && texts.iter().all(|text| text.is_none())
             && self.client.is_none()
             && self.slower.is_none()
             && self.since.is_empty()
+    }
+
+    /// Returns a filter that needs a value which the lines of this format lack.
+    pub(super) fn unsupported_by(&self, format: &str) -> Option<&'static str> {
+        let needs = [
+            ("--site", !self.hosts.is_empty(), "json"),
+            ("--request-id", self.request_id.is_some(), "json template"),
+            ("--group", self.group.is_some(), "json httplog"),
+            ("--backend", self.backend.is_some(), "json httplog"),
+            ("--slower", self.slower.is_some(), "json httplog"),
+        ];
+        let mut lacking = needs.into_iter();
+        let found = lacking.find(|(_, is_used, formats)| *is_used && !formats.contains(format));
+        found.map(|(name, ..)| name)
+    }
+
+    /// Reports whether a line that cannot be read matches: if there is no filter, or only one for an
+    /// id that the line contains.
+    pub(super) fn matches_text(&self, line: &str) -> bool {
+        let entry = LogEntry {
+            text: Some(line),
+            ..LogEntry::default()
+        };
+        self.matches(&entry)
     }
 
     /// Reports whether a line is too old. This is much faster than reading all of it.
@@ -112,14 +215,18 @@ impl EntryFilter {
             && self
                 .path
                 .as_ref()
-                .is_none_or(|path| decoded(&entry.target).starts_with(&**path))
+                .is_none_or(|path| entry.path().starts_with(&**path))
             && self.client.as_ref().is_none_or(|clients| {
-                let client = entry.client.parse::<SocketAddr>();
-                client.is_ok_and(|client| clients.contains(client.ip()))
+                entry
+                    .client_address()
+                    .is_some_and(|client| clients.contains(client))
             })
             && self
                 .slower
-                .is_none_or(|time| entry.duration_ms > time.as_secs_f64() * 1e3)
+                .is_none_or(|time| entry.duration_ms > Some(time.as_secs_f64() * 1e3))
+            && self.request_id.as_deref().is_none_or(|id| {
+                entry.request_id == id || entry.text.is_some_and(|line| line.contains(id))
+            })
             && *entry.time >= *self.since
     }
 }
@@ -168,9 +275,9 @@ impl Default for Columns {
 impl Columns {
     /// Formats a line, the first one with the names of the columns above it.
     pub(super) fn line(&mut self, entry: &LogEntry<'_>) -> String {
-        let backend = match &*entry.backend {
-            "" => "-".to_owned(),
-            id => format!("{}/{id}", entry.group),
+        let backend = match entry.backend_name() {
+            name if name.is_empty() => "-".to_owned(),
+            name => name,
         };
         let client = entry.client.rsplit_once(':').map_or("", |(ip, _)| ip);
         let status = match entry.status {
@@ -180,7 +287,7 @@ impl Columns {
         let line = self.row([
             entry.time.clone().into_owned(),
             status,
-            format!("{:.1}", entry.duration_ms),
+            format!("{:.1}", entry.duration_ms.unwrap_or_default()),
             backend,
             client.to_owned(),
             entry.request(),
@@ -312,6 +419,30 @@ mod tests {
             if line.contains("since") {
                 assert_eq!(filter.is_before(LINE.as_bytes()), !matches, "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn lines_of_nginx_and_haproxy_are_filtered_like_json() {
+        let combined = "192.0.2.7 - - [01/Jan/2027:00:30:07 +0130] \"GET /a/b HTTP/1.1\" 502 9 \
+            \"-\" \"curl\" 4711abc";
+        let httplog = "Dec 31 23:00:08 lb haproxy[9]: 192.0.2.7:4711 [31/Dec/2026:23:00:07.123] \
+            web~ app/b1 0/0/1/11/13 502 9 - - SH-- 1/1/0/0/+1 0/0 {4711abc} \
+            \"GET https://h/a/b HTTP/2.0\"";
+        for (line, of_combined, of_httplog) in [
+            ("--status 5xx --path /a/ --client 192.0.2.0/24", true, true),
+            ("--since 1m --request-id 4711abc", true, true),
+            ("--since 50s", false, false),
+            ("--request-id 4711abd", false, false),
+            ("--backend app/b1 --slower 12ms", false, true),
+            ("--slower 13ms", false, false),
+        ] {
+            let matches = |text| filter(line).matches(&LogEntry::parse(text).unwrap());
+            assert_eq!(
+                [matches(combined), matches(httplog)],
+                [of_combined, of_httplog],
+                "{line}"
+            );
         }
     }
 

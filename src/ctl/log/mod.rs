@@ -5,6 +5,7 @@
 
 mod entry;
 mod log_file;
+mod summary;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -20,10 +21,11 @@ use weir_state::{AccessLog, Site, SiteLog, Status};
 
 use self::entry::{Columns, EntryFilter, LogEntry};
 use self::log_file::LogFile;
+use self::summary::LogSummary;
 use super::client::{ApiRequest, ask};
 use super::request::encoded;
 use super::show::refusal;
-use super::{CtlExit, failed};
+use super::{CtlExit, failed, harmless};
 
 /// Time between two looks for new lines.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -88,12 +90,10 @@ fn file_of(node: &NodeOptions, site: Option<&str>, printer: &mut Printer) -> io:
         Some(own) => &own.format,
         None => log.map_or("", |log| &log.format),
     };
-    if !matches!(format, "" | "json") && !printer.filter.is_empty() {
-        let text = format!("filters need format = \"json\" in the access log, which has {format}");
+    if let Some(filter) = printer.filter.unsupported_by(format) {
+        let text =
+            format!("{filter} needs format = \"json\" in the access log, which has {format}");
         return Err(io::Error::other(text));
-    }
-    if format != "json" {
-        printer.columns = None;
     }
     let own_file = own_log.map(|own| &own.file);
     match own_file.or_else(|| log?.file.as_ref()) {
@@ -122,7 +122,7 @@ fn lack_of(log: Option<&AccessLog>, config: &str) -> String {
     match log.map(|log| &*log.to) {
         None => format!(
             "this node has no access log. To switch it on, create the directory /var/log/weir, add \
-             this to {config} and restart weir:\n\n\
+             this to {config} and run weir ctl reload:\n\n\
              [access_log]\npath = \"/var/log/weir/access.log\"\n"
         ),
         Some("-") => "the access log is on the standard output of weir: read it with journalctl \
@@ -139,6 +139,10 @@ struct Printer {
     columns: Option<Columns>,
     /// The last lines, which are printed when all were read, and their maximum number.
     kept: Option<(VecDeque<String>, usize)>,
+    /// Counts the lines instead of printing them.
+    summary: Option<LogSummary>,
+    /// The number of lines that were left out because their format is unknown.
+    unreadable: u64,
     out: BufWriter<io::Stdout>,
 }
 
@@ -150,6 +154,8 @@ impl Printer {
             filter: EntryFilter::new(args, UNIX_EPOCH.elapsed().unwrap_or_default()),
             columns: (!as_written).then(Columns::default),
             kept: lines.map(|lines| (VecDeque::new(), lines)),
+            summary: LogSummary::new(args),
+            unreadable: 0,
             out: BufWriter::new(io::stdout()),
         }
     }
@@ -197,19 +203,25 @@ impl Printer {
         Ok(())
     }
 
-    /// Prints a line if it matches. A line that is not JSON is printed as it is if there is no
-    /// filter.
+    /// Prints or counts a line if it matches. A line that is not JSON is printed as it is.
     fn line(&mut self, line: &[u8]) -> io::Result<()> {
         let line = line.trim_ascii_end();
         if self.filter.is_before(line) {
             return Ok(());
         }
-        let entry = serde_json::from_slice::<LogEntry<'_>>(line);
-        let text = match (&entry, &mut self.columns) {
-            (Ok(entry), _) if !self.filter.matches(entry) => return Ok(()),
-            (Ok(entry), Some(columns)) => columns.line(entry),
-            (Err(_), _) if !self.filter.is_empty() => return Ok(()),
-            _ => String::from_utf8_lossy(line).into_owned(),
+        let line = String::from_utf8_lossy(line);
+        let text = match (LogEntry::parse(&line), &mut self.summary, &mut self.columns) {
+            (Some(entry), ..) if !self.filter.matches(&entry) => return Ok(()),
+            (Some(entry), Some(summary), _) => {
+                summary.add(&entry);
+                return Ok(());
+            }
+            (Some(entry), None, Some(columns)) if entry.text.is_none() => columns.line(&entry),
+            (None, summary, _) if summary.is_some() || !self.filter.matches_text(&line) => {
+                self.unreadable += 1;
+                return Ok(());
+            }
+            _ => harmless(&line),
         };
         match &mut self.kept {
             None => writeln!(self.out, "{text}"),
@@ -223,8 +235,18 @@ impl Printer {
         }
     }
 
-    /// Prints the last lines, and from then on each line at once.
+    /// Prints the summary or the last lines, and from then on each line at once.
     fn print_kept(&mut self) -> io::Result<()> {
+        if let Some(summary) = &self.summary {
+            write!(self.out, "{}", summary.render())?;
+            if self.unreadable > 0 {
+                let count = self.unreadable;
+                writeln!(
+                    self.out,
+                    "{count} lines have no request in JSON, combined or httplog"
+                )?;
+            }
+        }
         for line in self.kept.take().into_iter().flat_map(|(kept, _)| kept) {
             writeln!(self.out, "{line}")?;
         }

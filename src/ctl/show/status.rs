@@ -49,6 +49,7 @@ pub(super) fn whole(status: &Status) -> String {
         node.resident_bytes >> 20,
         in_one_line(&node.config),
     );
+    out.push_str(&super::live::attention(&status.attention));
     out.extend(system::lines(&status.system).map(|line| line + "\n"));
     if let Some(why) = &node.not_ready {
         out.push_str(&format!("not ready: {}\n", in_one_line(why)));
@@ -184,7 +185,7 @@ fn backends(backends: &[Backend]) -> String {
         "STATUS",
     ];
     let mut table = Table::new(&heads);
-    for backend in backends.iter().filter(|backend| backend.state != "removed") {
+    for backend in backends {
         let mut row = vec![
             in_one_line(&backend.group),
             in_one_line(&backend.id),

@@ -5,16 +5,27 @@ use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Modifier, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
+use weir_cli::TopList;
 use weir_state::{Member, Status};
 
+use super::live;
 use super::rates::{BackendRates, Rates, imbalance};
 use super::screen::{Panel, Screen, Sort};
 use crate::format::{bytes, count, micros, span};
+use crate::show::table::in_one_line;
 use crate::system;
 
+/// Maximum number of lines about what needs attention.
+const ATTENTION_MAX: usize = 5;
+
 pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
-    let [head, figures, whole, line, tabs, panel, keys] = Layout::vertical([
+    let texts = screen.attention().take(ATTENTION_MAX);
+    let alerts: Vec<Line<'_>> = texts
+        .map(|it| format!(" ! {}", in_one_line(it)).into())
+        .collect();
+    let [head, attention, figures, whole, line, tabs, panel, keys] = Layout::vertical([
         Constraint::Length(1),
+        Constraint::Length(alerts.len() as u16),
         Constraint::Length(3),
         Constraint::Length(2),
         Constraint::Length(3),
@@ -31,12 +42,16 @@ pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
         return;
     };
     frame.render_widget(head_line(&now, screen), head);
+    frame.render_widget(Paragraph::new(alerts).white().on_red().bold(), attention);
     frame.render_widget(Paragraph::new(figure_lines(&now, screen)), figures);
     let system = system::lines(&now.system).map(Line::from);
     frame.render_widget(Paragraph::new(system.to_vec()), whole);
     let history: Vec<u64> = screen.history.iter().map(|rate| *rate as u64).collect();
     let last = history.len().saturating_sub(usize::from(line.width));
     frame.render_widget(Sparkline::default().data(&history[last..]).cyan(), line);
+    if screen.panel.is_live() {
+        return live::draw(frame, panel, screen);
+    }
     let rows = rows_of(&now, screen);
     let seen = usize::from(panel.height.saturating_sub(1));
     screen.top = screen.top.min(rows.len().saturating_sub(seen));
@@ -163,10 +178,25 @@ fn tabs_line(screen: &Screen) -> Line<'static> {
 }
 
 fn keys_line(screen: &Screen) -> Line<'static> {
-    let text = if screen.typing {
-        "Enter apply  Esc clear"
-    } else {
-        "q quit  Tab panel  < > sort  r reverse  / filter  Up Down scroll  Space pause"
+    let text = match (&screen.closing, &screen.note, screen.panel) {
+        (Some(order), ..) => {
+            return Line::from(format!("{} y/n", order.question))
+                .white()
+                .on_red();
+        }
+        (_, Some(note), _) => return Line::from(in_one_line(note.trim())).bold(),
+        (.., Panel::Requests) if screen.typing => {
+            "Enter apply  Esc clear  any text, or client= backend= host= path= phase="
+        }
+        _ if screen.typing => "Enter apply  Esc clear",
+        (.., Panel::Requests) => {
+            "q quit  Tab panel  / filter  Up Down select  x close  Space pause"
+        }
+        (.., Panel::Busiest(TopList::Client | TopList::Backend)) => {
+            "q quit  Tab panel  < > rank by  / filter  Up Down select  x close  Space pause"
+        }
+        (.., Panel::Busiest(_)) => "q quit  Tab panel  < > rank by  / filter  Up Down  Space pause",
+        _ => "q quit  Tab panel  < > sort  r reverse  / filter  Up Down scroll  Space pause",
     };
     Line::from(text).style(Style::new().add_modifier(Modifier::REVERSED))
 }
@@ -224,6 +254,7 @@ fn columns(panel: Panel) -> (&'static [&'static str], Vec<Constraint>) {
             &[20, 26, 12, 10, 10, 10, 10],
         ),
         Panel::Shards => (&["shard", "function", "group", "keys"], &[20, 18, 24, 10]),
+        Panel::Requests | Panel::Busiest(_) => (&[], &[]),
     };
     (
         heads,
@@ -251,6 +282,7 @@ fn rows_of(now: &Status, screen: &Screen) -> Vec<Row<'static>> {
         Panel::Events => events(now),
         Panel::Groups => groups(now, screen),
         Panel::Shards => shards(now),
+        Panel::Requests | Panel::Busiest(_) => Vec::new(),
     }
 }
 
@@ -313,9 +345,7 @@ fn events(now: &Status) -> Vec<Row<'static>> {
 fn groups(now: &Status, screen: &Screen) -> Vec<Row<'static>> {
     let each = now.groups.iter().map(|group| {
         let mine = screen.every_backend().iter();
-        let mine: Vec<_> = mine
-            .filter(|row| row.group == group.name && row.state != "removed")
-            .collect();
+        let mine: Vec<_> = mine.filter(|row| row.group == group.name).collect();
         let up = mine.iter().filter(|row| is_used(&row.state)).count();
         let row = Row::new([
             group.name.clone(),

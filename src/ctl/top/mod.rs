@@ -5,6 +5,7 @@
 //! not respond does not block the keyboard.
 
 mod draw;
+mod live;
 mod rates;
 mod screen;
 
@@ -16,12 +17,16 @@ use std::time::Duration;
 use axum::http::Method;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
-use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use weir_cli::{NodeOptions, Top};
 use weir_state::Status;
 
+use self::live::{CloseOrder, LiveLists, LiveQueries};
 use self::screen::{After, Screen};
 use super::client::{ApiReply, ApiRequest, ask};
+use super::request::with_query;
+use super::show::live::closed;
 use super::show::refusal;
 use super::{CtlExit, complain, failed};
 
@@ -29,7 +34,19 @@ use super::{CtlExit, complain, failed};
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// A result of the polling thread.
-type Answer = Result<Box<Status>, String>;
+enum Polled {
+    Status(Result<Box<Status>, String>),
+    Live(Result<Box<LiveLists>, String>),
+    /// The result of closing connections, in words.
+    Closed(String),
+}
+
+/// An order for the polling thread.
+enum PollOrder {
+    Close(CloseOrder),
+    /// Use these queries from now on.
+    Query(LiveQueries),
+}
 
 /// Shows a node until the user quits.
 #[must_use]
@@ -47,11 +64,11 @@ pub fn run(top: &Top) -> CtlExit {
         }
     };
     let interval = Duration::from_millis(u64::from(top.interval_ms));
-    let (answers, orders) = start_polling(top.node.clone(), interval);
     let mut screen = Screen::new();
     screen.take(Ok(first));
+    let (answers, orders) = start_polling(top.node.clone(), interval, screen.queries());
     let mut terminal = ratatui::init();
-    let shown = show(&mut terminal, &mut screen, &answers);
+    let shown = show(&mut terminal, &mut screen, &answers, &orders);
     ratatui::restore();
     drop(orders);
     match shown {
@@ -61,14 +78,31 @@ pub fn run(top: &Top) -> CtlExit {
 }
 
 /// Starts a thread that polls the node once per interval until the returned sender is dropped.
-fn start_polling(node: NodeOptions, interval: Duration) -> (Receiver<Answer>, SyncSender<()>) {
-    let (sender, answers) = sync_channel(1);
-    let (orders, ordered) = sync_channel::<()>(0);
+fn start_polling(
+    node: NodeOptions,
+    interval: Duration,
+    mut queries: LiveQueries,
+) -> (Receiver<Polled>, SyncSender<PollOrder>) {
+    let (sender, answers) = sync_channel(2);
+    let (orders, ordered) = sync_channel(16);
     thread::spawn(move || {
-        while let Err(RecvTimeoutError::Timeout) = ordered.recv_timeout(interval) {
-            if sender.send(fetch(&node).map(Box::new)).is_err() {
-                return;
-            }
+        while sender
+            .send(Polled::Live(fetch_live(&node, &queries)))
+            .is_ok()
+        {
+            let polled = match ordered.recv_timeout(interval) {
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => Polled::Status(fetch(&node).map(Box::new)),
+                Ok(PollOrder::Query(next)) => {
+                    queries = next;
+                    continue;
+                }
+                Ok(PollOrder::Close(order)) => {
+                    let result = call(&node, "/v1/connections/close", Some(order.conditions));
+                    Polled::Closed(result.map_or_else(|error| error, |it| closed(&it)))
+                }
+            };
+            let _ = sender.send(polled);
         }
     });
     (answers, orders)
@@ -76,16 +110,36 @@ fn start_polling(node: NodeOptions, interval: Duration) -> (Receiver<Answer>, Sy
 
 /// Fetches the status once.
 fn fetch(node: &NodeOptions) -> Result<Status, String> {
+    call(node, "/v1/status?backends", None)
+}
+
+fn fetch_live(node: &NodeOptions, queries: &LiveQueries) -> Result<Box<LiveLists>, String> {
+    Ok(Box::new(LiveLists {
+        requests: call(node, &with_query("/v1/requests", &queries.requests), None)?,
+        busiest: call(node, &with_query("/v1/top", &queries.busiest), None)?,
+    }))
+}
+
+/// Sends a GET request, or a POST if there is a body.
+fn call<T: DeserializeOwned>(
+    node: &NodeOptions,
+    target: &str,
+    body: Option<Value>,
+) -> Result<T, String> {
     let request = ApiRequest {
-        method: Method::GET,
-        target: "/v1/status?backends".to_owned(),
-        body: None,
+        method: if body.is_some() {
+            Method::POST
+        } else {
+            Method::GET
+        },
+        target: target.to_owned(),
+        body,
         if_epoch: None,
         creates: false,
     };
     let ApiReply { done, status, body } = ask(node, &request).map_err(|error| error.to_string())?;
     if done {
-        Status::deserialize(body)
+        T::deserialize(body)
             .map_err(|error| format!("the node runs another version of weir: {error}"))
     } else {
         Err(refusal(status, &body))
@@ -95,31 +149,45 @@ fn fetch(node: &NodeOptions) -> Result<Status, String> {
 fn show(
     terminal: &mut DefaultTerminal,
     screen: &mut Screen,
-    answers: &Receiver<Answer>,
+    answers: &Receiver<Polled>,
+    orders: &SyncSender<PollOrder>,
 ) -> io::Result<()> {
+    let mut queries = screen.queries();
     loop {
         terminal.draw(|frame| draw::all(frame, screen))?;
+        if queries != screen.queries()
+            && orders.try_send(PollOrder::Query(screen.queries())).is_ok()
+        {
+            queries = screen.queries();
+        }
         let mut is_new = false;
         while !is_new {
             if event::poll(LOOK_EVERY)? {
                 is_new = true;
                 if let Event::Key(key) = event::read()?
                     && key.kind != KeyEventKind::Release
-                    && screen.press(key) == After::Leave
                 {
-                    return Ok(());
+                    match screen.press(key) {
+                        After::Close(order) => {
+                            if orders.try_send(PollOrder::Close(order)).is_err() {
+                                screen.note = Some("the node does not respond".to_owned());
+                            }
+                        }
+                        After::Leave => return Ok(()),
+                        After::Stay => {}
+                    }
                 }
             }
             match answers.try_recv() {
-                Ok(answer) => {
-                    screen.take(answer.map(|answer| *answer));
-                    is_new = true;
-                }
-                Err(TryRecvError::Empty) => {}
+                Ok(Polled::Status(status)) => screen.take(status.map(|status| *status)),
+                Ok(Polled::Live(lists)) => screen.take_live(lists.map(|lists| *lists)),
+                Ok(Polled::Closed(note)) => screen.note = Some(note),
+                Err(TryRecvError::Empty) => continue,
                 Err(TryRecvError::Disconnected) => {
                     return Err(io::Error::other("the polling thread stopped"));
                 }
             }
+            is_new = true;
         }
     }
 }

@@ -157,12 +157,7 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
         BackendRates {
             group: is.group.clone(),
             name: is.id.clone(),
-            state: match (&*is.state, is_hidden) {
-                ("removed", _) => "removed",
-                (_, true) => "down",
-                _ => &is.status,
-            }
-            .to_owned(),
+            state: if is_hidden { "down" } else { &is.status }.to_owned(),
             reason: match is_used(&is.status) {
                 true if is.ejected => "ejected by a worker",
                 true if is.backup => "backup",

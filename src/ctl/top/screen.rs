@@ -3,8 +3,10 @@
 use std::cmp::Ordering;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use weir_state::Status;
+use weir_cli::TopList;
+use weir_state::{RankBy, Status};
 
+use super::live::{self, CloseOrder, LiveLists, LiveQueries};
 use super::rates::{self, BackendRates, Rates, WorkerRates};
 
 /// Number of rates kept for the throughput graph.
@@ -18,16 +20,28 @@ pub(super) enum Panel {
     Events,
     Groups,
     Shards,
+    Requests,
+    Busiest(TopList),
 }
 
 impl Panel {
-    pub(super) const ALL: [(Panel, &'static str); 5] = [
+    pub(super) const ALL: [(Panel, &'static str); 10] = [
         (Panel::Backends, "backends"),
+        (Panel::Requests, "requests"),
+        (Panel::Busiest(TopList::Client), "clients"),
+        (Panel::Busiest(TopList::Path), "paths"),
+        (Panel::Busiest(TopList::Host), "hosts"),
+        (Panel::Busiest(TopList::Backend), "top backends"),
         (Panel::Groups, "groups"),
         (Panel::Workers, "workers"),
         (Panel::Shards, "shards"),
         (Panel::Events, "events"),
     ];
+
+    /// Reports whether the panel shows [`LiveLists`], and has a selected row.
+    pub(super) fn is_live(self) -> bool {
+        matches!(self, Panel::Requests | Panel::Busiest(_))
+    }
 }
 
 /// The sort order of backends.
@@ -73,14 +87,15 @@ impl Sort {
 
 /// Returns the sort rank of a state, the worst first.
 fn rank(state: &str) -> usize {
-    let order = ["down", "maint", "drain", "removed"];
+    let order = ["down", "maint", "drain"];
     let place = order.iter().position(|known| *known == state);
     place.unwrap_or(order.len())
 }
 
 /// The result of a key press.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum After {
+    Close(CloseOrder),
     Leave,
     Stay,
 }
@@ -98,10 +113,18 @@ pub(super) struct Screen {
     /// The filter for names, and whether it is being typed.
     pub(super) find: String,
     pub(super) typing: bool,
-    /// First visible line of the panel.
+    /// First visible line of the panel; of a live panel, the selected one.
     pub(super) top: usize,
     /// The error of the last request, if it failed.
     pub(super) trouble: Option<String>,
+    pub(super) live: LiveLists,
+    /// The error of the last request for `live`, if it failed.
+    pub(super) live_trouble: Option<String>,
+    rank_by: RankBy,
+    /// The connections to close, until the user has answered.
+    pub(super) closing: Option<CloseOrder>,
+    /// The result of closing them, until the next key.
+    pub(super) note: Option<String>,
 }
 
 impl Screen {
@@ -120,6 +143,11 @@ impl Screen {
             typing: false,
             top: 0,
             trouble: None,
+            live: LiveLists::default(),
+            live_trouble: None,
+            rank_by: RankBy::default(),
+            closing: None,
+            note: None,
         }
     }
 
@@ -147,6 +175,28 @@ impl Screen {
             self.history.push(rates.requests);
         }
         self.now = Some(answer);
+    }
+
+    /// Applies the lists of the live panels, or the error of their request.
+    pub(super) fn take_live(&mut self, lists: Result<LiveLists, String>) {
+        match lists {
+            Ok(_) if self.paused || self.closing.is_some() => {}
+            Ok(lists) => (self.live, self.live_trouble) = (lists, None),
+            Err(trouble) => self.live_trouble = Some(trouble.trim().to_owned()),
+        }
+    }
+
+    pub(super) fn queries(&self) -> LiveQueries {
+        LiveQueries::new(if self.typing { "" } else { &self.find }, self.rank_by)
+    }
+
+    /// Returns the sentences about what needs attention.
+    pub(super) fn attention(&self) -> impl Iterator<Item = &String> {
+        let of_listeners = self.now.iter().flat_map(|now| &now.attention);
+        let hanging = self.live.requests.attention.iter();
+        hanging
+            .chain(of_listeners)
+            .chain(&self.live.busiest.attention)
     }
 
     /// Returns all backends, ignoring the filter.
@@ -180,6 +230,13 @@ impl Screen {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             return After::Leave;
         }
+        self.note = None;
+        if let Some(order) = self.closing.take() {
+            return match key.code {
+                KeyCode::Char('y') => After::Close(order),
+                _ => After::Stay,
+            };
+        }
         if self.typing {
             self.type_in(key.code);
             return After::Stay;
@@ -188,8 +245,9 @@ impl Screen {
             KeyCode::Char('q') | KeyCode::Esc => return After::Leave,
             KeyCode::Tab => self.turn_to(1),
             KeyCode::BackTab => self.turn_to(Panel::ALL.len() - 1),
-            KeyCode::Char('>') | KeyCode::Right => self.sort_by(1),
-            KeyCode::Char('<') | KeyCode::Left => self.sort_by(Sort::ALL.len() - 1),
+            KeyCode::Char('>') | KeyCode::Right => self.sort_by(true),
+            KeyCode::Char('<') | KeyCode::Left => self.sort_by(false),
+            KeyCode::Char('x') if self.panel.is_live() => self.closing = live::selected(self),
             KeyCode::Char('r') => self.reversed = !self.reversed,
             KeyCode::Char('/') => self.typing = true,
             KeyCode::Char(' ') => self.paused = !self.paused,
@@ -226,11 +284,19 @@ impl Screen {
         self.top = 0;
     }
 
-    fn sort_by(&mut self, steps: usize) {
-        let place = Sort::ALL.iter().position(|sort| *sort == self.sort);
-        self.sort = Sort::ALL[(place.unwrap_or(0) + steps) % Sort::ALL.len()];
+    fn sort_by(&mut self, is_next: bool) {
+        match self.panel {
+            Panel::Busiest(_) => self.rank_by = neighbour(&RankBy::ALL, self.rank_by, is_next),
+            _ => self.sort = neighbour(&Sort::ALL, self.sort, is_next),
+        }
         self.top = 0;
     }
+}
+
+/// Returns the item after or before `present`; the first follows the last.
+fn neighbour<T: Copy + PartialEq>(all: &[T], present: T, is_next: bool) -> T {
+    let place = all.iter().position(|it| *it == present).unwrap_or(0);
+    all[(place + if is_next { 1 } else { all.len() - 1 }) % all.len()]
 }
 
 #[cfg(test)]

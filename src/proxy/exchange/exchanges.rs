@@ -84,6 +84,11 @@ impl Exchanges {
         self.active.find_mut(id.0).map(|exchange| &mut **exchange)
     }
 
+    /// Does the same as [`Exchanges::find`], only for reading.
+    pub(crate) fn peek(&self, id: ExchangeId) -> Option<&Exchange> {
+        self.active.find(id.0).map(|exchange| &**exchange)
+    }
+
     /// Removes an exchange; [`Exchanges::recycle`] takes it back.
     #[inline]
     pub(crate) fn remove(&mut self, id: ExchangeId) -> Option<Box<Exchange>> {

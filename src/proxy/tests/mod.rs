@@ -29,6 +29,7 @@ mod hedging;
 mod http2_backends;
 mod http2_end;
 mod identity;
+mod inspection;
 mod legacy;
 mod limits;
 mod message;

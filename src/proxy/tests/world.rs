@@ -14,7 +14,7 @@ use weir_balance::table::{Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_config::{BufferConfig, Config};
-use weir_link::connection_dump::dump_channel;
+use weir_link::connection_dump::{DumpRequester, dump_channel};
 use weir_link::control_side::{ControlSide, WorkerState};
 use weir_link::{DrainLimits, ListenSocket, link};
 use weir_planner::compile::{OpenListener, plan};
@@ -42,6 +42,8 @@ pub(super) struct World {
     /// Wakes each worker.
     kicks: Vec<Kick>,
     control: ControlSide,
+    /// Sends inquiries to each worker.
+    pub(super) requesters: Vec<DumpRequester>,
     registry: Registry,
     /// Every table with the time of its publication in microseconds.
     pub(super) tables: Vec<(u64, Arc<Table>)>,
@@ -71,16 +73,19 @@ impl World {
         let network = Rc::new(RefCell::new(network));
         let shared_pool = Arc::default();
         let (mut workers, mut kicks, mut ends) = (Vec::new(), Vec::new(), Vec::new());
+        let mut requesters = Vec::new();
         for (number, stats) in stats.iter().enumerate() {
             let driver = SimulatedDriver::new(Rc::clone(&network), number, Arc::clone(stats));
             let (control, worker) = link(&Kick::new().expect("an eventfd")).expect("a link");
             kicks.push(worker.kicked.clone());
             ends.push(control);
+            let (requester, dump_responder) = dump_channel(&worker.kicked);
+            requesters.push(requester);
             let setup = WorkerSetup {
                 worker: WorkerId(number as u16),
                 cpu: None,
                 link: worker,
-                dump_responder: dump_channel().1,
+                dump_responder,
                 access_log: None,
                 traces: None,
                 io: IoKind::IoUring,
@@ -99,6 +104,7 @@ impl World {
             workers,
             kicks,
             control: ControlSide::new(ends),
+            requesters,
             registry: Registry::new(count),
             tables: Vec::new(),
             backends: BTreeMap::new(),

@@ -17,9 +17,12 @@ pub mod names;
 pub mod record_builder;
 mod template;
 pub mod termination;
+pub mod text_line;
 pub mod timestamp;
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rtrb::Producer;
 use weir_base::decision::SelectionReason;
@@ -191,6 +194,23 @@ pub struct Stickiness {
     pub moved: bool,
 }
 
+/// Settings of the access log that replace those with which the workers have started.
+#[derive(Debug, Default)]
+pub struct SenderSettings {
+    /// The number of changes so far.
+    version: AtomicU32,
+    /// The values of `sample` and `captured` of each [`AccessLogSender`].
+    latest: Mutex<(Option<u32>, CapturedHeaders)>,
+}
+
+impl SenderSettings {
+    /// Changes the settings of all senders; `sample` is `None` if there is no access log.
+    pub fn set(&self, sample: Option<u32>, captured: CapturedHeaders) {
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = (sample, captured);
+        self.version.fetch_add(1, Ordering::Release);
+    }
+}
+
 /// A worker's end of the log.
 pub struct AccessLogSender {
     ring: Producer<u8>,
@@ -200,6 +220,9 @@ pub struct AccessLogSender {
     captured: CapturedHeaders,
     /// Number of successful records until the access log samples one.
     until_next: u32,
+    settings: Arc<SenderSettings>,
+    /// The version of `settings` that is in use.
+    version: u32,
 }
 
 /// Reports whether a record is a failure, which is logged regardless of sampling.
@@ -215,7 +238,30 @@ impl AccessLogSender {
             sample,
             captured: CapturedHeaders::default(),
             until_next: 1,
+            settings: Arc::default(),
+            version: 0,
         }
+    }
+
+    /// Sets the source of later settings.
+    #[must_use]
+    pub fn following(self, settings: Arc<SenderSettings>) -> Self {
+        AccessLogSender { settings, ..self }
+    }
+
+    /// Takes over changed settings, and returns whether there were any. Never waits: if another
+    /// thread is reading them, the next call takes them.
+    #[inline]
+    pub fn follow_settings(&mut self) -> bool {
+        let version = self.settings.version.load(Ordering::Acquire);
+        if version != self.version
+            && let Ok(latest) = self.settings.latest.try_lock()
+        {
+            (self.sample, self.captured) = latest.clone();
+            (self.version, self.until_next) = (version, 1);
+            return true;
+        }
+        false
     }
 
     /// Sets the headers whose values are copied into records.

@@ -425,7 +425,7 @@ fn template_has_values_and_captured_headers() {
     let text = |text: &str| LogPart::Text(text.into());
     let format = |parts: Vec<LogPart>| {
         let text = "".into();
-        LineFormat::Template(std::sync::Arc::new(LogTemplate { parts, text }))
+        LineFormat::Template(Arc::new(LogTemplate { parts, text }))
     };
     let mut draft = draft(&TEXTS);
     let long = "x".repeat(2000);

@@ -169,6 +169,8 @@ pub(super) fn lines_of<'a>(
         let group = ("group", &*facts.backend.group);
         let backend = ("backend", &*facts.backend.id);
         let labels = match detail {
+            // A removed backend has no lines of its own. It stays in sums, which must not fall.
+            BackendDetail::Backend if facts.up.is_none() => continue,
             BackendDetail::Backend => {
                 labels(&[group, backend, ("address", &facts.backend.address)])
             }

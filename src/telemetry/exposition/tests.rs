@@ -208,8 +208,7 @@ fn counts_are_summed_over_workers_and_labelled() {
     has(&page, &format!("weir_backend_in_flight{{{backend}}} 4"));
     has(&page, &format!("weir_backend_up{{{backend}}} 1"));
     let removed = backend.replace("app.internal:80", "removed");
-    has(&page, &format!("weir_backend_in_flight{{{removed}}} 4"));
-    assert!(!page.contains(&format!("weir_backend_up{{{removed}}}")));
+    assert!(!page.contains(&removed));
     has(
         &page,
         &format!("weir_backend_faults_total{{{backend},fault=\"upstream_timeout\"}} 2"),

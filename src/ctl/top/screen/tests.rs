@@ -4,7 +4,7 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use weir_state::{
     Backend, Epoch, EpochOfNode, Group, HealthEvent, Latency, Listener, Member, Node, OwnedKeys,
-    Shard, SystemTraffic, TrafficPercentiles, Transition, Worker,
+    RequestInProgress, RequestPhase, Shard, SystemTraffic, TrafficPercentiles, Transition, Worker,
 };
 
 use super::super::draw;
@@ -261,6 +261,7 @@ fn filter_selects_backends_until_escape_clears_it() {
 #[test]
 fn every_panel_has_its_rows() {
     let mut screen = screen();
+    press(&mut screen, "\t\t\t\t\t");
     for wanted in [
         vec!["app", "round_robin", "2 of 3", "40"],
         vec!["0", "running", "7", "40", "5", "2.50"],
@@ -314,4 +315,44 @@ fn scrolling_stops_at_the_last_row() {
     }
     assert_eq!(names(&mut screen).len(), 3);
     assert_eq!(screen.top, 0);
+}
+
+#[test]
+fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
+    let request = |id: &str, target: &str| RequestInProgress {
+        id: id.to_owned(),
+        age_ms: 12_000,
+        phase: RequestPhase::Wait,
+        client: "192.0.2.1:4711".to_owned(),
+        listener: "web".to_owned(),
+        method: "GET".to_owned(),
+        host: "shop".to_owned(),
+        target: target.to_owned(),
+        group: Some("app".to_owned()),
+        backend: Some("two".to_owned()),
+        retries: 1,
+    };
+    let mut lists = LiveLists::default();
+    lists.requests.items = vec![request("0-1-0", "/a"), request("0-2-0", "/b")];
+    lists.requests.attention = vec!["backend app/two hangs".to_owned()];
+    let mut screen = screen();
+    screen.take_live(Ok(lists));
+    assert_eq!(seen(&mut screen)[1], " ! backend app/two hangs");
+    press(&mut screen, "\t/phase=wait shop/b\n");
+    assert_eq!(screen.queries().requests["phase"], "wait");
+    let words = seen(&mut screen)[12]
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
+    assert_eq!(
+        words,
+        "0-2-0 12.0s wait 192.0.2.1:4711 web app/two 1 GET shop/b"
+    );
+    press(&mut screen, "xnyx");
+    let After::Close(order) = screen.press(KeyEvent::from(KeyCode::Char('y'))) else {
+        panic!("nothing is closed");
+    };
+    assert_eq!(order.conditions["id"], "0-2-0");
+    press(&mut screen, "\t<");
+    assert_eq!(screen.queries().busiest["by"], "mean");
 }

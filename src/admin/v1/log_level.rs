@@ -1,0 +1,35 @@
+//! `/v1/log_level`: the level of this node's own log.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use weir_config::LogLevel;
+use weir_control::log_level;
+use weir_state::CurrentLogLevel;
+
+use super::extract::JsonObject;
+use super::pages::json;
+use super::rpc::read;
+use crate::problem::problem;
+
+pub(super) async fn show() -> Response {
+    match log_level::current() {
+        Some(level) => json(&CurrentLogLevel { level }),
+        None => problem(
+            StatusCode::CONFLICT,
+            "the program that embeds weir has its own log",
+        ),
+    }
+}
+
+pub(super) async fn set(JsonObject(body): JsonObject) -> Response {
+    let wanted: CurrentLogLevel = match read(body) {
+        Ok(wanted) => wanted,
+        Err(response) => return *response,
+    };
+    let Some(level) = LogLevel::ALL.iter().find(|it| it.name() == wanted.level) else {
+        let detail = "level: write error, warn, info, debug or trace";
+        return problem(StatusCode::UNPROCESSABLE_ENTITY, detail);
+    };
+    log_level::set(*level);
+    show().await
+}

@@ -1,0 +1,335 @@
+//! `/v1/rate_limits`: shows, clears and sets the rate limits of one client on this node.
+//!
+//! The table of rates has only hashes, so clients cannot be listed from it. Those that were refused
+//! lately are known from the counts of the workers, each with the counter that was used up. So a
+//! client that is limited by a secret key is found by its address, and the key is kept nowhere.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use weir_balance::access::ClientRate;
+use weir_balance::own_rates::{OWN_RATES_MAX, OwnRate, RateCounter};
+use weir_balance::table::Table;
+use weir_config::{RateLimit, duration, duration_text, network};
+use weir_runtime::clock::unix_time;
+use weir_state::{ClientRateState, ClientRates};
+use weir_telemetry::top::{
+    LimitedClient, MINUTES_MAX, SketchSummary, TopKind, client_key, client_name,
+};
+
+use super::extract::{JsonObject, QueryParams};
+use super::pages::json;
+use super::rpc::read;
+use crate::problem::{bad_request, problem};
+use crate::{ApiContext, recent};
+
+/// Maximum number of rows of a response.
+const ROWS_MAX: usize = 100;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ClientParams {
+    client: Option<String>,
+    key: Option<String>,
+    limit: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OwnRateBody {
+    requests: u32,
+    per: Option<String>,
+    burst: Option<u32>,
+    #[serde(rename = "for")]
+    lasts: Option<String>,
+}
+
+/// A counter that belongs to the selected client.
+struct FoundCounter<'t> {
+    rate: &'t ClientRate,
+    counter: RateCounter,
+    client: Option<IpAddr>,
+    refused: u64,
+}
+
+/// The counters that a query selects.
+struct ClientCounters<'t> {
+    table: &'t Table,
+    found: Vec<FoundCounter<'t>>,
+    now_micros: u64,
+}
+
+/// Returns all rate limits by their ids.
+pub(super) fn limits_of(table: &Table) -> BTreeMap<u64, &ClientRate> {
+    let listeners = table.listeners.iter().flatten();
+    let rules = listeners.flat_map(|listener| {
+        let of_sites = listener.sites.iter().flat_map(|site| {
+            let of_routes = site.routes.iter().flat_map(|route| &route.access);
+            site.access.iter().chain(of_routes)
+        });
+        listener.access.iter().chain(of_sites)
+    });
+    let rates = rules.flat_map(|rules| rules.rates());
+    rates.map(|rate| (rate.id(), rate)).collect()
+}
+
+/// Returns the clients that were refused with the number of times, the highest first.
+pub(super) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
+    let each = limited.keys();
+    let each = each.filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));
+    let mut refused: Vec<_> = each.collect();
+    refused.sort_by_key(|(_, count)| Reverse(*count));
+    refused
+}
+
+impl<'t> ClientCounters<'t> {
+    /// Finds the counters of a client at all limits. Without a client, finds those that have
+    /// refused requests lately or have a rate of their own.
+    fn of(
+        table: &'t Table,
+        limited: &SketchSummary,
+        params: &ClientParams,
+    ) -> Result<Self, String> {
+        let client = params.client.as_deref().map(address_of).transpose()?;
+        let mut limits = limits_of(table);
+        if let Some(name) = &params.limit {
+            limits.retain(|_, rate| *rate.name == **name);
+            if limits.is_empty() {
+                return Err(format!("there is no rate limit {name}"));
+            }
+        }
+        let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(0);
+        let mut known: Vec<(RateCounter, Option<IpAddr>, u64)> = Vec::new();
+        for (it, count) in refused_clients(limited) {
+            let (limit, hash) = (it.limit, it.counter);
+            known.push((RateCounter { limit, hash }, Some(it.client), count));
+        }
+        let own = table
+            .client_limits
+            .iter()
+            .flat_map(|it| it.own_rates().current(now_micros));
+        known.extend(own.map(|(counter, rate)| (counter, rate.client, 0)));
+        match (client, &params.key) {
+            (Some(_), Some(_)) => return Err("name either the client or its key".to_owned()),
+            (Some(client), None) => {
+                known.retain(|(_, other, _)| other.map(client_key) == Some(client_key(client)));
+                let rates = limits.values().filter(|rate| rate.counts(client));
+                known.extend(rates.map(|rate| (rate.counter_of_client(client), Some(client), 0)));
+            }
+            (None, Some(key)) => {
+                let of_key = |rate: &&ClientRate| rate.counter_of_key(key.as_bytes());
+                let counters: Vec<RateCounter> = limits.values().filter_map(of_key).collect();
+                known.retain(|(counter, ..)| counters.contains(counter));
+                known.extend(counters.into_iter().map(|counter| (counter, None, 0)));
+            }
+            (None, None) => {}
+        }
+        let mut found = BTreeMap::new();
+        for (counter, client, refused) in known {
+            if let Some(rate) = limits.get(&counter.limit) {
+                let first = FoundCounter {
+                    rate,
+                    counter,
+                    client,
+                    refused: 0,
+                };
+                found.entry(counter).or_insert(first).refused += refused;
+            }
+        }
+        let found = found.into_values().collect();
+        Ok(ClientCounters {
+            table,
+            found,
+            now_micros,
+        })
+    }
+
+    /// Returns the state of the counters: first those that have refused most, then those that are
+    /// used up most.
+    fn show(&self) -> Response {
+        let own = self.table.client_limits.as_ref();
+        let own = own
+            .map(|it| it.own_rates().current(self.now_micros))
+            .unwrap_or_default();
+        let states = self.found.iter().map(|it| {
+            let (remaining, wait) = it.rate.allowance(it.counter, self.now_micros);
+            let by_address = it.client.map(|client| it.rate.counter_of_client(client));
+            let own = own.get(&it.counter);
+            ClientRateState {
+                client: it.client.map(client_name),
+                key_hash: (by_address != Some(it.counter))
+                    .then(|| format!("{:08x}", it.counter.hash >> 32)),
+                limit: it.rate.name.to_string(),
+                rule: it.rate.rule.to_string(),
+                own_rule: own.map(|OwnRate { rule, .. }| {
+                    let per = duration_text(&rule.per);
+                    format!("{} requests per {per}, burst {}", rule.requests, rule.burst)
+                }),
+                own_until_ms: own.map(|own| own.until_micros / 1000),
+                remaining,
+                wait_ms: u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX),
+                refused: it.refused,
+            }
+        });
+        let mut items: Vec<ClientRateState> = states.collect();
+        items.sort_by_key(|it| (it.own_rule.is_none(), Reverse(it.refused), it.remaining));
+        items.truncate(ROWS_MAX);
+        json(&ClientRates { items })
+    }
+
+    /// Gives the client a rate of its own at one limit.
+    fn set(&mut self, rule: &RateLimit, lasts: Duration) -> Result<(), String> {
+        // A client that has a key is counted by that, not by its address.
+        let is_keyed = |it: &FoundCounter<'_>| {
+            it.client
+                .is_none_or(|client| it.rate.counter_of_client(client) != it.counter)
+        };
+        let mut names: Vec<&str> = self.found.iter().map(|it| &*it.rate.name).collect();
+        names.dedup();
+        match names[..] {
+            [] => return Err("no rate limit applies to this client".to_owned()),
+            [_] => {}
+            _ => {
+                names.truncate(10);
+                return Err(format!("choose one limit: {}", names.join(", ")));
+            }
+        }
+        if self.found.iter().any(is_keyed) {
+            self.found.retain(is_keyed);
+        }
+        if self.found.len() > 1 {
+            return Err("this address uses several keys: name the key instead".to_owned());
+        }
+        for (it, limits) in self.found.iter().zip(&self.table.client_limits) {
+            let own = OwnRate {
+                client: it.client,
+                rule: rule.clone(),
+                until_micros: self.now_micros + lasts.as_secs() * 1_000_000,
+            };
+            let set = limits.own_rates().set(it.counter, own, self.now_micros);
+            set.map_err(|_| format!("{OWN_RATES_MAX} clients have a rate of their own already"))?;
+            it.rate.clear(it.counter);
+            tracing::info!(
+                "rate limit {}: an operator has set the rate of a client",
+                it.rate.name
+            );
+        }
+        Ok(())
+    }
+
+    fn clear(&self) {
+        for it in &self.found {
+            it.rate.clear(it.counter);
+        }
+        if let Some(limits) = &self.table.client_limits {
+            let counters = self.found.iter().map(|it| it.counter);
+            limits.own_rates().remove(counters, self.now_micros);
+        }
+    }
+}
+
+/// Reads an address, or the IPv6 network that counts as one client.
+fn address_of(text: &str) -> Result<IpAddr, String> {
+    let network = network(text).map_err(|error| format!("client: {error}"))?;
+    if network.bits >= if network.address.is_ipv4() { 32 } else { 64 } {
+        Ok(network.address)
+    } else {
+        Err("client: write one address, not a network".to_owned())
+    }
+}
+
+impl OwnRateBody {
+    /// Returns the rate, and for how long it applies.
+    fn checked(&self) -> Result<(RateLimit, Duration), String> {
+        let time = |name, text: Option<&str>, default, max| {
+            let time = duration(text.unwrap_or(default)).map_err(|it| format!("{name}: {it}"))?;
+            let range = Duration::from_secs(1)..=max;
+            let wrong = || format!("{name}: from 1s to {}", duration_text(&max));
+            range.contains(&time).then_some(time).ok_or_else(wrong)
+        };
+        let rule = RateLimit {
+            requests: self.requests,
+            per: time("per", self.per.as_deref(), "1s", DAY)?,
+            burst: self.burst.unwrap_or(self.requests),
+            ..RateLimit::default()
+        };
+        if [rule.requests, rule.burst]
+            .iter()
+            .any(|it| !(1..=1_000_000).contains(it))
+        {
+            return Err("requests and burst: from 1 to 1000000".to_owned());
+        }
+        Ok((rule, time("for", self.lasts.as_deref(), "1h", 30 * DAY)?))
+    }
+}
+
+/// Finds the counters that `params` select, applies `change` to them, and shows them.
+async fn respond(
+    sources: &Arc<ApiContext>,
+    params: &ClientParams,
+    change: impl FnOnce(&mut ClientCounters<'_>) -> Result<(), String>,
+) -> Response {
+    recent::collect(sources).await;
+    let limited = sources.recent.summary(TopKind::Limited, MINUTES_MAX);
+    let table = sources
+        .node
+        .view
+        .load()
+        .as_ref()
+        .map(|it| Arc::clone(&it.table));
+    let table = table.unwrap_or_default();
+    match ClientCounters::of(&table, &limited, params) {
+        Ok(mut counters) => match change(&mut counters) {
+            Ok(()) => counters.show(),
+            Err(error) => problem(StatusCode::CONFLICT, &error),
+        },
+        Err(error) => bad_request(&error),
+    }
+}
+
+const NO_CLIENT: &str = "name the client, or its key";
+
+pub(super) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<ClientParams>,
+) -> Response {
+    respond(&sources, &params, |_| Ok(())).await
+}
+
+pub(super) async fn clear(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<ClientParams>,
+) -> Response {
+    if params.client.is_none() && params.key.is_none() {
+        return bad_request(NO_CLIENT);
+    }
+    respond(&sources, &params, |counters| {
+        counters.clear();
+        Ok(())
+    })
+    .await
+}
+
+pub(super) async fn set(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<ClientParams>,
+    JsonObject(body): JsonObject,
+) -> Response {
+    if params.client.is_none() && params.key.is_none() {
+        return bad_request(NO_CLIENT);
+    }
+    match read::<OwnRateBody>(body).map(|body| body.checked()) {
+        Ok(Ok((rule, lasts))) => respond(&sources, &params, |it| it.set(&rule, lasts)).await,
+        Ok(Err(error)) => problem(StatusCode::UNPROCESSABLE_ENTITY, &error),
+        Err(response) => *response,
+    }
+}

@@ -1,0 +1,192 @@
+//! `/v1/requests`, `/v1/connections/close` and `/v1/refusals`: the requests in progress on this
+//! node, and the last messages that it has refused.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Deserialize;
+use weir_balance::network_set::NetworkSet;
+use weir_base::limits::REFUSED_KEPT_MAX;
+use weir_control::table_metadata::TableMetadata;
+use weir_link::connection_dump::{HangingRequests, Inquiry, RequestFilter};
+use weir_state::{ClosedConnections, RefusedMessage, RefusedMessages, RequestList, RequestPhase};
+use weir_telemetry::quantiles::quantiles;
+
+use super::extract::{JsonObject, QueryParams};
+use super::pages::json;
+use super::rpc::read;
+use crate::ApiContext;
+use crate::inquiries::WorkerReplies;
+use crate::problem::bad_request;
+
+/// The default and the maximum of `limit`.
+const ROWS: usize = 50;
+const ROWS_MAX: usize = 1000;
+
+/// Maximum number of backends that are reported because requests hang there.
+const HANGING_MAX: usize = 5;
+
+/// The conditions on requests and connections, as a query or a body has them.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RequestParams {
+    id: Option<String>,
+    client: Option<String>,
+    listener: Option<String>,
+    group: Option<String>,
+    backend: Option<String>,
+    host: Option<String>,
+    path: Option<String>,
+    phase: Option<RequestPhase>,
+    older_ms: Option<u32>,
+    limit: Option<usize>,
+}
+
+impl RequestParams {
+    fn into_filter(self) -> Result<Arc<RequestFilter>, String> {
+        let id = self.id.as_deref().map(str::parse).transpose();
+        let client = self.client.as_deref().map(weir_config::network).transpose();
+        let client = client.map_err(|error| format!("client: {error}"))?;
+        Ok(Arc::new(RequestFilter {
+            id: id.map_err(|fix: &str| format!("id: {fix}"))?,
+            client: client.map(|network| NetworkSet::new(&[network])),
+            listener: self.listener,
+            group: self.group,
+            backend: self.backend,
+            host: self.host,
+            path: self.path,
+            phase: self.phase,
+            age_min_micros: 1000 * u64::from(self.older_ms.unwrap_or(0)),
+        }))
+    }
+}
+
+pub(super) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<RequestParams>,
+) -> Response {
+    let rows = params.limit.unwrap_or(ROWS);
+    let filter = match params.into_filter() {
+        Ok(filter) if rows <= ROWS_MAX => filter,
+        Ok(_) => return bad_request(&format!("limit: at most {ROWS_MAX}; use filters")),
+        Err(error) => return bad_request(&error),
+    };
+    let inquiry = |reply| Inquiry::Requests(Arc::clone(&filter), rows, reply);
+    let replies = WorkerReplies::to(&sources, inquiry).await;
+    let mut list = RequestList {
+        silent_workers: replies.silent(),
+        ..RequestList::default()
+    };
+    let mut hanging = BTreeMap::<_, HangingRequests>::new();
+    for dump in replies.received() {
+        list.items.extend(dump.rows);
+        let phases = RequestPhase::ALL.into_iter().zip(dump.phases);
+        for (phase, count) in phases.filter(|(_, count)| *count > 0) {
+            *list.phases.entry(phase.name().to_owned()).or_default() += count;
+        }
+        for (place, more) in dump.hanging {
+            hanging.entry(place).or_default().add(more);
+        }
+    }
+    list.items.sort_by_key(|row| Reverse(row.age_ms));
+    list.items.truncate(rows);
+    let mut hanging: Vec<_> = hanging.into_iter().collect();
+    hanging.sort_by_key(|(_, requests)| Reverse(requests.count));
+    let view = sources.node.view.load_full();
+    let texts = hanging.iter().filter_map(|((group, backend), requests)| {
+        hanging_text(view.as_deref()?, group, backend.as_deref(), *requests)
+    });
+    list.attention = texts.take(HANGING_MAX).collect();
+    json(&list)
+}
+
+/// Returns the sentence about requests that have waited long; `None` if their backend often takes
+/// that long, as it does for long polling.
+fn hanging_text(
+    view: &TableMetadata,
+    group: &str,
+    backend: Option<&str>,
+    requests: HangingRequests,
+) -> Option<String> {
+    let seconds = requests.longest_micros / 1_000_000;
+    let count = match requests.count {
+        1 => format!("1 request has waited for {seconds} s"),
+        count => format!("{count} requests have waited for up to {seconds} s"),
+    };
+    let Some(id) = backend else {
+        return Some(format!("group {group}: {count} in its queue"));
+    };
+    let backends = view.table.group_named(group).into_iter();
+    let backends = backends
+        .flat_map(|it| &it.backends)
+        .filter(|it| *it.id == *id);
+    let latencies = backends.flat_map(|it| it.stats.iter().map(|worker| &worker.latency));
+    let is_usual = requests.longest_micros <= quantiles(latencies).p99.saturating_mul(11) / 10;
+    (!is_usual).then(|| format!("backend {group}/{id} hangs: {count}"))
+}
+
+pub(super) async fn close(
+    State(sources): State<Arc<ApiContext>>,
+    JsonObject(body): JsonObject,
+) -> Response {
+    let params: RequestParams = match read(body) {
+        Ok(params) => params,
+        Err(response) => return *response,
+    };
+    if params.limit.is_some() {
+        return bad_request("limit applies only to the list of requests");
+    }
+    if params == RequestParams::default() {
+        return bad_request("select the connections to close: by id, client, listener or backend");
+    }
+    let filter = match params.into_filter() {
+        Ok(filter) => filter,
+        Err(error) => return bad_request(&error),
+    };
+    let inquiry = |reply| Inquiry::Close(Arc::clone(&filter), reply);
+    let replies = WorkerReplies::to(&sources, inquiry).await;
+    let silent_workers = replies.silent();
+    let closed: u64 = replies.received().sum();
+    tracing::info!(closed, "connections closed by an operator");
+    json(&ClosedConnections {
+        closed,
+        silent_workers,
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RefusalParams {
+    listener: Option<String>,
+    group: Option<String>,
+}
+
+pub(super) async fn refusals(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<RefusalParams>,
+) -> Response {
+    let replies = WorkerReplies::to(&sources, Inquiry::Refused).await;
+    let silent_workers = replies.silent();
+    let mut all: Vec<RefusedMessage> = replies.received().flatten().collect();
+    all.retain(|it| {
+        params
+            .listener
+            .as_ref()
+            .is_none_or(|name| *name == it.listener)
+    });
+    all.retain(|it| params.group.is_none() || params.group == it.group);
+    all.sort_by_key(|message| Reverse(message.at_ms));
+    let mut items: Vec<RefusedMessage> = Vec::new();
+    for message in all {
+        if items.iter().filter(|it| it.has_origin_of(&message)).count() < REFUSED_KEPT_MAX {
+            items.push(message);
+        }
+    }
+    json(&RefusedMessages {
+        items,
+        silent_workers,
+    })
+}

@@ -1,0 +1,122 @@
+//! `/v1/top`: the busiest clients, paths, hosts and backends of this node in the last minutes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Deserialize;
+use weir_balance::table::{Backend, Table};
+use weir_state::{Busiest, RankBy, RankedName};
+use weir_telemetry::top::{
+    MINUTES_MAX, SketchSummary, TopKind, backend_key, client_name, client_of_key,
+};
+
+use super::extract::QueryParams;
+use super::pages::json;
+use super::rate_limits::{limits_of, refused_clients};
+use crate::problem::bad_request;
+use crate::{ApiContext, recent};
+
+/// Without `limit`, a list has this many rows, and all further ones above 0.5 %.
+const ROWS: usize = 20;
+
+/// A client is reported if it has sent more than half of all requests and at least this many, and
+/// there are at least [`CLIENTS_MIN`] clients.
+const DOMINANT_REQUESTS_MIN: u64 = 1000;
+const CLIENTS_MIN: usize = 10;
+
+/// A client is reported if a rate limit has refused this many of its requests.
+const REFUSED_MIN: u64 = 100;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TopParams {
+    #[serde(default)]
+    by: RankBy,
+    minutes: Option<usize>,
+    limit: Option<usize>,
+}
+
+pub(super) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<TopParams>,
+) -> Response {
+    let minutes = params.minutes.unwrap_or(1);
+    if !(1..=MINUTES_MAX).contains(&minutes) {
+        return bad_request(&format!("minutes: from 1 to {MINUTES_MAX}"));
+    }
+    recent::collect(&sources).await;
+    let table = sources
+        .node
+        .view
+        .load()
+        .as_ref()
+        .map(|it| Arc::clone(&it.table));
+    let table = table.unwrap_or_default();
+    let summary = |kind| sources.recent.summary(kind, minutes);
+    let ranked = |summary: &SketchSummary, name_of: &dyn Fn(&[u8]) -> Option<String>| {
+        let mut rows = summary.ranked(params.by, params.limit.unwrap_or(ROWS), name_of);
+        rows.truncate(params.limit.unwrap_or(usize::MAX));
+        rows
+    };
+    let text = |key: &[u8]| Some(String::from_utf8_lossy(key).into_owned());
+    let (clients, backends) = (summary(TopKind::Client), backends_by_key(&table));
+    let seconds = sources.recent.span(minutes).as_secs().max(1);
+    let mut attention = Vec::from_iter(dominant_client(&clients, seconds));
+    attention.extend(limited_clients(&table, &summary(TopKind::Limited), seconds));
+    json(&Busiest {
+        seconds,
+        by: params.by,
+        total: clients.total(),
+        clients: ranked(&clients, &name_of_client),
+        paths: ranked(&summary(TopKind::Path), &text),
+        hosts: ranked(&summary(TopKind::Host), &text),
+        backends: ranked(&summary(TopKind::Backend), &|key| {
+            let (group, backend) = backends.get(key)?;
+            Some(format!("{group}/{}", backend.id))
+        }),
+        attention,
+    })
+}
+
+fn name_of_client(key: &[u8]) -> Option<String> {
+    client_of_key(key).map(client_name)
+}
+
+/// Returns the backends with the names of their groups. Removed backends are not among them.
+fn backends_by_key(table: &Table) -> HashMap<[u8; 16], (&str, &Backend)> {
+    let each = table.whole_groups().flat_map(|group| {
+        let backends = group.backends.iter();
+        backends.map(|it| (backend_key(it.slot, it.identity), (&*group.name, it)))
+    });
+    each.collect()
+}
+
+fn dominant_client(clients: &SketchSummary, seconds: u64) -> Option<String> {
+    let ranked = clients.ranked(RankBy::Requests, 1, name_of_client);
+    let RankedName { name, counted, .. } = ranked.first()?;
+    let (own, all) = (counted.requests, clients.total().requests);
+    let is_dominant = own >= DOMINANT_REQUESTS_MIN && 2 * own > all;
+    (is_dominant && clients.keys().len() >= CLIENTS_MIN).then(|| {
+        let percent = 100 * own / all;
+        format!("client {name} has sent {percent} % of all requests: {own} in {seconds} s")
+    })
+}
+
+/// Returns sentences about the three clients that rate limits refuse most.
+fn limited_clients(table: &Table, limited: &SketchSummary, seconds: u64) -> Vec<String> {
+    let mut refused = refused_clients(limited);
+    refused.retain(|(_, count)| *count >= REFUSED_MIN);
+    if refused.is_empty() {
+        return Vec::new();
+    }
+    let limits = limits_of(table);
+    let texts = refused.iter().filter_map(|(it, count)| {
+        let (client, limit) = (client_name(it.client), &limits.get(&it.limit)?.name);
+        Some(format!(
+            "client {client} got 429 from rate limit {limit}: {count} times in {seconds} s"
+        ))
+    });
+    texts.take(3).collect()
+}

@@ -1,0 +1,117 @@
+//! The API requests of the commands that show what happens right now.
+
+use axum::http::Method;
+use serde_json::{Map, Value, json};
+use weir_cli::{
+    ConnectionCommand, LimitedClientName, LiveCommand, RateLimitCommand, RequestCommand,
+    RequestSelection,
+};
+
+use super::{RequestParts, encoded, read};
+use crate::show::ResponseFormat;
+use crate::show::live::LiveFormat;
+
+pub(super) fn of(command: &LiveCommand) -> RequestParts {
+    let get = |path, query, format| read(&with_query(path, &query), ResponseFormat::Live(format));
+    match command {
+        LiveCommand::Connection(ConnectionCommand::Close { id, filter }) => {
+            let mut body = conditions(filter);
+            body["id"] = json!(id);
+            let format = ResponseFormat::Live(LiveFormat::Closed);
+            (
+                Method::POST,
+                "/v1/connections/close".to_owned(),
+                Some(body),
+                format,
+            )
+        }
+        LiveCommand::Errors { listener, group } => {
+            let query = json!({"listener": listener, "group": group});
+            get("/v1/refusals", query, LiveFormat::Refusals)
+        }
+        LiveCommand::LogLevel { level } => {
+            let method = if level.is_some() {
+                Method::PUT
+            } else {
+                Method::GET
+            };
+            let body = level.as_ref().map(|level| json!({"level": level}));
+            let format = ResponseFormat::Live(LiveFormat::LogLevel);
+            (method, "/v1/log_level".to_owned(), body, format)
+        }
+        LiveCommand::RateLimit(verb) => rate_limit(verb),
+        LiveCommand::Request(RequestCommand::List { filter, lines }) => {
+            let mut query = conditions(filter);
+            query["limit"] = json!(lines);
+            get("/v1/requests", query, LiveFormat::Requests)
+        }
+        LiveCommand::Top {
+            list,
+            by,
+            minutes,
+            lines,
+        } => {
+            let query = json!({"by": by, "minutes": minutes, "limit": lines});
+            get("/v1/top", query, LiveFormat::Top(*list))
+        }
+    }
+}
+
+fn rate_limit(verb: &RateLimitCommand) -> RequestParts {
+    let (method, client, body) = match verb {
+        RateLimitCommand::Clear(client) => (Method::DELETE, Some(client), None),
+        RateLimitCommand::List => (Method::GET, None, None),
+        RateLimitCommand::Set {
+            client,
+            requests,
+            per,
+            burst,
+            lasts,
+        } => {
+            let body = json!({"requests": requests, "per": per, "burst": burst, "for": lasts});
+            (Method::PUT, Some(client), Some(body))
+        }
+        RateLimitCommand::Show(client) => (Method::GET, Some(client), None),
+    };
+    let query = client.map(|LimitedClientName { client, key, limit }| {
+        json!({"client": client, "key": key, "limit": limit})
+    });
+    let target = with_query("/v1/rate_limits", &query.unwrap_or_default());
+    (
+        method,
+        target,
+        body,
+        ResponseFormat::Live(LiveFormat::Rates),
+    )
+}
+
+fn conditions(filter: &RequestSelection) -> Value {
+    let (group, backend) = match filter.backend.as_deref().and_then(|it| it.split_once('/')) {
+        Some((group, id)) => (Some(group), Some(id)),
+        None => (filter.group.as_deref(), filter.backend.as_deref()),
+    };
+    json!({
+        "client": filter.client,
+        "listener": filter.listener,
+        "group": group,
+        "backend": backend,
+        "host": filter.host,
+        "path": filter.path,
+        "phase": filter.phase,
+        "older_ms": filter.older.map(|age| u32::try_from(age.as_millis()).unwrap_or(u32::MAX)),
+    })
+}
+
+/// Returns a path with the members of an object that are not null as its query.
+pub(crate) fn with_query(path: &str, query: &Value) -> String {
+    let members = query.as_object().into_iter().flat_map(Map::iter);
+    let pairs = members.filter_map(|(name, value)| match value {
+        Value::Null => None,
+        Value::String(text) => Some(format!("{name}={}", encoded(text))),
+        value => Some(format!("{name}={value}")),
+    });
+    match pairs.collect::<Vec<_>>().join("&") {
+        query if query.is_empty() => path.to_owned(),
+        query => format!("{path}?{query}"),
+    }
+}

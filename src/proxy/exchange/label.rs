@@ -1,0 +1,51 @@
+//! What is kept of every request for operators: its client, method, host and target.
+
+use std::net::SocketAddr;
+
+use weir_http::RequestHead;
+
+const METHOD_BYTES_MAX: usize = 16;
+const HOST_BYTES_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 189;
+
+/// The bytes of a request are gone when it has been sent, so these are copied. They are cut to a
+/// fixed size, which needs no allocation.
+pub(crate) struct RequestLabel {
+    /// Behind a trusted proxy, the client that the proxy names.
+    pub(crate) client: Option<SocketAddr>,
+    /// The ends of method, host and target in `text`.
+    ends: [u8; 3],
+    text: [u8; TEXT_BYTES_MAX],
+}
+
+impl RequestLabel {
+    pub(crate) const EMPTY: RequestLabel = RequestLabel {
+        client: None,
+        ends: [0; 3],
+        text: [0; TEXT_BYTES_MAX],
+    };
+
+    #[inline(always)]
+    pub(crate) fn copy_from(&mut self, head: &RequestHead<'_, '_>) {
+        let method = self.put(0, head.method_text(), METHOD_BYTES_MAX);
+        let host = self.put(method, head.host(), HOST_BYTES_MAX);
+        let target = self.put(host, head.target(), TEXT_BYTES_MAX - host);
+        self.ends = [method as u8, host as u8, target as u8];
+    }
+
+    /// Copies a text, and returns its end.
+    #[inline(always)]
+    fn put(&mut self, at: usize, text: &[u8], bytes_max: usize) -> usize {
+        let length = text.len().min(bytes_max);
+        self.text[at..at + length].copy_from_slice(&text[..length]);
+        at + length
+    }
+
+    /// Returns method, host and target; they are empty if the head was not valid.
+    #[inline]
+    pub(crate) fn texts(&self) -> [&[u8]; 3] {
+        let [method, host, target] = self.ends.map(usize::from);
+        let text = &self.text;
+        [&text[..method], &text[method..host], &text[host..target]]
+    }
+}

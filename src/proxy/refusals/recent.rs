@@ -1,0 +1,58 @@
+//! The last requests that each listener has refused, and the last responses that each group has.
+
+use std::collections::VecDeque;
+
+use weir_base::limits::REFUSED_KEPT_MAX;
+use weir_http::MaskedHead;
+use weir_state::RefusedMessage;
+
+use super::RefusalCause;
+use crate::clock::LoopTime;
+use crate::exchange::Exchange;
+use crate::inspection::{client_text, lossy};
+
+/// Maximum number of messages of all listeners and groups together; most have less than 1 KB.
+const MESSAGES_MAX: usize = 128;
+
+/// Refused messages, the newest first.
+#[derive(Default)]
+pub(crate) struct RecentRefusals(VecDeque<RefusedMessage>);
+
+impl RecentRefusals {
+    /// Keeps the request of an exchange or its response, whichever `cause` is about.
+    #[cold]
+    pub(crate) fn add(
+        &mut self,
+        exchange: &Exchange,
+        cause: RefusalCause,
+        head: MaskedHead,
+        now: LoopTime,
+    ) {
+        let placement = matches!(cause, RefusalCause::Response(_)).then_some(&exchange.placement);
+        let [method, host, target] = exchange.label.texts();
+        let path = target
+            .split(|byte| *byte == b'?')
+            .next()
+            .unwrap_or_default();
+        let listener = exchange.listener().map(|it| it.config.name.to_string());
+        let message = RefusedMessage {
+            at_ms: now.unix_micros() / 1000,
+            listener: listener.unwrap_or_default(),
+            group: placement.and_then(|it| Some(it.group()?.name.to_string())),
+            backend: placement.and_then(|it| Some(it.backend()?.id.to_string())),
+            client: client_text(exchange.label.client),
+            request: (!method.is_empty()).then(|| lossy(&[method, b" ", host, path].concat())),
+            reason: cause.text().to_owned(),
+            head: head.lines,
+            faulty_byte: head.faulty_byte,
+        };
+        let mut alike = (0..self.0.len()).filter(|at| self.0[*at].has_origin_of(&message));
+        let oldest = alike.nth(REFUSED_KEPT_MAX - 1);
+        self.0.remove(oldest.unwrap_or(MESSAGES_MAX - 1));
+        self.0.push_front(message);
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<RefusedMessage> {
+        self.0.iter().cloned().collect()
+    }
+}

@@ -1,0 +1,154 @@
+//! What a worker shows of its requests, counts and refused messages, and what it closes.
+
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Duration;
+
+use weir_base::limits::{INSPECTED_MAX, REFUSED_KEPT_MAX};
+use weir_link::connection_dump::{Inquiry, RequestDump, RequestFilter};
+use weir_state::{RankBy, RequestPhase};
+use weir_telemetry::top::{TopHistory, TopKind};
+
+use crate::tests::site::{ending, millis, reply, request, respond, send};
+use crate::tests::world::World;
+
+fn inquire<T>(world: &mut World, inquiry: impl FnOnce(SyncSender<T>) -> Inquiry) -> T {
+    let (sender, receiver) = sync_channel(1);
+    world.requesters[0].ask(inquiry(sender));
+    world.run_for(millis(10));
+    receiver.try_recv().expect("a reply")
+}
+
+fn list(world: &mut World, filter: RequestFilter, rows: usize) -> RequestDump {
+    inquire(world, |reply| {
+        Inquiry::Requests(Arc::new(filter), rows, reply)
+    })
+}
+
+fn close(world: &mut World, filter: RequestFilter) -> u64 {
+    inquire(world, |reply| Inquiry::Close(Arc::new(filter), reply))
+}
+
+/// Creates a site whose backend never responds.
+fn hanging_site() -> World {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| Vec::new());
+    world
+}
+
+#[test]
+fn oldest_requests_are_found_behind_more_connections_than_one_iteration_looks_at() {
+    let mut world = hanging_site();
+    let clients: Vec<_> = (0..INSPECTED_MAX + 8).map(|_| world.connect()).collect();
+    world.run_for(millis(100));
+    for (number, client) in clients.iter().enumerate().rev().step_by(40) {
+        world.go_on(client, vec![send(&request("GET", &format!("/{number}?q")))]);
+        world.run_for(millis(500));
+    }
+    let dump = list(&mut world, RequestFilter::default(), 2);
+    let targets: Vec<&str> = dump.rows.iter().map(|row| &*row.target).collect();
+    assert_eq!(targets, ["/519?q", "/479?q"]);
+    let oldest = &dump.rows[0];
+    assert_eq!((oldest.phase, &*oldest.method), (RequestPhase::Wait, "GET"));
+    assert!(oldest.backend.is_some() && (6500..6600).contains(&oldest.age_ms));
+    assert_eq!(dump.phases[RequestPhase::Wait as usize], 13);
+    assert_eq!(dump.hanging.values().map(|it| it.count).sum::<u64>(), 4);
+}
+
+#[test]
+fn phase_shows_which_side_a_request_waits_for() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| {
+        vec![send("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")]
+    });
+    for bytes in [
+        "GET /head HTTP/1.1\r\nHo",
+        "PUT /upload HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nhalf",
+        &request("GET", "/download"),
+    ] {
+        let client = world.connect();
+        world.go_on(&client, vec![send(bytes)]);
+        world.run_for(millis(100));
+    }
+    let rows = list(&mut world, RequestFilter::default(), 9).rows;
+    let phases: Vec<&str> = rows.iter().map(|row| row.phase.name()).collect();
+    assert_eq!(phases, ["head", "upload", "download"]);
+    let filter = RequestFilter {
+        path: Some("/up".to_owned()),
+        ..RequestFilter::default()
+    };
+    assert_eq!(list(&mut world, filter, 9).rows.len(), 1);
+}
+
+#[test]
+fn only_the_selected_connections_are_closed() {
+    let mut world = hanging_site();
+    let [first, second, idle] = [(); 3].map(|()| world.connect());
+    for client in [&first, &second] {
+        world.go_on(client, vec![send(&request("GET", "/"))]);
+        world.run_for(millis(100));
+    }
+    let oldest = list(&mut world, RequestFilter::default(), 1).rows.remove(0);
+    let by_id = || RequestFilter {
+        id: oldest.id.parse().ok(),
+        ..RequestFilter::default()
+    };
+    assert_eq!(
+        (close(&mut world, by_id()), close(&mut world, by_id())),
+        (1, 0)
+    );
+    assert!(ending(&first).is_some() && ending(&second).is_none());
+    let by_backend = RequestFilter {
+        backend: oldest.backend.clone(),
+        ..RequestFilter::default()
+    };
+    assert_eq!(close(&mut world, by_backend), 1);
+    assert!(ending(&second).is_some() && ending(&idle).is_none());
+    let by_listener = RequestFilter {
+        listener: Some(oldest.listener.clone()),
+        ..RequestFilter::default()
+    };
+    assert_eq!(close(&mut world, by_listener), 1);
+    world.run_for(millis(100));
+    assert_eq!((world.open_links(), world.seen_by(1).len()), (0, 2));
+}
+
+#[test]
+fn requests_are_counted_by_path_without_ids_and_without_an_access_log() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| vec![reply("fine")]);
+    world.get("/users/17?a=1");
+    world.backend(1, |_, _| vec![respond(404, "")]);
+    world.get("/users/18");
+    let taken = inquire(&mut world, |reply| Inquiry::Counts(1, reply));
+    let mut history = TopHistory::new(1, Duration::ZERO);
+    history.add([taken].iter(), Duration::ZERO);
+    let paths = history.summary(TopKind::Path, 1);
+    let rows = paths.ranked(RankBy::Requests, 9, |key| {
+        String::from_utf8(key.to_vec()).ok()
+    });
+    assert_eq!((rows.len(), &*rows[0].name), (1, "/users/*"));
+    assert_eq!((rows[0].counted.requests, rows[0].counted.errors), (2, 1));
+    for kind in [TopKind::Client, TopKind::Host, TopKind::Backend] {
+        assert_eq!(history.summary(kind, 1).total(), paths.total(), "{kind:?}");
+    }
+}
+
+#[test]
+fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| {
+        vec![send("HTTP/1.1 200 OK\r\nSet-Cookie: a\0b\r\n\r\n")]
+    });
+    assert_eq!(world.get("/page?secret").0, 502);
+    for _ in 0..10 {
+        assert_eq!(world.fetch("GET / HTTP/1.1\r\nHost: \x01\r\n\r\n").0, 400);
+    }
+    let refused = inquire(&mut world, Inquiry::Refused);
+    assert_eq!(refused.len(), REFUSED_KEPT_MAX + 1);
+    assert_eq!(refused[0].head, ["GET / HTTP/1.1", "Host: \\x01"]);
+    let response = &refused[REFUSED_KEPT_MAX];
+    assert_eq!(response.head[1], "Set-Cookie: <1 byte>\\x00");
+    assert!(response.backend.is_some());
+    assert!(response.request.as_ref().unwrap().ends_with("/page"));
+}
