@@ -18,7 +18,7 @@ use super::value::{Data, Value};
 section! {
     /// weir's own log, on standard error.
     pub struct Log {
-        /// The least urgent level that is printed.
+        /// The least urgent level that is printed. A reload or `weir ctl log-level` changes it.
         level: LogLevel = LogLevel::Info;
         /// The format of its lines.
         format: LogFormat = LogFormat::Text;
@@ -53,7 +53,8 @@ choices! {
 
 section! {
     /// The access log: one line per request, with its route, group and backend. Without this
-    /// section there is no access log. `weir ctl log` reads and filters it.
+    /// section there is no access log. `weir ctl log` reads and filters it. A reload starts,
+    /// changes or stops it.
     pub struct AccessLog {
         destination: LogDestination;
         /// The facility for syslog.

@@ -162,17 +162,6 @@ impl EntryFilter {
         self.hosts = hosts;
     }
 
-    /// Reports whether every line matches.
-    pub(super) fn is_empty(&self) -> bool {
-        let texts = [&self.group, &self.backend, &self.path, &self.request_id];
-        self.status.is_empty()
-            && self.hosts.is_empty()
-            && texts.iter().all(|text| text.is_none())
-            && self.client.is_none()
-            && self.slower.is_none()
-            && self.since.is_empty()
-    }
-
     /// Returns a filter that needs a value which the lines of this format lack.
     pub(super) fn unsupported_by(&self, format: &str) -> Option<&'static str> {
         let needs = [
@@ -415,7 +404,7 @@ mod tests {
         ] {
             let filter = filter(line);
             assert_eq!(filter.matches(&entry), matches, "{line}");
-            assert_eq!(filter.is_empty(), line.is_empty(), "{line}");
+            assert_eq!(filter.matches_text("?"), line.is_empty(), "{line}");
             if line.contains("since") {
                 assert_eq!(filter.is_before(LINE.as_bytes()), !matches, "{line}");
             }
