@@ -6,6 +6,7 @@
 // fails ends the program.
 
 import assert from "node:assert/strict";
+import { connect } from "node:net";
 import { bearer, eventually, start } from "./browser.mjs";
 
 const { admin, proxy, token, backends } = JSON.parse(process.argv[2]);
@@ -258,6 +259,21 @@ await step("tables can be sorted, searched and filtered", async () => {
   await head.getByRole("button").click();
   assert.equal(await head.getAttribute("aria-sort"), "descending");
   assert.deepEqual((await names()).filter((name) => name !== "three"), ["two", "one"]);
+});
+
+await step("the busiest client is shown, and a request in progress is found and closed", async () => {
+  await page.locator("#top-clients").getByText("127.0.0.1").waitFor();
+  const { hostname, port } = new URL(proxy);
+  const client = connect(port, hostname).on("error", () => {}).resume();
+  // The backend waits for a body that never comes.
+  client.write("PUT /stuck HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n");
+  await page.locator("#request-filter").getByLabel("Path").fill("/stuck");
+  await page.keyboard.press("Tab");
+  await page.locator("#requests-count").getByText("1 in progress: 1 upload").waitFor();
+  await page.locator("#requests tbody tr", { hasText: "PUT h/stuck" }).getByRole("button").click();
+  await page.locator("#closing").getByRole("button", { name: "Close connections" }).click();
+  await page.locator("#closed").getByText("Closed 1 connection.").waitFor();
+  await eventually("the connection is closed", () => client.destroyed);
 });
 
 await step("a drain works by keyboard alone with a visible focus", async () => {

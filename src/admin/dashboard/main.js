@@ -84,7 +84,7 @@ function refreshed(answer) {
   performance.measure("weir-refresh", "weir-answer");
   performance.clearMarks("weir-answer");
   history.follow();
-  live.refresh();
+  if (!held) live.refresh();
 }
 
 /** Shows the problems of the status with those of the requests in progress, the worst first. */

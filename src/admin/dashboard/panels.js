@@ -81,16 +81,20 @@ export class Problems {
     this.place = place;
     this.choose = choose;
     this.list = place.querySelector("ul");
-    this.drawn = "";
+    this.drawn = [];
   }
 
+  /** Replaces only the lines that differ: some change every second, and others may have the focus. */
   show(problems) {
-    const now = JSON.stringify(problems);
-    if (now === this.drawn) return;
-    this.drawn = now;
     this.place.hidden = problems.length === 0;
-    this.list.replaceChildren(...problems.map(({ text, group }) => el("li", { class: "notice" },
-      group ? button(text, () => this.choose(group), { class: "text" }) : text)));
+    while (this.list.childElementCount > problems.length) this.list.lastChild.remove();
+    problems.forEach(({ text, group }, index) => {
+      if (this.drawn[index] === text) return;
+      const line = el("li", { class: "notice" }, group ? button(text, () => this.choose(group), { class: "text" }) : text);
+      if (index < this.list.childElementCount) this.list.children[index].replaceWith(line);
+      else this.list.append(line);
+    });
+    this.drawn = problems.map(({ text }) => text);
   }
 }
 
