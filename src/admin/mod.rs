@@ -44,6 +44,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 pub use interface::open;
 pub use token::random_token;
+use weir_balance::table::Table;
 use weir_control::admin_interface::NodeState;
 use weir_control::publisher::LifecyclePhase;
 use weir_state::SystemTraffic;
@@ -98,6 +99,12 @@ impl ApiContext {
             }
             phase => Some(status::phase_name(phase).into()),
         }
+    }
+
+    /// Returns the routing table; an empty one before the first is published.
+    fn table(&self) -> Arc<Table> {
+        let view = self.node.view.load_full();
+        view.map(|view| Arc::clone(&view.table)).unwrap_or_default()
     }
 
     /// Returns the requests of the whole cluster in the last minute.

@@ -13,7 +13,7 @@ use weir_telemetry::top::{SketchSummary, TopHistory, TopKind};
 use crate::ApiContext;
 use crate::inquiries::WorkerReplies;
 
-/// Time between two collections while nobody asks.
+/// Longest time between two collections; a request to the API causes one, too.
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Number of samples of the listeners that are kept: a minute.
@@ -69,8 +69,8 @@ pub(crate) async fn collect(sources: &Arc<ApiContext>) {
     let sources = Arc::clone(sources);
     // A task of its own, because the counts would be lost with a request whose client has left.
     let task = tokio::spawn(async move {
-        let replies = WorkerReplies::to(&sources, |reply| Inquiry::Counts(random_seed(), reply));
-        let replies = replies.await;
+        let replies =
+            WorkerReplies::to(&sources, |reply| Inquiry::Counts(random_seed(), reply)).await;
         let recent = &sources.recent;
         locked(&recent.top).add(replies.0.iter().flatten(), recent.started.elapsed());
     });

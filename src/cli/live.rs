@@ -36,7 +36,7 @@ pub enum LiveCommand {
     Request(RequestCommand),
     /// Show the busiest clients, paths, hosts or backends of the last minutes
     Top {
-        /// What to rank
+        /// The list to show
         #[arg(value_enum)]
         list: TopList,
         /// The figure to rank by; time is that of all requests together, mean finds the slowest
@@ -147,7 +147,7 @@ pub enum RateLimitCommand {
         /// Number of requests that may come at once [default: --requests]
         #[arg(long, value_name = "NUMBER")]
         burst: Option<u32>,
-        /// How long the rate applies, unless weir is restarted or upgraded
+        /// Time for which the rate applies, unless weir is restarted or upgraded
         #[arg(long = "for", value_name = "TIME", default_value = "1h")]
         lasts: String,
     },

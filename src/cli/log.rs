@@ -16,8 +16,8 @@ pub struct LogArgs {
     /// Wait for further requests, as tail -f does
     #[arg(short, long)]
     pub follow: bool,
-    /// Show only the last NUMBER requests [default: 10 with --follow, otherwise all], or NUMBER rows
-    /// of a summary [default: 20]
+    /// Show only the last NUMBER requests [default: 10 with --follow, otherwise all], or NUMBER
+    /// rows of a summary [default: 20]
     #[arg(short = 'n', long, value_name = "NUMBER")]
     pub lines: Option<usize>,
     /// Only these statuses, such as 404 or 5xx; several with commas
@@ -74,8 +74,8 @@ pub struct LogArgs {
     #[arg(long, value_name = "FIGURE", value_parser = rank_by(), requires = "sums")]
     #[arg(help_heading = "Summaries")]
     pub by: Option<RankBy>,
-    /// Read this file instead of the node's current log: JSON of weir, or combined or httplog of any
-    /// server; - is stdin
+    /// Read this file instead of the node's current log: JSON of weir, or combined or httplog of
+    /// any server; - is stdin
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }

@@ -15,7 +15,6 @@ use weir_runtime::kick_waiter::KickWaiter;
 use weir_store::Following;
 use weir_telemetry::stats::ControlStats;
 
-use crate::access_log::LogHandle;
 use crate::admin_interface::{AdminSockets, LogState, NodeState, OpenAdmin, StoreState};
 use crate::admin_paths;
 use crate::bootstrap::InitialConfig;
@@ -90,12 +89,7 @@ pub(crate) async fn start(
             split: initial.file,
             started_with: initial.config.clone(),
             is_overridden: initial.lasting,
-            access_log: parts
-                .tables
-                .log
-                .as_ref()
-                .map(LogHandle::switch)
-                .unwrap_or_default(),
+            access_log: parts.tables.access_log(),
             reloads: Arc::clone(parts.signals.reloads()),
             stats,
         },
@@ -257,11 +251,7 @@ impl StartingParts {
             monitor: tables.monitor.clone(),
             logs: LogState {
                 stats: tables.log.as_ref().map(|log| Arc::clone(log.stats())),
-                access_log: tables
-                    .log
-                    .as_ref()
-                    .map(LogHandle::switch)
-                    .unwrap_or_default(),
+                access_log: tables.access_log(),
                 site_directory: setup.initial.config.log.site_directory.clone(),
             },
             dump_requesters: std::mem::take(&mut setup.dump_requesters).into(),

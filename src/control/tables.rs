@@ -18,7 +18,7 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 
-use crate::access_log::LogHandle;
+use crate::access_log::{AccessLogSwitch, LogHandle};
 use crate::apply_marker::ApplyMarker;
 use crate::changes::ValidConfig;
 use crate::cluster::LimitSharing;
@@ -59,6 +59,10 @@ pub(crate) struct PendingEpoch {
 }
 
 impl NodeTables {
+    pub(crate) fn access_log(&self) -> AccessLogSwitch {
+        self.log.as_ref().map(LogHandle::switch).unwrap_or_default()
+    }
+
     /// Compiles a table and binds its new listeners; see [`TablePlanner::prepare`].
     pub(crate) fn prepare(
         &mut self,

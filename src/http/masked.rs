@@ -1,8 +1,8 @@
 //! The head of a refused message as an operator may see it: up to the faulty byte, and without
 //! anything that could be a secret.
 //!
-//! Behind the faulty byte nobody knows where a field begins, so nothing of it is shown. Before it,
-//! only the values of fields that are known to be harmless are.
+//! Behind the faulty byte it is unknown where a field begins, so nothing is shown. Before it, only
+//! the values of fields that are known to be harmless are.
 
 use super::head::{FieldStorage, HeadLimits, NoHead};
 use super::{parse_request, parse_response};
@@ -174,7 +174,8 @@ mod tests {
     fn head_is_shown_up_to_the_faulty_byte_without_secrets() {
         for (bytes, shown, faulty_byte) in [
             (
-                "GET /a?k=secret HTTP/1.1\r\nHost: h\r\nCookie: secret\0secret\r\nTe: secret\r\n\r\n",
+                "GET /a?k=secret HTTP/1.1\r\nHost: h\r\nCookie: secret\0secret\r\n\
+                 Te: secret\r\n\r\n",
                 "GET /a?<8 bytes> HTTP/1.1|Host: h|Cookie: <6 bytes>\\x00",
                 Some(49),
             ),

@@ -20,8 +20,8 @@ pub(super) struct Logs {
     pub(super) traces: Option<u32>,
 }
 
-/// Opens the configured logs and starts the thread. It runs without logs, too, because a reload or a
-/// new site may bring one.
+/// Opens the configured logs and starts the thread. It runs without logs, too, because a reload or
+/// a new site may bring one.
 pub(super) fn start(config: &Config, workers: usize) -> io::Result<Logs> {
     let tracing = config.tracing.as_ref();
     let (batches, spans) = mpsc::channel(SPANS_WAITING_MAX);

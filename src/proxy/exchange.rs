@@ -165,8 +165,6 @@ pub(super) struct Exchange {
     pub(super) fault: Option<Fault>,
     /// Why the request, or the last response to it, was refused.
     pub(super) refusal: Option<RefusalCause>,
-    /// True if its head is invalid, or was not complete in time.
-    pub(super) is_unreadable: bool,
     pub(super) times: Times,
     pub(super) bytes_received: u64,
     pub(super) bytes_sent: u64,
@@ -352,7 +350,6 @@ impl Exchange {
             status: 0,
             fault: None,
             refusal: None,
-            is_unreadable: false,
             times: Times::default(),
             bytes_received: 0,
             bytes_sent: 0,

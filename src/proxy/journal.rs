@@ -151,7 +151,6 @@ impl Journal {
     #[cold]
     pub(super) fn begin_unreadable(&mut self, exchange: &mut Exchange, head: &[u8]) {
         let seen = UnreadableRequest::new(head);
-        exchange.is_unreadable = true;
         exchange.method = Method::at_start(head);
         exchange.bytes_received = head.len() as u64;
         exchange.number = self.next_number();
@@ -249,7 +248,7 @@ impl Journal {
             },
         };
         self.count_ends(exchange.label.client, &exchange.placement, sums);
-        if !exchange.is_unreadable {
+        if !exchange.label.is_unreadable() {
             let [_, host, target] = exchange.label.texts();
             self.top.count_url(host, target, sums);
         }
@@ -410,7 +409,7 @@ impl Exchange {
         match (self.fault, self.placement.backend()) {
             (None, _) => Reached::End,
             (Some(_), None) if self.times.queue > 0 => Reached::Queue,
-            (Some(_), None) if self.is_unreadable => Reached::Head,
+            (Some(_), None) if self.label.is_unreadable() => Reached::Head,
             (Some(_), None) => Reached::Route,
             (Some(_), Some(_)) if self.connect_micros().is_none() => Reached::Connect,
             (Some(_), Some(_)) if self.times.answered == 0 => Reached::Answer,

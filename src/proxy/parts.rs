@@ -118,7 +118,7 @@ impl<D: Driver> Parts<D> {
         };
         // An invalid head was kept when its bytes were at hand.
         let is_of_body = match fault {
-            Fault::ClientBadRequest => !exchange.is_unreadable,
+            Fault::ClientBadRequest => !exchange.label.is_unreadable(),
             _ => fault == Fault::UpstreamBadResponse && exchange.times.answered > 0,
         };
         if is_of_body {

@@ -1,5 +1,5 @@
-//! The questions of a night on call, asked with `weir ctl`: what hangs, who sends most, why a
-//! client gets 429, what was refused.
+//! `weir ctl` shows hanging requests, the busiest clients, rate limits and refused messages, and
+//! changes the logs of a running node.
 
 use crate::support::{Answer, Settings, Upstream, eventually};
 
@@ -110,13 +110,14 @@ fn status_names_a_high_share_of_errors_and_a_removed_backend_is_gone_at_once() {
 #[test]
 fn log_level_and_access_log_change_without_a_restart() {
     let upstream = Upstream::named("ok");
-    let settings = || Settings::http_to(&[&upstream]).with("request_id", "true");
-    let mut proxy = settings().start();
+    let settings = Settings::http_to(&[&upstream]).with("request_id", "true");
+    let mut proxy = settings.start();
     let (ctl, mut client) = (proxy.ctl(), proxy.client());
     client.get("/before");
     assert_eq!(ctl.run("log-level debug"), "debug\n");
     proxy.rewrite(
-        settings()
+        settings
+            .clone()
             .access_log("json")
             .section("[log]\nlevel = \"error\""),
     );
@@ -131,10 +132,10 @@ fn log_level_and_access_log_change_without_a_restart() {
     );
     assert!(ctl.run("log --summary").contains("\n/during  1 "));
     assert!(!proxy.stderr().contains("configuration reloaded"));
-    proxy.rewrite(settings());
+    proxy.rewrite(settings.clone());
     ctl.run("reload");
     client.get("/unlogged");
-    proxy.rewrite(settings().access_log("combined"));
+    proxy.rewrite(settings.clone().access_log("combined"));
     ctl.run("reload");
     client.get("/after");
     let lines = proxy.wait_for_log_lines(2);

@@ -61,6 +61,14 @@ struct FoundCounter<'t> {
     refused: u64,
 }
 
+impl FoundCounter<'_> {
+    /// Reports whether it counts the requests with a key, rather than those from an address.
+    fn is_keyed(&self) -> bool {
+        self.client
+            .is_none_or(|client| self.rate.counter_of_client(client) != self.counter)
+    }
+}
+
 /// The counters that a query selects.
 struct ClientCounters<'t> {
     table: &'t Table,
@@ -84,8 +92,9 @@ pub(super) fn limits_of(table: &Table) -> BTreeMap<u64, &ClientRate> {
 
 /// Returns the clients that were refused with the number of times, the highest first.
 pub(super) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
-    let each = limited.keys();
-    let each = each.filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));
+    let each = limited
+        .keys()
+        .filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));
     let mut refused: Vec<_> = each.collect();
     refused.sort_by_key(|(_, count)| Reverse(*count));
     refused
@@ -126,8 +135,10 @@ impl<'t> ClientCounters<'t> {
                 known.extend(rates.map(|rate| (rate.counter_of_client(client), Some(client), 0)));
             }
             (None, Some(key)) => {
-                let of_key = |rate: &&ClientRate| rate.counter_of_key(key.as_bytes());
-                let counters: Vec<RateCounter> = limits.values().filter_map(of_key).collect();
+                let counters: Vec<RateCounter> = limits
+                    .values()
+                    .filter_map(|rate| rate.counter_of_key(key.as_bytes()))
+                    .collect();
                 known.retain(|(counter, ..)| counters.contains(counter));
                 known.extend(counters.into_iter().map(|counter| (counter, None, 0)));
             }
@@ -162,11 +173,11 @@ impl<'t> ClientCounters<'t> {
             .unwrap_or_default();
         let states = self.found.iter().map(|it| {
             let (remaining, wait) = it.rate.allowance(it.counter, self.now_micros);
-            let by_address = it.client.map(|client| it.rate.counter_of_client(client));
             let own = own.get(&it.counter);
             ClientRateState {
                 client: it.client.map(client_name),
-                key_hash: (by_address != Some(it.counter))
+                key_hash: it
+                    .is_keyed()
                     .then(|| format!("{:08x}", it.counter.hash >> 32)),
                 limit: it.rate.name.to_string(),
                 rule: it.rate.rule.to_string(),
@@ -188,11 +199,6 @@ impl<'t> ClientCounters<'t> {
 
     /// Gives the client a rate of its own at one limit.
     fn set(&mut self, rule: &RateLimit, lasts: Duration) -> Result<(), String> {
-        // A client that has a key is counted by that, not by its address.
-        let is_keyed = |it: &FoundCounter<'_>| {
-            it.client
-                .is_none_or(|client| it.rate.counter_of_client(client) != it.counter)
-        };
         let mut names: Vec<&str> = self.found.iter().map(|it| &*it.rate.name).collect();
         names.dedup();
         match names[..] {
@@ -203,8 +209,9 @@ impl<'t> ClientCounters<'t> {
                 return Err(format!("choose one limit: {}", names.join(", ")));
             }
         }
-        if self.found.iter().any(is_keyed) {
-            self.found.retain(is_keyed);
+        // A client that has a key is counted by that, not by its address.
+        if self.found.iter().any(FoundCounter::is_keyed) {
+            self.found.retain(FoundCounter::is_keyed);
         }
         if self.found.len() > 1 {
             return Err("this address uses several keys: name the key instead".to_owned());
@@ -250,15 +257,9 @@ fn address_of(text: &str) -> Result<IpAddr, String> {
 impl OwnRateBody {
     /// Returns the rate, and for how long it applies.
     fn checked(&self) -> Result<(RateLimit, Duration), String> {
-        let time = |name, text: Option<&str>, default, max| {
-            let time = duration(text.unwrap_or(default)).map_err(|it| format!("{name}: {it}"))?;
-            let range = Duration::from_secs(1)..=max;
-            let wrong = || format!("{name}: from 1s to {}", duration_text(&max));
-            range.contains(&time).then_some(time).ok_or_else(wrong)
-        };
         let rule = RateLimit {
             requests: self.requests,
-            per: time("per", self.per.as_deref(), "1s", DAY)?,
+            per: checked_time("per", self.per.as_deref().unwrap_or("1s"), DAY)?,
             burst: self.burst.unwrap_or(self.requests),
             ..RateLimit::default()
         };
@@ -268,7 +269,19 @@ impl OwnRateBody {
         {
             return Err("requests and burst: from 1 to 1000000".to_owned());
         }
-        Ok((rule, time("for", self.lasts.as_deref(), "1h", 30 * DAY)?))
+        Ok((
+            rule,
+            checked_time("for", self.lasts.as_deref().unwrap_or("1h"), 30 * DAY)?,
+        ))
+    }
+}
+
+fn checked_time(name: &str, text: &str, max: Duration) -> Result<Duration, String> {
+    let time = duration(text).map_err(|error| format!("{name}: {error}"))?;
+    if (Duration::from_secs(1)..=max).contains(&time) {
+        Ok(time)
+    } else {
+        Err(format!("{name}: from 1s to {}", duration_text(&max)))
     }
 }
 
@@ -280,13 +293,7 @@ async fn respond(
 ) -> Response {
     recent::collect(sources).await;
     let limited = sources.recent.summary(TopKind::Limited, MINUTES_MAX);
-    let table = sources
-        .node
-        .view
-        .load()
-        .as_ref()
-        .map(|it| Arc::clone(&it.table));
-    let table = table.unwrap_or_default();
+    let table = sources.table();
     match ClientCounters::of(&table, &limited, params) {
         Ok(mut counters) => match change(&mut counters) {
             Ok(()) => counters.show(),

@@ -47,13 +47,7 @@ pub(super) async fn show(
         return bad_request(&format!("minutes: from 1 to {MINUTES_MAX}"));
     }
     recent::collect(&sources).await;
-    let table = sources
-        .node
-        .view
-        .load()
-        .as_ref()
-        .map(|it| Arc::clone(&it.table));
-    let table = table.unwrap_or_default();
+    let table = sources.table();
     let summary = |kind| sources.recent.summary(kind, minutes);
     let ranked = |summary: &SketchSummary, name_of: &dyn Fn(&[u8]) -> Option<String>| {
         let mut rows = summary.ranked(params.by, params.limit.unwrap_or(ROWS), name_of);

@@ -69,8 +69,8 @@ impl ReloadedFile {
         ]);
     }
 
-    /// Applies the log level and the access log of the file, if they have changed. Returns a warning
-    /// if that fails.
+    /// Applies the log level and the access log of the file, if they have changed. Returns a
+    /// warning if that fails.
     fn change_logs(&mut self, config: &Config) -> Option<String> {
         let current = &mut self.started_with;
         if current.log.level != config.log.level {

@@ -176,8 +176,8 @@ impl EntryFilter {
         found.map(|(name, ..)| name)
     }
 
-    /// Reports whether a line that cannot be read matches: if there is no filter, or only one for an
-    /// id that the line contains.
+    /// Reports whether a line that cannot be read matches: if there is no filter, or only one for
+    /// an id that the line contains.
     pub(super) fn matches_text(&self, line: &str) -> bool {
         let entry = LogEntry {
             text: Some(line),

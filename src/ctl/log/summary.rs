@@ -28,7 +28,7 @@ pub(super) struct LogSummary {
 #[derive(Default)]
 struct LoggedRequests {
     sums: RequestSums,
-    /// The number of requests by their duration in microseconds, rounded down to 8 significant bits.
+    /// Requests by their duration in microseconds, rounded down to 8 significant bits.
     durations: BTreeMap<u64, u64>,
 }
 

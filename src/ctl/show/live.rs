@@ -227,7 +227,8 @@ fn refusal(message: &RefusedMessage) -> String {
 
 fn rates(states: &[ClientRateState]) -> String {
     const ELSEWHERE: &str = "no rate limit of this node has refused these requests in the last \
-        five minutes;\na 429 may also come from a backend, or from basic_auth after wrong passwords\n";
+        five minutes;\na 429 may also come from a backend, or from basic_auth after wrong \
+        passwords\n";
     let heads = ["CLIENT", "LIMIT", "REFUSED", "LEFT", "NEXT IN", "RATE"];
     let mut table = Table::new(&heads);
     for state in states {

@@ -41,7 +41,13 @@ impl RequestLabel {
         at + length
     }
 
-    /// Returns method, host and target; they are empty if the head was not valid.
+    /// Whether the head is invalid, or was not complete in time. The texts are empty then.
+    #[inline]
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.ends[0] == 0
+    }
+
+    /// Returns method, host and target.
     #[inline]
     pub(crate) fn texts(&self) -> [&[u8]; 3] {
         let [method, host, target] = self.ends.map(usize::from);

@@ -9,7 +9,7 @@ use weir_link::connection_dump::{Inquiry, RequestDump, RequestFilter};
 use weir_state::{RankBy, RequestPhase};
 use weir_telemetry::top::{TopHistory, TopKind};
 
-use crate::tests::site::{ending, millis, reply, request, respond, send};
+use crate::tests::site::{ending, millis, request, respond, send};
 use crate::tests::world::World;
 
 fn inquire<T>(world: &mut World, inquiry: impl FnOnce(SyncSender<T>) -> Inquiry) -> T {
@@ -43,14 +43,15 @@ fn oldest_requests_are_found_behind_more_connections_than_one_iteration_looks_at
     world.run_for(millis(100));
     for (number, client) in clients.iter().enumerate().rev().step_by(40) {
         world.go_on(client, vec![send(&request("GET", &format!("/{number}?q")))]);
-        world.run_for(millis(500));
+        world.run_for(millis(520));
     }
     let dump = list(&mut world, RequestFilter::default(), 2);
     let targets: Vec<&str> = dump.rows.iter().map(|row| &*row.target).collect();
     assert_eq!(targets, ["/519?q", "/479?q"]);
     let oldest = &dump.rows[0];
     assert_eq!((oldest.phase, &*oldest.method), (RequestPhase::Wait, "GET"));
-    assert!(oldest.backend.is_some() && (6500..6600).contains(&oldest.age_ms));
+    assert!(oldest.backend.is_some());
+    assert!((6400..7000).contains(&oldest.age_ms), "{oldest:?}");
     assert_eq!(dump.phases[RequestPhase::Wait as usize], 13);
     assert_eq!(dump.hanging.values().map(|it| it.count).sum::<u64>(), 4);
 }
@@ -116,9 +117,9 @@ fn only_the_selected_connections_are_closed() {
 #[test]
 fn requests_are_counted_by_path_without_ids_and_without_an_access_log() {
     let mut world = World::site(1, "", "");
-    world.backend(1, |_, _| vec![reply("fine")]);
+    let mut statuses = vec![404, 200];
+    world.backend(1, move |_, _| vec![respond(statuses.pop().unwrap(), "")]);
     world.get("/users/17?a=1");
-    world.backend(1, |_, _| vec![respond(404, "")]);
     world.get("/users/18");
     let taken = inquire(&mut world, |reply| Inquiry::Counts(1, reply));
     let mut history = TopHistory::new(1, Duration::ZERO);

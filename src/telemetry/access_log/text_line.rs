@@ -1,4 +1,4 @@
-//! Reads lines in the combined format and in HAProxy's `httplog`, whoever has written them.
+//! Reads lines in the combined format and in HAProxy's `httplog`, from weir or other servers.
 
 /// A line in one of the two formats, with or without a syslog header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -261,7 +261,7 @@ fn less_detail_sums_backends_and_loses_no_count() {
 fn requests_are_counted_by_route_and_backend() {
     let world = world();
     let page = page(&world);
-    let backend = "group=\"app\",backend=\"removed\",address=\"10.0.0.1:80\"";
+    let backend = "group=\"app\",backend=\"app.internal:80\",address=\"10.0.0.1:80\"";
     for line in [
         format!("weir_requests_total{{site=\"web\",{backend},code=\"200\"}} 1"),
         format!("weir_requests_total{{site=\"web\",{backend},code=\"504\"}} 1"),

@@ -182,7 +182,7 @@ impl Sketch {
     }
 
     /// Returns the entry of a key, which is added if necessary. Keys are compared by their hashes:
-    /// without the seed, nobody can find two with the same 64 bits.
+    /// without the seed, a client cannot find two with the same 64 bits.
     #[inline(always)]
     fn entry(&mut self, key: &[u8]) -> &mut CountedKey {
         let key = &key[..key.len().min(KEY_BYTES_MAX)];

@@ -1,4 +1,4 @@
-//! The promises of the sketches: who is shown, how far off a count is, and how much memory it takes.
+//! Tests which clients are shown, the bounds of their counts, and the memory of the sketches.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -31,7 +31,7 @@ fn clients(history: &TopHistory, by: RankBy, minutes: usize) -> Vec<weir_state::
     summary.ranked(by, 0, |key| client_of_key(key).map(client_name))
 }
 
-/// `WEIR_TEST_REQUESTS=100000000` draws nearly half of the ten million clients.
+/// `WEIR_TEST_REQUESTS=100000000` runs it at the size of a busy node.
 #[test]
 fn every_client_above_half_a_percent_of_a_zipf_distribution_is_shown_with_its_error() {
     let requests = std::env::var("WEIR_TEST_REQUESTS").map_or(400_000, |it| it.parse().unwrap());
