@@ -88,8 +88,11 @@ pub struct RequestDump {
     pub phases: [u64; RequestPhase::ALL.len()],
     /// Those that have waited for a backend for a long time, by group and backend. Those in the
     /// queue of a group have no backend.
-    pub hanging: BTreeMap<(Arc<str>, Option<Arc<str>>), HangingRequests>,
+    pub hanging: BTreeMap<WaitingPlace, HangingRequests>,
 }
+
+/// The name of a group, and the id of a backend in it.
+pub type WaitingPlace = (Arc<str>, Option<Arc<str>>);
 
 /// Requests that have waited for one backend for a long time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

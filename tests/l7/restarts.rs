@@ -21,6 +21,12 @@ fn request_waits_for_a_backend_that_its_checks_have_found_down() {
                 proxy.api().get("/v1/status").json()["groups"][0]["waiting"] == 1
             });
             proxy.wait_for_metric("weir_backend_up", &[], 0.0);
+            eventually("the log says that requests wait", || {
+                proxy
+                    .stderr()
+                    .contains("no available backend: requests wait")
+            });
+            assert!(!proxy.stderr().contains("requests fail"));
             let _back = Upstream::http_at(port.clone(), |_| Answer::text("back"));
             assert_eq!(client.join().unwrap(), "back", "{check}");
         });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
-use weir_link::connection_dump::{ConnectionId, RequestFilter};
+use weir_link::connection_dump::{ConnectionId, RequestFilter, WaitingPlace};
 use weir_runtime::driver::Driver;
 use weir_state::{RequestInProgress, RequestPhase};
 
@@ -145,7 +145,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     /// Returns the names of its group and its backend.
-    pub(super) fn place(&self) -> Option<(Arc<str>, Option<Arc<str>>)> {
+    pub(super) fn place(&self) -> Option<WaitingPlace> {
         Some((Arc::clone(self.group()?), self.backend().cloned()))
     }
 
