@@ -19,11 +19,13 @@
 mod access;
 mod connection_limit;
 mod dashboard;
+mod inquiries;
 mod interface;
 mod listeners;
 mod metrics;
 mod problem;
 mod profile;
+mod recent;
 mod sessions;
 mod status;
 mod streaming_body;
@@ -42,6 +44,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 pub use interface::open;
 pub use token::random_token;
+use weir_balance::table::Table;
 use weir_control::admin_interface::NodeState;
 use weir_control::publisher::LifecyclePhase;
 use weir_state::SystemTraffic;
@@ -49,6 +52,7 @@ use weir_telemetry::exposition::BackendDetail;
 
 use self::access::Access;
 use self::profile::Profile;
+use self::recent::RecentTraffic;
 use self::streaming_body::PageSlots;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -64,6 +68,7 @@ struct ApiContext {
     shares: status::Shares,
     /// Samples of the time that requests took.
     profile: Profile,
+    recent: RecentTraffic,
     /// Start of the process.
     started: SystemTime,
 }
@@ -76,6 +81,7 @@ impl ApiContext {
             pages: Arc::default(),
             shares: status::Shares::default(),
             profile: Profile::default(),
+            recent: RecentTraffic::new(),
             started: SystemTime::now(),
         }
     }
@@ -93,6 +99,12 @@ impl ApiContext {
             }
             phase => Some(status::phase_name(phase).into()),
         }
+    }
+
+    /// Returns the routing table; an empty one before the first is published.
+    fn table(&self) -> Arc<Table> {
+        let view = self.node.view.load_full();
+        view.map(|view| Arc::clone(&view.table)).unwrap_or_default()
     }
 
     /// Returns the requests of the whole cluster in the last minute.

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use serde_json::Value;
 
-use super::{LogArgs, TrialArgs, TrialCommand};
+use super::{LiveCommand, LogArgs, TrialArgs, TrialCommand};
 
 /// The exit codes of commands that send requests to a node.
 pub const CTL_EXIT_CODES: &str = "\
@@ -191,6 +191,8 @@ pub enum CtlCommand {
     /// Show or end the change that --trial has given to a share of the clients
     #[command(subcommand)]
     Trial(TrialCommand),
+    #[command(flatten)]
+    Live(LiveCommand),
 }
 
 /// Settings to change; the others stay.
@@ -289,6 +291,9 @@ pub enum BackendCommand {
     List {
         /// Name of the group
         group: Option<String>,
+        /// Only those that are down or ejected
+        #[arg(long)]
+        down: bool,
     },
     /// Put a backend into maintenance: no new requests; requests in flight may finish
     #[command(visible_alias = "disable")]

@@ -1,5 +1,7 @@
 //! Translates commands to API requests. Pure: files are read by the caller.
 
+mod live;
+
 use axum::http::Method;
 use serde_json::{Map, Value, json};
 use weir_cli::{
@@ -9,6 +11,7 @@ use weir_cli::{
     Wait,
 };
 
+pub(super) use self::live::with_query;
 use super::client::ApiRequest;
 use super::show::ResponseFormat;
 use super::trial;
@@ -35,6 +38,7 @@ pub(super) fn of(
         CtlCommand::Epoch => read("/v1/status", ResponseFormat::Epoch),
         CtlCommand::Group(verb) => group(verb),
         CtlCommand::Listener(verb) => listener(verb),
+        CtlCommand::Live(command) => live::of(command),
         CtlCommand::Node(NodeCommand::List) => read("/v1/status", ResponseFormat::Nodes),
         CtlCommand::Reload => (
             Method::POST,
@@ -63,7 +67,12 @@ pub(super) fn of(
             (method, target.to_owned(), None, ResponseFormat::Trial)
         }
     };
-    let changes = method != Method::GET;
+    let changes = method != Method::GET && !matches!(ctl.command, CtlCommand::Live(_));
+    if method != Method::GET && !changes && ctl.trial.trial_duration.is_some() {
+        return Err(
+            "--trial is for changes of the configuration; this command acts at once".into(),
+        );
+    }
     let target = if changes {
         trial::with_terms(target, &ctl.trial)
     } else {
@@ -130,10 +139,12 @@ fn backend(verb: &BackendCommand) -> RequestParts {
             let timeout = timeout.as_ref().map(|timeout| json!({"timeout": timeout}));
             (method, target, timeout.or(body), shape)
         }
-        BackendCommand::List { group: None } => read("/v1/backends", ResponseFormat::Backends),
-        BackendCommand::List { group: Some(group) } => {
-            let target = format!("/v1/backends?group={}", encoded(group));
-            read(&target, ResponseFormat::Backends)
+        BackendCommand::List { group, down } => {
+            let query = json!({"group": group, "down": down.then_some(true)});
+            read(
+                &with_query("/v1/backends", &query),
+                ResponseFormat::Backends,
+            )
         }
         BackendCommand::Maint { backend, scope } => {
             let here = "is in maintenance on this node only";

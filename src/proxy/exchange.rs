@@ -67,12 +67,14 @@ use crate::upstreams::{FailedAttempt, private};
 
 mod body_limits;
 mod exchanges;
+mod label;
 mod persistence;
 mod times;
 
 use body_limits::empty_body;
 pub(super) use body_limits::{request_limits, response_limits};
 pub(super) use exchanges::{ExchangeId, Exchanges};
+pub(super) use label::RequestLabel;
 pub(super) use persistence::Persistence;
 pub(super) use times::Silence;
 use times::Times;
@@ -163,8 +165,6 @@ pub(super) struct Exchange {
     pub(super) fault: Option<Fault>,
     /// Why the request, or the last response to it, was refused.
     pub(super) refusal: Option<RefusalCause>,
-    /// True if its head is invalid, or was not complete in time.
-    pub(super) is_unreadable: bool,
     pub(super) times: Times,
     pub(super) bytes_received: u64,
     pub(super) bytes_sent: u64,
@@ -172,6 +172,7 @@ pub(super) struct Exchange {
     pub(super) readers: Readers,
     /// Its access log record; the texts are filled in once the head was parsed.
     pub(super) record: RecordBuilder,
+    pub(super) label: RequestLabel,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -349,13 +350,13 @@ impl Exchange {
             status: 0,
             fault: None,
             refusal: None,
-            is_unreadable: false,
             times: Times::default(),
             bytes_received: 0,
             bytes_sent: 0,
             number: 0,
             readers: Readers::default(),
             record: RecordBuilder::default(),
+            label: RequestLabel::EMPTY,
         }
     }
 

@@ -1,8 +1,9 @@
 //! The records of finished requests and connections: counters, log, traces.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use weir_balance::access::DeniedBy;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
@@ -10,12 +11,14 @@ use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::tls_suite::TlsSuite;
 use weir_config::CertificateField;
 use weir_http::{Method, ResponseHead, UnreadableRequest, Version};
+use weir_state::RequestSums;
 use weir_telemetry::access_log::frame::RecordTexts;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{
     AccessLogSender, AccessRecord, Reached, Readers, SiteLog, Stickiness,
 };
 use weir_telemetry::stats::WorkerStats;
+use weir_telemetry::top::{LimitedClient, TopCounts};
 use weir_tls::ClientCertificate;
 
 use crate::changed_body;
@@ -24,6 +27,8 @@ use crate::exchange::Exchange;
 use crate::incoming_request::IncomingRequest;
 use crate::message_rules::RequestFacts;
 use crate::old_tables::shard_name;
+use crate::placement::Placement;
+use crate::refusals::RecentRefusals;
 use crate::relay::{Origin, Relay};
 use crate::request_head::MatchedBy;
 use crate::trace::{Trace, Traces};
@@ -49,6 +54,8 @@ pub(super) struct Journal {
     pub(super) trial_requests: TrialRequests,
     pub(super) forwarded: ForwardedMessages,
     stats: Arc<WorkerStats>,
+    pub(super) top: TopCounts,
+    pub(super) refused: RecentRefusals,
 }
 
 impl Journal {
@@ -72,6 +79,18 @@ impl Journal {
             trial_requests: TrialRequests::default(),
             forwarded: ForwardedMessages::default(),
             stats,
+            top: TopCounts::new(seed),
+            refused: RecentRefusals::default(),
+        }
+    }
+
+    /// Takes over the settings of the access log if a reload has changed them.
+    #[inline]
+    pub(super) fn follow_log_settings(&mut self) {
+        if let Some(log) = &mut self.log
+            && unlikely(log.follow_settings())
+        {
+            self.captures_responses = !log.captured().response.is_empty();
         }
     }
 
@@ -108,8 +127,13 @@ impl Journal {
                 .map_or(SiteLog::Shared, |at| listener.site(at).log),
             ..Readers::default()
         };
-        exchange.readers = readers;
         let is_reportable = self.is_reportable(readers);
+        // A log that is started later does not get this request, whose texts are not copied.
+        exchange.readers = if is_reportable {
+            readers
+        } else {
+            Readers::NONE
+        };
         if unlikely(listener.config.request_id || is_reportable) {
             exchange.number = self.next_number();
         }
@@ -130,7 +154,6 @@ impl Journal {
     #[cold]
     pub(super) fn begin_unreadable(&mut self, exchange: &mut Exchange, head: &[u8]) {
         let seen = UnreadableRequest::new(head);
-        exchange.is_unreadable = true;
         exchange.method = Method::at_start(head);
         exchange.bytes_received = head.len() as u64;
         exchange.number = self.next_number();
@@ -204,6 +227,7 @@ impl Journal {
             if let Some(trial) = unlikely(listener.trial.as_ref()) {
                 (self.trial_requests).count(&trial.live, exchange, client().0, now.micros);
             }
+            self.count_request(exchange, duration);
         }
         let (times, connect) = (exchange.times, exchange.connect_micros().unwrap_or(0));
         self.stats.phases.record(times.head, times.queue, connect);
@@ -213,6 +237,48 @@ impl Journal {
                 let record = exchange.to_record(client, tls, duration, now);
                 self.push(&record, &mut exchange.record);
             }
+        }
+    }
+
+    /// Counts a request for its client, host, path and backend.
+    #[inline(always)]
+    fn count_request(&mut self, exchange: &Exchange, duration_micros: u64) {
+        let times = exchange.times;
+        let sums = RequestSums {
+            requests: 1,
+            errors: u64::from(exchange.status >= 400 || exchange.fault.is_some()),
+            bytes: exchange.bytes_received + exchange.bytes_sent,
+            micros: match exchange.status {
+                101 => times.answered.saturating_sub(times.started),
+                _ => duration_micros,
+            },
+        };
+        self.count_ends(exchange.label.client, &exchange.placement, sums);
+        if !exchange.label.is_unreadable() {
+            let [_, host, target] = exchange.label.texts();
+            self.top.count_url(host, target, sums);
+        }
+    }
+
+    /// Counts a request or a TCP connection for its client and its backend.
+    #[inline(always)]
+    fn count_ends(&mut self, client: Option<SocketAddr>, placement: &Placement, sums: RequestSums) {
+        if let Some(client) = client {
+            self.top.count_client(client.ip(), sums);
+        }
+        if let Some(backend) = placement.backend() {
+            self.top.count_backend(backend.slot, backend.identity, sums);
+        }
+    }
+
+    /// Counts a request or a connection that was denied, if a rate limit has denied it.
+    pub(super) fn count_denied(&mut self, client: Option<IpAddr>, denied: DeniedBy) {
+        if let Some((client, counter)) = client.zip(denied.counter) {
+            self.top.count_limited(LimitedClient {
+                client,
+                limit: counter.limit,
+                counter: counter.hash,
+            });
         }
     }
 
@@ -228,7 +294,7 @@ impl Journal {
         self.push(record, &mut texts);
     }
 
-    /// Logs a finished TCP connection, with status 0.
+    /// Counts and logs a finished TCP connection, with status 0.
     pub(super) fn record_relay(
         &mut self,
         relay: &Relay,
@@ -238,6 +304,13 @@ impl Journal {
         client: Option<SocketAddr>,
         tls: Option<TlsSuite>,
     ) {
+        let sums = RequestSums {
+            requests: 1,
+            errors: u64::from(fault.is_some()),
+            bytes: bytes_received + bytes_sent,
+            micros: 0,
+        };
+        self.count_ends(client, &relay.placement, sums);
         let (Some(client), true) = (client, self.is_logging()) else {
             return;
         };
@@ -342,7 +415,7 @@ impl Exchange {
         match (self.fault, self.placement.backend()) {
             (None, _) => Reached::End,
             (Some(_), None) if self.times.queue > 0 => Reached::Queue,
-            (Some(_), None) if self.is_unreadable => Reached::Head,
+            (Some(_), None) if self.label.is_unreadable() => Reached::Head,
             (Some(_), None) => Reached::Route,
             (Some(_), Some(_)) if self.connect_micros().is_none() => Reached::Connect,
             (Some(_), Some(_)) if self.times.answered == 0 => Reached::Answer,

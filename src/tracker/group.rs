@@ -4,6 +4,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use weir_balance::restart::RestartPhase;
 use weir_balance::table::Group;
 use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
 use weir_health::ejection::EjectionTimes;
@@ -179,10 +180,21 @@ impl TrackedGroup {
             tracing::warn!("{}", self.panic_message(counts));
         }
         let (name, is_unavailable) = (&self.compiled.name, counts.healthy == 0 && !is_panicking);
+        let queue = &self.compiled.queue.limits;
+        // At the time 0 no wait has ended yet, so this tells whether all backends refuse.
+        let pauses = || {
+            queue.requests_max > 0
+                && RestartPhase::of(&self.compiled, 0) == RestartPhase::Restarting
+        };
         match (
             std::mem::replace(&mut self.is_unavailable, is_unavailable),
             is_unavailable,
         ) {
+            (false, true) if pauses() => tracing::warn!(
+                "group {name} has no available backend: requests wait until one accepts \
+                 connections again, for at most {} (queue.timeout)",
+                weir_config::duration_text(&queue.timeout)
+            ),
             (false, true) => {
                 tracing::error!("group {name} has no available backend: requests fail")
             }

@@ -208,8 +208,7 @@ fn counts_are_summed_over_workers_and_labelled() {
     has(&page, &format!("weir_backend_in_flight{{{backend}}} 4"));
     has(&page, &format!("weir_backend_up{{{backend}}} 1"));
     let removed = backend.replace("app.internal:80", "removed");
-    has(&page, &format!("weir_backend_in_flight{{{removed}}} 4"));
-    assert!(!page.contains(&format!("weir_backend_up{{{removed}}}")));
+    assert!(!page.contains(&removed));
     has(
         &page,
         &format!("weir_backend_faults_total{{{backend},fault=\"upstream_timeout\"}} 2"),
@@ -262,7 +261,7 @@ fn less_detail_sums_backends_and_loses_no_count() {
 fn requests_are_counted_by_route_and_backend() {
     let world = world();
     let page = page(&world);
-    let backend = "group=\"app\",backend=\"removed\",address=\"10.0.0.1:80\"";
+    let backend = "group=\"app\",backend=\"app.internal:80\",address=\"10.0.0.1:80\"";
     for line in [
         format!("weir_requests_total{{site=\"web\",{backend},code=\"200\"}} 1"),
         format!("weir_requests_total{{site=\"web\",{backend},code=\"504\"}} 1"),
