@@ -34,6 +34,7 @@ use weir_control::setup::{ControlSetup, ExitOutcome, ReadyNode};
 use weir_control::signals::ControlSignal;
 use weir_control::upgrade::{self, HandedState, TakeoverClaim, TakeoverError};
 use weir_document::Split;
+use weir_kubernetes::KubernetesLink;
 use weir_link::connection_dump::{DumpRequester, dump_channel};
 use weir_link::control_side::ControlEnd;
 use weir_link::link;
@@ -251,6 +252,14 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     if claim.is_some() && !are_none(&certificates.mistakes_in_directory(&initial.config)) {
         return Exit::Config;
     }
+    let on_ready = match config.kubernetes.as_ref().map(KubernetesLink::new) {
+        None => on_ready,
+        Some(Ok(link)) => Some(Box::new(|node: ReadyNode| link.start(node.handle)) as OnReady),
+        Some(Err(error)) => {
+            stderr::print_line(format_args!("error: {error}"));
+            return Exit::Config;
+        }
+    };
     raise_descriptors(&initial.config);
     let setting = Setting {
         config_path: file.to_owned(),
@@ -520,7 +529,7 @@ fn serve(
         access_log: Some(logs.handle),
         collecting: logs.collecting,
         claim: setting.claim,
-        // An upgrade would start a second demonstration instead of continuing this one.
+        // An upgrade would start a second demonstration, or lack the objects from Kubernetes.
         upgrades: setting.on_ready.is_none(),
         on_ready: setting.on_ready,
         signals: setting.orders.is_none(),

@@ -87,6 +87,9 @@ impl ApiContext {
             LifecyclePhase::Serving if self.node.control.names_awaited.read() > 0 => {
                 Some("waiting for DNS".into())
             }
+            LifecyclePhase::Serving if self.node.handle.awaits_kubernetes() => {
+                Some("waiting for Kubernetes".into())
+            }
             LifecyclePhase::Serving => {
                 let why = self.node.handle.health().not_ready();
                 why.map(|why| format!("this node {why}").into())

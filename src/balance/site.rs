@@ -62,7 +62,7 @@ pub struct Route {
     pub rules: Option<Arc<MessageRules>>,
     pub responses: RouteResponses,
     pub limits: Option<RouteLimits>,
-    pub mirror: Option<Mirror>,
+    pub mirrors: Box<[Mirror]>,
     /// True if a complete request goes on after its client has left.
     pub ignores_client_abort: bool,
     /// Maximum size of a request body.

@@ -239,7 +239,7 @@ impl ChangedConfig<'_> {
             }
             group.backends.put(backend);
         }
-        if group.backends_file.is_none() {
+        if !group.may_be_empty() {
             if group.backends.is_empty() {
                 return None;
             }

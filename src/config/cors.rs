@@ -34,6 +34,9 @@ section! {
         expose_headers: Vec<Arc<str>>, as field_name, distinct 256, like ["X-Request-Id"];
         /// Whether they may send the cookies and passwords that the browser has. Default: false.
         credentials: bool = false, like true;
+        /// Permit credentials with origins = "*". Every site can then act in the name of your
+        /// users. Default: false.
+        insecure_any_origin: bool = false, like true;
         /// How long a browser may remember the response to a preflight. Default: "10m".
         max_age: Duration = 10 * MINUTE, in Duration::ZERO..=DAY, like "1h";
     }
@@ -149,7 +152,7 @@ fn check(cors: &mut Cors, keys: &Value<'_>, reader: &mut Reader<'_>) {
     let Some(credentials) = keys.get("credentials").filter(|_| cors.credentials) else {
         return;
     };
-    if cors.origins.contains(&OriginPattern::Any) {
+    if cors.origins.contains(&OriginPattern::Any) && !cors.insecure_any_origin {
         let what = "with origins = \"*\", every site could act in the name of your users";
         let fix = "list the origins, or remove credentials";
         reader.error(credentials.place, what, fix);

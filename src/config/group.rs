@@ -61,6 +61,8 @@ section! {
         /// whose id or address is already in this group is skipped and logged. With this key, the
         /// group needs no other backends.
         backends_file: Option<PathBuf>, like "/etc/weir/app.json";
+        /// With this key the group may be without backends, and its requests then get this status.
+        empty_status: Option<u16>, in 400..=599, like 503;
         /// Local addresses, or prefixes, from which to connect to the backends. They are used in
         /// turn. Each has its own 64,000 or so ports for each backend address, so add addresses if
         /// ports run out; an address without a free port is skipped. For backends of the other
@@ -324,8 +326,15 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     }
 }
 
+impl GroupConfig {
+    /// Reports whether the group needs no backends in the configuration.
+    pub(super) fn may_be_empty(&self) -> bool {
+        self.backends_file.is_some() || self.empty_status.is_some()
+    }
+}
+
 fn check_backends(group: &GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if group.backends_file.is_some() {
+    if group.may_be_empty() {
         return;
     }
     match (keys.get("backends"), keys.get("backend")) {

@@ -25,6 +25,7 @@ mod hints;
 mod http2;
 mod index;
 mod key_lines;
+mod kubernetes;
 mod labels;
 mod listener;
 mod logs;
@@ -94,6 +95,7 @@ pub use group::{
 pub use health::{BreakerConfig, Outlier, Retry, RetryOn};
 pub use http2::{GroupHttp2, GroupProtocol, Http2};
 pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
+pub use kubernetes::KubernetesConfig;
 pub use labels::LabelIndex;
 pub use listener::{
     DestinationRef, ForwardedHeaders, ListenerConfig, ListenerLimits, ListenerTimeouts,
@@ -138,7 +140,7 @@ pub use store::{Password, StoreConfig};
 pub use switch::Switch;
 pub use template::Template;
 pub use tls::{
-    CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerTls,
+    CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerCertificate, ListenerTls,
     TlsConfig, TlsVersion, default_certificate_name,
 };
 pub use units::duration_text;
@@ -192,6 +194,7 @@ section! {
         heartbeat: Option<HeartbeatConfig>;
         cluster: Option<Cluster>;
         store: Option<StoreConfig>;
+        kubernetes: Option<KubernetesConfig>;
         log: Log;
         access_log: Option<AccessLog>;
         tracing: Option<Tracing>;
@@ -355,7 +358,7 @@ fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let etcd = root.get("store").and_then(|store| store.get("etcd"));
     let is_in_store = reader.reads_files() && etcd.is_some();
     let is_empty = root.get("listener").is_none_or(Value::is_empty_list);
-    if config.listeners.is_empty() && is_empty && !is_in_store {
+    if config.listeners.is_empty() && is_empty && !is_in_store && config.kubernetes.is_none() {
         let fix = if reader.reads_files() {
             "add a [[site]] with hosts and backends; ports 80 and 443 need no [[listener]]"
         } else {
@@ -364,6 +367,7 @@ fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         reader.missing(root.place, "listener", fix);
     }
     process::check_control_cpu(config, root, reader);
+    kubernetes::check_others(root, reader);
     let mut are_few = true;
     for (key, kind, max) in [
         ("listener", "listener", LISTENERS_MAX),

@@ -25,6 +25,9 @@ section! {
         /// A replacement in the path, as for requests. It may contain the same variables as host;
         /// their values are percent-encoded.
         replace_path: Option<PathReplacement>, like { prefix = "/api/", with = "/v2/" };
+        /// Redirect even a request that is already at the new address, such as a POST that shall be
+        /// repeated as GET. Default: false.
+        always: bool = false, like true;
     }
     then check_redirect
 }
@@ -99,7 +102,7 @@ fn check_redirect(redirect: &mut Redirect, keys: &Value<'_>, reader: &mut Reader
         reader.error(place, what, "write 301, 302, 303, 307 or 308");
     }
     let parts = ["scheme", "host", "replace_path"];
-    if parts.iter().all(|part| keys.get(part).is_none()) {
+    if !redirect.always && parts.iter().all(|part| keys.get(part).is_none()) {
         let fix = "write scheme = \"https\", host or replace_path";
         reader.error(keys.place, "leads back to the same address", fix);
     }

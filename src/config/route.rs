@@ -120,8 +120,8 @@ section! {
         request_buffering: Option<BufferLimit>, like "none";
         /// As for a group, and instead of the value of the site or the group.
         response_buffering: Option<BufferLimit>, like "32MiB";
-        /// The mirror, instead of that of the site; false for none.
-        mirror: Option<MirrorConfig>, like { group = "staging" };
+        /// The mirrors, instead of those of the site; false for none.
+        mirror: Vec<MirrorConfig>, distinct 16, like { group = "staging" };
         /// As for a site.
         ignore_client_abort: Option<bool>, like true;
         /// Use only backends of the group that have these labels, as for shard rules below.

@@ -70,8 +70,8 @@ section! {
         /// the request rules of site, route and that group. It is not retried, never waits in a
         /// queue and is not in the access log. Upgrades are not copied, and neither is anything
         /// while 256 copies of a worker are unfinished or the node is overloaded; see
-        /// weir_mirror_requests_total.
-        mirror: Option<MirrorConfig>, like { group = "staging", percent = 10 };
+        /// weir_mirror_requests_total. A list sends copies to several groups.
+        mirror: Vec<MirrorConfig>, distinct 16, like { group = "staging", percent = 10 };
         /// With true, a complete request goes on until its backend responds, even if its client has
         /// left: for webhooks whose senders do not wait. With false, weir closes the connection to
         /// the backend and logs 499.
@@ -167,16 +167,20 @@ impl SiteConfig {
         route.action.as_ref().or(self.action.as_ref())
     }
 
-    /// Returns the mirror for the requests of a route: its own, or that of the site.
-    #[must_use]
-    pub fn mirror_of(&self, route: &RouteConfig) -> Option<MirrorConfig> {
-        route.mirror.or(self.mirror).filter(|it| it.percent > 0)
+    /// Returns the mirrors for the requests of a route: its own, or those of the site.
+    pub fn mirrors_of<'s>(&'s self, route: &'s RouteConfig) -> impl Iterator<Item = MirrorConfig> {
+        let mirrors = if route.mirror.is_empty() {
+            &self.mirror
+        } else {
+            &route.mirror
+        };
+        mirrors.iter().copied().filter(|it| it.percent > 0)
     }
 
     /// Returns the groups that the site and its routes name as mirrors, once for each time.
     pub fn mirror_groups(&self) -> impl Iterator<Item = GroupRef> {
-        let of_routes = self.routes.iter().filter_map(|route| route.mirror);
-        let mirrors = self.mirror.into_iter().chain(of_routes);
+        let of_routes = self.routes.iter().flat_map(|route| &route.mirror);
+        let mirrors = self.mirror.iter().chain(of_routes);
         mirrors.filter_map(|mirror| mirror.group)
     }
 }

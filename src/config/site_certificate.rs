@@ -142,7 +142,10 @@ impl Config {
     fn is_served_over_tls(&self, site: &SiteConfig) -> bool {
         let mut listeners = self.listeners_of(site);
         !site.is_passed_through()
-            && listeners.any(|(_, it)| it.protocol == Protocol::Http && it.tls.is_some())
+            && listeners.any(|(_, it)| {
+                let uses_all = (it.tls.as_ref()).is_some_and(|tls| tls.certificates.is_empty());
+                it.protocol == Protocol::Http && uses_all
+            })
     }
 }
 

@@ -84,6 +84,9 @@ section! {
         /// Protocols that are offered to the clients (ALPN), the preferred one first. The default
         /// is "h2" and "http/1.1" for an http listener, and none for a tcp listener.
         alpn: Vec<Arc<str>>, as protocol_name, distinct 8, like ["h2", "http/1.1"];
+        /// The only certificates that this listener uses, like crt-list in HAProxy; the first is
+        /// the default. None is ordered for its sites. Without this key, it uses all certificates.
+        certificates: Vec<ListenerCertificate>, distinct 100000, like [{ name = "site" }];
         /// Clients that ask for no name, or for an unknown one, get the certificate for this name.
         /// The default is the first certificate.
         default_certificate: Option<Arc<str>>, as server_name, like "www.example.org";
@@ -99,6 +102,17 @@ section! {
     }
 }
 
+section! {
+    /// A certificate of a listener.
+    pub struct ListenerCertificate (inline) {
+        /// The name of a [[certificate]].
+        name: Arc<str>, as certificate_name, like "site";
+        /// Hosts that get it, even if another certificate has their names, or this one has not; "*"
+        /// stands for the default.
+        hosts: Vec<Arc<str>>, as server_name, distinct 4096, like ["shop.example.org"];
+    }
+}
+
 choices! {
     /// Whether clients must have a certificate.
     pub enum ClientAuthMode {
@@ -106,6 +120,9 @@ choices! {
         Required = "required",
         /// A client may have no certificate, but one with an invalid certificate is refused.
         Optional = "optional",
+        /// Every client is admitted. An invalid certificate counts as none: routes and backends do
+        /// not see it.
+        Requested = "requested",
     }
 }
 
@@ -127,7 +144,9 @@ section! {
     pub struct ClientAuth {
         mode: ClientAuthMode = ClientAuthMode::Required;
         /// PEM file with the authorities that issue the certificates of clients.
-        ca_file: PathBuf, like "/etc/weir/clients.pem";
+        ca_file: Option<PathBuf>, like "/etc/weir/clients.pem";
+        /// Instead of ca_file: the authorities themselves, as PEM.
+        ca: Option<Arc<str>>, as pem_authorities, like "${file:/etc/weir/clients.pem}";
         /// PEM file with the revocation lists of all these authorities. When a list has expired,
         /// the clients of its authority are refused; weir warns before that.
         crl_file: Option<PathBuf>, like "/etc/weir/clients.crl";
@@ -135,6 +154,7 @@ section! {
         /// from the client is always removed.
         forward: bool = true;
     }
+    then check_client_auth
 }
 
 section! {
@@ -143,13 +163,21 @@ section! {
         /// The name that a backend is asked for (SNI) and that its certificate must have. The
         /// default is its host name or address, and with srv the domain of the service.
         server_name: Option<Arc<str>>, as server_name, like "app.internal";
+        /// Host names or URIs, such as SPIFFE IDs, of which the certificate must have one instead.
+        subject_alt_names: Vec<Arc<str>>, distinct 16, like ["spiffe://example.org/app"];
         /// PEM file with the authorities that issue the certificates of the backends. The default
         /// is those that the system trusts.
         ca_file: Option<PathBuf>, like "/etc/weir/ca.pem";
+        /// Instead of ca_file: the authorities themselves, as PEM.
+        ca: Option<Arc<str>>, as pem_authorities, like "${file:/etc/weir/ca.pem}";
         /// PEM file with the certificate that weir sends to backends that ask for one.
         cert_file: Option<PathBuf>, like "/etc/weir/client.pem";
         /// PEM file with the private key, not encrypted. By default, it is read from cert_file.
         key_file: Option<PathBuf>, like "/etc/weir/client.key";
+        /// Instead of cert_file: the certificate itself, as PEM.
+        certificate: Option<Arc<str>>, as pem_certificate, like "${file:/etc/weir/client.pem}";
+        /// The private key of `certificate`, as PEM.
+        private_key: Option<Secret>, like "${file:/etc/weir/client.key}";
         /// The lowest version that is accepted.
         min_version: TlsVersion = TlsVersion::Tls12;
         /// Accept every certificate. Whoever can redirect the connection can then read and change
@@ -159,7 +187,30 @@ section! {
     then check_group
 }
 
+fn check_client_auth(_: &mut ClientAuth, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if keys.get("ca_file").or(keys.get("ca")).is_none() {
+        let fix = "add ca_file = \"/etc/weir/clients.pem\"";
+        reader.missing(keys.place, "ca_file", fix);
+    }
+    refuse_both("ca", "ca_file", keys, reader);
+}
+
+fn refuse_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if let Some(written) = keys.get(text).filter(|_| keys.get(file).is_some()) {
+        let what = format!("cannot be combined with {file}");
+        reader.error(written.place, what, "remove one of the two");
+    }
+}
+
 fn check_group(tls: &mut GroupTls, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    refuse_both("ca", "ca_file", keys, reader);
+    refuse_both("certificate", "cert_file", keys, reader);
+    for (one, other) in [("certificate", "private_key"), ("private_key", "certificate")] {
+        if let Some(written) = keys.get(one).filter(|_| keys.get(other).is_none()) {
+            let what = format!("has no effect without {other}");
+            reader.error(written.place, what, format!("add {other}"));
+        }
+    }
     if let Some(written) = keys.get("key_file").filter(|_| tls.cert_file.is_none()) {
         reader.error(
             written.place,
@@ -267,6 +318,13 @@ fn pem_certificate(text: &str) -> Result<Arc<str>, Refusal> {
             "write \"${file:/etc/weir/site.pem}\"",
         )
     }
+}
+
+fn pem_authorities(text: &str) -> Result<Arc<str>, Refusal> {
+    if text.contains("PRIVATE KEY-----") {
+        return refuse("contains a private key", "remove that");
+    }
+    pem_certificate(text)
 }
 
 /// Checks the name of a protocol (RFC 7301).
@@ -401,6 +459,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
         let (Some(tls), Some(keys)) = (&listener.tls, keys.get("tls")) else {
             continue;
         };
+        check_own_certificates(tls, config, keys, reader);
         let serves_sites = || {
             let mut served = config
                 .sites
@@ -425,6 +484,27 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             let place = keys.get("alpn").map_or(keys.place, |alpn| alpn.place);
             let what = format!("an http listener does not speak {unknown:?}");
             reader.error(place, what, "write alpn = [\"h2\", \"http/1.1\"]");
+        }
+    }
+}
+
+/// Checks that the certificates that a listener names exist.
+fn check_own_certificates(
+    tls: &ListenerTls,
+    config: &Config,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let Some(written) = keys.get("certificates") else {
+        return;
+    };
+    let names = config.certificates.iter().map(|it| it.name.as_deref());
+    let known: HashSet<&str> = names.flatten().collect();
+    for (own, written) in tls.certificates.iter().zip(written.as_list()) {
+        if !known.contains(&*own.name) && !reader.noted(written.place) {
+            let what = format!("no certificate is named {:?}", &*own.name);
+            let fix = format!("add a [[certificate]] with name = {:?}", &*own.name);
+            reader.error(written.place, what, fix);
         }
     }
 }

@@ -186,7 +186,7 @@ impl Seen {
         let by = by.filter(|_| open.is_empty());
         let is_return = match site.action_of(route) {
             // It leaves the requests that are already at its target to later routes.
-            Some(RouteAction::Redirect(_)) => return by,
+            Some(RouteAction::Redirect(redirect)) if !redirect.always => return by,
             action => matches!(action, Some(RouteAction::Return(_))),
         };
         let taker = Taker {

@@ -126,7 +126,7 @@ pub async fn load_initial_config(
     let mut opened = open(config, signing, before.epoch)
         .await
         .map_err(|error| InitialConfigError::Unusable(place, error))?;
-    if file.document.members(&Family::Listeners).is_empty() {
+    if file.document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
         opened.wait_until_filled().await;
     }
     settle(file, config, opened, &before.states).await
@@ -205,7 +205,7 @@ async fn settle(
     let is_new = !lasting || newest.revision == Revision(0);
     let newest = if !is_new {
         newest
-    } else if document.members(&Family::Listeners).is_empty() {
+    } else if document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
         return Err(InitialConfigError::Empty(place.clone()));
     } else {
         let restored = with_states(&process, &document, states_before);

@@ -362,8 +362,15 @@ impl Changes {
         let changes = listed(document.changes_since(&before.document));
         match origin {
             ChangeOrigin::Api(batch) => {
-                if let Some(changes) = changes {
-                    tracing::info!(%epoch, "changed by weir ctl or the API: {changes}");
+                let mut paths = document.changed_paths(&before.document);
+                match changes {
+                    Some(changes) if paths.all(ObjectPath::is_from_kubernetes) => {
+                        tracing::debug!(%epoch, "changed by Kubernetes: {changes}");
+                    }
+                    Some(changes) => {
+                        tracing::info!(%epoch, "changed by weir ctl or the API: {changes}");
+                    }
+                    None => {}
                 }
                 batch.reply(&after, &self.tables.borrow().stats);
             }

@@ -6,6 +6,7 @@
 //! is refused at once.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -34,6 +35,7 @@ pub struct Handle {
     pub(super) health: HealthHandle,
     pub(super) verdicts: ExternalHealthBatch,
     pub(super) shared_results: ResultSharing,
+    awaits_kubernetes: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -55,6 +57,7 @@ impl Handle {
         let handle = Handle {
             verdicts: ExternalHealthBatch::new(changes.clone()),
             changes,
+            awaits_kubernetes: Arc::new(snapshot.process.contains_key("kubernetes").into()),
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             view,
             progress,
@@ -74,6 +77,17 @@ impl Handle {
     /// Replaces the snapshot; only the control loop does this.
     pub(super) fn replace(&self, snapshot: Snapshot) {
         self.snapshot.store(Arc::new(snapshot));
+    }
+
+    /// Reports whether the node lacks the resources of its Kubernetes cluster, and so is not ready.
+    #[must_use]
+    pub fn awaits_kubernetes(&self) -> bool {
+        self.awaits_kubernetes.load(Ordering::Relaxed)
+    }
+
+    /// Records that the node serves the resources of its Kubernetes cluster.
+    pub fn set_serves_kubernetes(&self) {
+        self.awaits_kubernetes.store(false, Ordering::Relaxed);
     }
 
     /// Returns the health of the backends.

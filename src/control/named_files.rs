@@ -28,7 +28,10 @@ pub fn mistakes(config: &Config) -> Vec<String> {
     }
     for (owner, auth) in config.client_auths() {
         let place = format!("{owner}: tls.client_auth");
-        files.authorities(&format!("{place}.ca_file"), &auth.ca_file);
+        if let Some(path) = &auth.ca_file {
+            files.authorities(&format!("{place}.ca_file"), path);
+        }
+        files.written_authorities(&place, auth.ca.as_deref());
         if let Some(path) = &auth.crl_file {
             files.parse(&format!("{place}.crl_file"), path, |text| {
                 Revocations::from_pem(text.as_bytes()).map(drop)
@@ -40,6 +43,12 @@ pub fn mistakes(config: &Config) -> Vec<String> {
             let place = format!("group {}: {key}", group.name);
             if let Some(path) = &tls.ca_file {
                 files.authorities(&format!("{place}.ca_file"), path);
+            }
+            files.written_authorities(&place, tls.ca.as_deref());
+            if let (Some(chain), Some(key)) = (&tls.certificate, &tls.private_key)
+                && let Err(why) = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes())
+            {
+                files.0.push(format!("{place}.certificate: {why}"));
             }
             if let Some(path) = &tls.cert_file {
                 files.certificate(&format!("{place}.cert_file"), path, tls.key_file.as_deref());
@@ -196,6 +205,12 @@ impl NamedFiles {
         self.parse(key, path, |text| {
             Authorities::from_pem(text.as_bytes()).map(drop)
         });
+    }
+
+    fn written_authorities(&mut self, place: &str, text: Option<&str>) {
+        if let Some(Err(why)) = text.map(|text| Authorities::from_pem(text.as_bytes())) {
+            self.0.push(format!("{place}.ca: {why}"));
+        }
     }
 
     fn certificate(&mut self, key: &str, path: &Path, key_file: Option<&Path>) {

@@ -93,6 +93,7 @@ pub(crate) fn needs_restart(started: &Config, now: &Config, lasting: bool) -> Ve
         ("log", started.log != now.log),
         ("upgrade", started.upgrade != now.upgrade),
         ("store", started.store != now.store),
+        ("kubernetes", started.kubernetes != now.kubernetes),
         ("access_log", started.access_log != now.access_log),
         ("tracing", started.tracing != now.tracing),
     ];

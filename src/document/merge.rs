@@ -35,12 +35,14 @@ impl Document {
     /// in `file`.
     pub fn merge(&mut self, file: &Split, prune: bool) {
         let own: Vec<&str> = own_addresses(&file.process).collect();
+        let has_kubernetes = file.process.contains_key("kubernetes");
         let file = &file.document;
         if prune {
             let gone: Vec<_> = self
                 .entries
                 .iter()
                 .filter(|(path, entry)| !file.entries.contains_key(*path) && !entry.is_automatic())
+                .filter(|(path, _)| !(has_kubernetes && path.is_from_kubernetes()))
                 .map(|(path, _)| path.clone())
                 .collect();
             for path in gone {

@@ -45,7 +45,7 @@ pub use drains::{DRAIN_KEYS, drain_value};
 pub use file_places::{SetKey, keys_set_by};
 pub use handover::HANDOVER_KEY;
 pub use merge::BackendStates;
-pub use path::{Family, InvalidPath, ObjectPath, is_name};
+pub use path::{Family, InvalidPath, KUBERNETES_PREFIX, ObjectPath, is_name};
 pub use render::to_toml;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};

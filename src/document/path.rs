@@ -13,6 +13,9 @@ use weir_config::SITE_DEFAULTS;
 /// Maximum length of one name in a path, in bytes; host names need more than configured names.
 const NAME_BYTES_MAX: usize = 300;
 
+/// The beginning of the names of the objects that are made from the resources of Kubernetes.
+pub const KUBERNETES_PREFIX: &str = "k8s.";
+
 /// The path of one object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ObjectPath {
@@ -106,6 +109,19 @@ impl ObjectPath {
             | ObjectPath::Site(name) => Some(name),
             ObjectPath::Settings => None,
         }
+    }
+
+    /// Reports whether the object, or the one that it is part of, is named like those that are made
+    /// from the resources of Kubernetes.
+    #[must_use]
+    pub fn is_from_kubernetes(&self) -> bool {
+        let name = match self {
+            ObjectPath::Backend { group: name, .. } | ObjectPath::Route { site: name, .. } => {
+                Some(name)
+            }
+            _ => self.name(),
+        };
+        name.is_some_and(|name| name.starts_with(KUBERNETES_PREFIX))
     }
 
     /// Returns the key that holds the name in a section.

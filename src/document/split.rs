@@ -13,7 +13,7 @@ use super::path::ObjectPath;
 use super::{Document, Family, LISTS, Section};
 
 /// Top-level keys of a file that belong to the process.
-pub const PROCESS_KEYS: [&str; 14] = [
+pub const PROCESS_KEYS: [&str; 15] = [
     "access_log",
     "admin",
     "buffer",
@@ -22,6 +22,7 @@ pub const PROCESS_KEYS: [&str; 14] = [
     "control_cpu",
     "heartbeat",
     "io",
+    "kubernetes",
     "listen",
     "log",
     "store",

@@ -39,9 +39,11 @@ pub(super) struct MirrorCopy {
     /// The request so far, as the mirror gets it.
     bytes: Vec<u8>,
     permit: Detached,
+    /// The copy for another mirror of the same route.
+    next: Option<Box<MirrorCopy>>,
 }
 
-/// Offers a request to the mirror of its route, if that has one. `bytes` is the request as far as
+/// Offers a request to the mirrors of its route, if that has any. `bytes` is the request as far as
 /// it has arrived.
 #[inline(always)]
 pub(super) fn offer<D: Driver>(
@@ -53,9 +55,12 @@ pub(super) fn offer<D: Driver>(
     trace: Option<Trace>,
     bytes: &[u8],
 ) {
-    if let Some(mirror) = unlikely(route.and_then(|at| request.listener.route(at).mirror)) {
-        let body = &bytes[request.head.head_len()..];
-        begin(http, parts, id, request, mirror, trace, body);
+    let mirrors = route.map_or(&[][..], |at| &request.listener.route(at).mirrors);
+    if unlikely(!mirrors.is_empty()) {
+        for mirror in mirrors {
+            begin(http, parts, id, request, *mirror, trace);
+        }
+        copy_body(http, parts, id, &bytes[request.head.head_len()..]);
     }
 }
 
@@ -68,7 +73,6 @@ fn begin<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     mirror: Mirror,
     trace: Option<Trace>,
-    body: &[u8],
 ) {
     let Some(exchange) = http.exchanges.at(id) else {
         return;
@@ -103,8 +107,8 @@ fn begin<D: Driver>(
         body: copied,
         bytes,
         permit,
+        next: exchange.mirror.take(),
     }));
-    copy_body(http, parts, id, body);
 }
 
 /// Draws whether the present request is among `percent` of all.
@@ -159,7 +163,7 @@ fn write_copy<D: Driver>(
     (std::mem::replace(&mut exchange.placement, own), head)
 }
 
-/// Adds the next bytes from the client to the copy of its request, and sends the copy if it is
+/// Adds the next bytes from the client to the copies of its request, and sends them if they are
 /// complete.
 #[cold]
 pub(super) fn copy_body<D: Driver>(
@@ -168,18 +172,23 @@ pub(super) fn copy_body<D: Driver>(
     id: ExchangeId,
     input: &[u8],
 ) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
-    let Some(mut copy) = exchange.mirror.take() else {
-        return;
-    };
-    match copy.body.transcode(input, &mut copy.bytes) {
-        Ok(_) if copy.body.is_done() => send(http, parts, id, *copy),
-        Ok(_) => exchange.mirror = Some(copy),
-        Err(refusal) if refusal.status == 413 => parts.conns.stats.mirror.too_large.inc(),
-        // The request itself is refused for the same reason.
-        Err(_) => {}
+    let mut copies = http.exchanges.at(id).and_then(|it| it.mirror.take());
+    let mut unfinished = None;
+    while let Some(mut copy) = copies {
+        copies = copy.next.take();
+        match copy.body.transcode(input, &mut copy.bytes) {
+            Ok(_) if copy.body.is_done() => send(http, parts, id, *copy),
+            Ok(_) => {
+                copy.next = unfinished;
+                unfinished = Some(copy);
+            }
+            Err(refusal) if refusal.status == 413 => parts.conns.stats.mirror.too_large.inc(),
+            // The request itself is refused for the same reason.
+            Err(_) => {}
+        }
+    }
+    if let Some(exchange) = http.exchanges.at(id) {
+        exchange.mirror = unfinished;
     }
 }
 

@@ -383,11 +383,17 @@ impl Http {
         &mut self,
         parts: &mut Parts<D>,
         id: ExchangeId,
-        reply: Reply,
+        mut reply: Reply,
     ) {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
+        if reply.fault == Fault::NoBackend
+            && let Some(group) = exchange.placement.group()
+            && group.backends.is_empty()
+        {
+            reply.status = group.config.empty_status.unwrap_or(reply.status);
+        }
         exchange.refusal = reply.refusal.or(exchange.refusal);
         if !exchange.is_awaiting() || exchange.detached.is_some() {
             return self.abort(parts, id, reply.fault);

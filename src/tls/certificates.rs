@@ -1,6 +1,6 @@
 //! Finds the certificate for the name that a client asks for.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
+use weir_config::ListenerCertificate;
 
 use crate::acme::{self, Challenges};
 use crate::certificate::{Certificate, KeyKind};
@@ -36,6 +37,8 @@ pub(crate) struct CertificateNames {
 pub struct CertificateSource {
     /// The file, or the path of an object in the store.
     pub place: Arc<str>,
+    /// The name of the `[[certificate]]`, if it is one.
+    pub name: Option<Arc<str>>,
     /// The certificate in use; `None` if none could ever be read.
     pub certificate: Option<Arc<Certificate>>,
     /// Why the present content of `place` cannot be used, or why there is no certificate yet.
@@ -67,6 +70,7 @@ impl CertificateSource {
     pub fn missing(place: Arc<str>, why: &str) -> CertificateSource {
         CertificateSource {
             place,
+            name: None,
             certificate: None,
             error: Some(why.into()),
             origin: CertificateOrigin::Configured,
@@ -154,6 +158,20 @@ impl CertificateSet {
             digest: digest.finalize().into(),
             sources,
         }
+    }
+
+    /// Returns the set of a listener that has only these certificates.
+    pub(crate) fn subset(&self, own: &[ListenerCertificate]) -> CertificateSet {
+        let by_name: HashMap<&str, &CertificateSource> = (self.sources.iter())
+            .filter_map(|source| Some((&**source.name.as_ref()?, source)))
+            .collect();
+        let sources = own.iter().filter_map(|own| {
+            Some(CertificateSource {
+                hosts: own.hosts.iter().map(|host| Box::from(&**host)).collect(),
+                ..CertificateSource::clone(by_name.get(&*own.name)?)
+            })
+        });
+        CertificateSet::new(sources.collect())
     }
 
     /// Returns all places that certificates are read from.

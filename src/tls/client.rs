@@ -17,6 +17,7 @@ use crate::certificate::Certificate;
 use crate::clock::CallTime;
 use crate::server::{PROVIDER, provider, versions};
 use crate::session::{Session, TlsError};
+use crate::verifiers::AlternativeNames;
 
 /// Maximum number of sessions that are remembered for each group, to be resumed.
 const SESSIONS_MAX: usize = 1024;
@@ -49,7 +50,8 @@ pub type VerifiedName = ServerName<'static>;
 
 impl ClientTls {
     /// Prepares the settings of a group. Without authorities no backend can be verified, so that
-    /// each connection fails.
+    /// each connection fails. Authorities and a certificate in the settings themselves take
+    /// precedence over the arguments.
     ///
     /// # Panics
     /// If the library supports no version with our algorithms, which a test excludes.
@@ -64,16 +66,26 @@ impl ClientTls {
         let builder = ClientConfig::builder_with_details(Arc::clone(&PROVIDER), Arc::new(CallTime))
             .with_protocol_versions(versions(options.min_version))
             .expect("each version has cipher suites and groups");
-        let roots = authorities.map_or_else(Authorities::default, Authorities::clone);
+        let roots = match &options.ca {
+            Some(text) => Authorities::from_pem(text.as_bytes()).unwrap_or_default(),
+            None => authorities.cloned().unwrap_or_default(),
+        };
+        let texts = options.certificate.as_ref().zip(options.private_key.as_ref());
+        let own = texts
+            .and_then(|(chain, key)| Certificate::from_pem(chain.as_bytes(), key.0.as_bytes()).ok());
         settings.update(roots.digest());
         let builder = if options.insecure_skip_verify {
             builder
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(AnyBackend))
-        } else {
+        } else if options.subject_alt_names.is_empty() {
             builder.with_root_certificates(roots.store())
+        } else {
+            let (roots, names) = (roots.store(), options.subject_alt_names.clone());
+            let verifier = Arc::new(AlternativeNames { roots, names });
+            builder.dangerous().with_custom_certificate_verifier(verifier)
         };
-        let mut config = match certificate {
+        let mut config = match own.as_ref().or(certificate) {
             Some(certificate) => {
                 settings.update(&certificate.key.cert[0]);
                 let key = SingleCertAndKey::from(Arc::clone(&certificate.key));

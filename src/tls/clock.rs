@@ -8,6 +8,7 @@ use rustls::time_provider::TimeProvider;
 
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static IS_CLIENT_INVALID: Cell<bool> = const { Cell::new(false) };
     static PREFERS_P384: Cell<bool> = const { Cell::new(false) };
     static SERVER_NAME: RefCell<Option<Box<str>>> = const { RefCell::new(None) };
 }
@@ -42,6 +43,16 @@ pub(crate) fn set_server_name(name: Option<&str>) {
 /// Returns the server name of the ClientHello that was just processed.
 pub(crate) fn take_server_name() -> Option<Box<str>> {
     SERVER_NAME.take()
+}
+
+/// Keeps that the certificate of a client is invalid, although the client is admitted.
+pub(crate) fn set_client_invalid() {
+    IS_CLIENT_INVALID.set(true);
+}
+
+/// Whether the certificate that was just processed is invalid.
+pub(crate) fn take_client_invalid() -> bool {
+    IS_CLIENT_INVALID.take()
 }
 
 /// The clock of rustls.

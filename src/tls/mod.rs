@@ -15,6 +15,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod verifiers;
 
 pub use acme::{Challenge, Challenges, certificate_request, new_private_key};
 pub use authorities::{Authorities, Revocations};

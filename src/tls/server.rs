@@ -19,11 +19,13 @@ use weir_base::ticks::Timeout;
 use weir_config::{ClientAuth, ClientAuthMode, ListenerTls, TlsVersion};
 
 use crate::acme::CHALLENGE_PROTOCOL;
+use crate::authorities::Authorities;
 use crate::certificates::Resolver;
 use crate::clock::{self, CallTime};
 use crate::files::{SharedTls, TlsFiles};
 use crate::session::{Session, TlsError};
 use crate::tickets::Ticketer;
+use crate::verifiers::InvalidAsAbsent;
 
 /// The TLS settings of a listener, ready for its connections.
 #[derive(Clone)]
@@ -63,7 +65,10 @@ impl ServerTls {
                 .with_protocol_versions(versions(options.min_version))
                 .expect("each version has cipher suites and groups");
         let mut settings = Sha256::new();
-        settings.update(shared.files.certificates.digest());
+        let (files, own) = (&shared.files, &options.certificates);
+        let own = (!own.is_empty()).then(|| files.certificates.subset(own));
+        let certificates = own.as_ref().unwrap_or(&files.certificates);
+        settings.update(certificates.digest());
         settings.update(options.min_version.name());
         settings.update(options.default_certificate.as_deref().unwrap_or(""));
         let (mut verifying, mut verification) = (None, [0; 32]);
@@ -73,14 +78,20 @@ impl ServerTls {
                 Some((verifier, digest)) => {
                     verification = digest;
                     verifying = Some(Arc::clone(&verifier));
-                    builder.with_client_cert_verifier(verifier)
+                    builder.with_client_cert_verifier(match auth.mode {
+                        ClientAuthMode::Requested => Arc::new(InvalidAsAbsent(verifier)),
+                        ClientAuthMode::Required | ClientAuthMode::Optional => verifier,
+                    })
                 }
                 None => return ServerTls::of(options, None, None, verification),
             },
         };
         let mut config = builder.with_cert_resolver(Arc::new(Resolver {
-            certificates: shared.files.certificates.names.clone(),
-            self_signed: Arc::clone(&shared.files.self_signed),
+            certificates: certificates.names.clone(),
+            self_signed: match own {
+                Some(_) => Arc::default(),
+                None => Arc::clone(&files.self_signed),
+            },
             challenges: Arc::clone(&shared.files.challenges),
             default: options.default_certificate.clone(),
             strict: options.strict_sni,
@@ -156,7 +167,10 @@ fn verifier(
     auth: &ClientAuth,
     files: &TlsFiles,
 ) -> Option<(Arc<dyn ClientCertVerifier>, [u8; 32])> {
-    let authorities = files.authorities.get(&Some(auth.ca_file.clone()))?;
+    let authorities = match &auth.ca {
+        Some(text) => Authorities::from_pem(text.as_bytes()).ok()?,
+        None => files.authorities.get(&Some(auth.ca_file.clone()?))?.clone(),
+    };
     let mut settings = Sha256::new();
     settings.update(auth.mode.name());
     settings.update(authorities.digest());
@@ -170,7 +184,7 @@ fn verifier(
             .only_check_end_entity_revocation()
             .enforce_revocation_expiration();
     }
-    if auth.mode == ClientAuthMode::Optional {
+    if auth.mode != ClientAuthMode::Required {
         builder = builder.allow_unauthenticated();
     }
     Some((builder.build().ok()?, settings.finalize().into()))

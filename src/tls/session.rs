@@ -221,6 +221,8 @@ pub struct Session {
     received: usize,
     established: bool,
     closed: bool,
+    /// True if the client was admitted with an invalid certificate.
+    is_client_invalid: bool,
     server_name: Option<Box<str>>,
 }
 
@@ -260,6 +262,7 @@ impl Session {
             received: 0,
             established: false,
             closed: false,
+            is_client_invalid: false,
             server_name: None,
         }
     }
@@ -319,6 +322,7 @@ impl Session {
     pub(crate) fn client_chain(&self) -> &[CertificateDer<'static>] {
         match &self.side {
             Side::Client(_) => &[],
+            Side::Server(_) if self.is_client_invalid => &[],
             Side::Server(connection) => connection.peer_certificates().unwrap_or_default(),
         }
     }
@@ -430,6 +434,7 @@ impl Session {
             used += discard;
             if !self.established {
                 self.server_name = clock::take_server_name().or(self.server_name.take());
+                self.is_client_invalid |= clock::take_client_invalid();
             }
             match step {
                 Ok(Step::Again) => {}

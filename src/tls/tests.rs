@@ -53,6 +53,7 @@ fn server(issued: &[&Issued], options: &ListenerTls) -> ServerTls {
 fn shared(issued: &[&Issued], clients: &Authority) -> SharedTls {
     let source = |issued: &&Issued| CertificateSource {
         place: "test.pem".into(),
+        name: None,
         certificate: Some(read(issued)),
         error: None,
         origin: CertificateOrigin::Configured,
@@ -335,6 +336,7 @@ fn changed_set_finds_what_a_new_one_would_find() {
     let authority = Authority::new();
     let source = |names: &[&str]| CertificateSource {
         place: names[0].into(),
+        name: None,
         certificate: Some(read(&authority.issue(names))),
         error: None,
         origin: CertificateOrigin::Configured,
@@ -364,6 +366,7 @@ fn certificates_of_the_operator_come_before_ordered_ones_and_those_of_a_director
     let authority = Authority::new();
     let source = |names: &[&str], origin| CertificateSource {
         place: names[0].into(),
+        name: None,
         certificate: Some(read(&authority.issue(names))),
         error: None,
         origin,
@@ -504,7 +507,7 @@ fn session_is_not_resumed_where_clients_are_authenticated() {
     let options = ListenerTls {
         client_auth: Some(ClientAuth {
             mode: ClientAuthMode::Optional,
-            ca_file: "ca.pem".into(),
+            ca_file: Some("ca.pem".into()),
             ..ClientAuth::default()
         }),
         ..ListenerTls::default()
@@ -523,6 +526,49 @@ fn session_is_not_resumed_where_clients_are_authenticated() {
 }
 
 #[test]
+fn requested_certificate_counts_only_if_it_is_valid() {
+    let authority = Authority::new();
+    let shared = shared(&[&authority.issue(&["a.test"])], &Authority::new());
+    let options = ListenerTls {
+        client_auth: Some(ClientAuth {
+            mode: ClientAuthMode::Requested,
+            ca: Some(authority.pem.as_str().into()),
+            ..ClientAuth::default()
+        }),
+        ..ListenerTls::default()
+    };
+    for (issuer, counts) in [(&Authority::new(), false), (&authority, true)] {
+        let config = authority.clients_with(&issuer.issue(&["client.test"]));
+        let mut session = ServerTls::new(&options, &shared).accept().unwrap();
+        settle(&mut client(config, "a.test"), &mut session, 100).unwrap();
+        assert!(session.is_established());
+        assert_eq!(session.client_certificate().is_some(), counts);
+    }
+}
+
+#[test]
+fn listeners_with_their_own_certificates_differ_for_the_same_name() {
+    let authority = Authority::new();
+    let issued = [authority.issue(&["a.test"]), authority.issue(&["a.test"])];
+    let all = shared(&[&issued[0], &issued[1]], &authority);
+    let mut sources = all.files.certificates.sources().to_vec();
+    (sources[0].name, sources[1].name) = (Some("0".into()), Some("1".into()));
+    let files = Arc::new(all.files.with_sources(sources));
+    let shared = SharedTls { files, ..all };
+    for (number, expected) in issued.iter().enumerate() {
+        let options = ListenerTls {
+            certificates: vec![weir_config::ListenerCertificate {
+                name: number.to_string().into(),
+                hosts: Vec::new(),
+            }],
+            ..ListenerTls::default()
+        };
+        let server = ServerTls::new(&options, &shared);
+        assert_eq!(served(&server, &authority, "a.test"), Ok(der(expected)));
+    }
+}
+
+#[test]
 fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
     let authority = Authority::new();
     let issued = authority.issue(&["a.test"]);
@@ -535,7 +581,7 @@ fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
     let relaxed = ListenerTls::default();
     let strict = ListenerTls {
         client_auth: Some(ClientAuth {
-            ca_file: "ca.pem".into(),
+            ca_file: Some("ca.pem".into()),
             ..ClientAuth::default()
         }),
         ..ListenerTls::default()

@@ -19,7 +19,7 @@ use source::{
 
 /// Each top-level module with its layer and the modules of the same layer that it may import. All
 /// other imports must be from lower layers.
-const LAYERS: [(&str, u32, &[&str]); 30] = [
+const LAYERS: [(&str, u32, &[&str]); 31] = [
     ("workspace-hack", 0, &[]),
     ("base", 0, &[]),
     ("state", 0, &[]),
@@ -45,7 +45,8 @@ const LAYERS: [(&str, u32, &[&str]); 30] = [
     ("control", 5, &[]),
     ("proxy", 5, &[]),
     ("admin", 6, &[]),
-    ("node", 6, &["admin", "cli"]),
+    ("kubernetes", 6, &[]),
+    ("node", 6, &["admin", "cli", "kubernetes"]),
     ("bench", 6, &["cli"]),
     ("demo", 6, &["admin", "cli", "node"]),
     ("cli", 6, &[]),
@@ -87,6 +88,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
         ],
         &[
             "runtime", "store", "control", "admin", "node", "demo", "bench", "import",
+            "kubernetes",
         ],
         "logic takes time and randomness as parameters, so that tests control them",
     ),
@@ -101,7 +103,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
         ],
         &[
             "runtime", "store", "control", "admin", "ctl", "node", "demo", "link", "simulate",
-            "bench", "machine", "import",
+            "bench", "machine", "import", "kubernetes",
         ],
         "logic does no I/O: it takes bytes and returns bytes",
     ),

@@ -30,7 +30,7 @@ pub fn apply(cors: &Cors, request: HeadText<'_>, is_preflight: bool, response: &
         }
     });
     vary_by_origin(cors, &mut head);
-    let origin = if cors.origins.contains(&OriginPattern::Any) {
+    let origin = if is_same_for_all(cors) {
         // Also without an Origin, so that caches can keep one response for all.
         Some(&b"*"[..])
     } else {
@@ -48,7 +48,8 @@ pub fn apply(cors: &Cors, request: HeadText<'_>, is_preflight: bool, response: &
         allow(&mut head, ["Headers", "Headers"], &cors.headers, request);
         let seconds = cors.max_age.as_secs().to_string();
         add_field(&mut head, "Access-Control-Max-Age", seconds.as_bytes());
-    } else if !cors.expose_headers.is_empty() {
+    }
+    if !cors.expose_headers.is_empty() {
         let names = cors.expose_headers.join(", ");
         add_field(&mut head, "Access-Control-Expose-Headers", names.as_bytes());
     }
@@ -57,9 +58,14 @@ pub fn apply(cors: &Cors, request: HeadText<'_>, is_preflight: bool, response: &
 
 /// Adds Origin to the Vary of a response, unless all origins get the same one.
 pub fn vary_by_origin(cors: &Cors, head: &mut Vec<u8>) {
-    if !cors.origins.contains(&OriginPattern::Any) {
+    if !is_same_for_all(cors) {
         add_vary(head, "Origin");
     }
+}
+
+/// Reports whether the allowed origin is `*`, which browsers do not accept with credentials.
+fn is_same_for_all(cors: &Cors) -> bool {
+    cors.origins.contains(&OriginPattern::Any) && !cors.credentials
 }
 
 fn allowed_origin<'h>(cors: &Cors, request: HeadText<'h>) -> Option<&'h [u8]> {

@@ -92,6 +92,8 @@ pub struct CertificatePlaces {
     certificates: Vec<CertificatePlace>,
     /// For each of these certificates the hosts whose sites name it.
     chosen_for: Vec<Arc<[Box<str>]>>,
+    /// The name of each of these certificates.
+    names: Vec<Option<Arc<str>>>,
     /// The hosts with a self-signed certificate as long as there is no other.
     self_signed: Option<BTreeSet<Arc<str>>>,
     challenges: Vec<Challenge>,
@@ -110,10 +112,10 @@ impl CertificatePlaces {
             .iter()
             .flat_map(|group| group.all_tls())
             .map(|(_, tls)| tls);
-        let verified = groups.clone().filter(|tls| !tls.insecure_skip_verify);
+        let verified = groups.clone().filter(|tls| !tls.insecure_skip_verify && tls.ca.is_none());
         let issuers = config
             .client_auths()
-            .map(|(_, auth)| Some(auth.ca_file.clone()));
+            .filter_map(|(_, auth)| auth.ca_file.clone().map(Some));
         let orders = config.certificates.iter().any(|it| !it.names.is_empty())
             || !config.automatic_hosts().is_empty();
         CertificatePlaces {
@@ -123,6 +125,7 @@ impl CertificatePlaces {
                 .map(|certificate| CertificatePlace::of(certificate))
                 .collect(),
             chosen_for: chosen_hosts(config),
+            names: config.certificates.iter().map(|it| it.name.clone()).collect(),
             self_signed: config.hosts_over_tls(),
             challenges: acme::challenges_of(config),
             directory: config.tls.certificate_directory.clone(),
@@ -610,6 +613,7 @@ impl Memory {
             same.for_each(|source| {
                 let (origin, hosts) = (source.origin, Arc::clone(&source.hosts));
                 *source = CertificateSource {
+                    name: source.name.take(),
                     origin,
                     hosts,
                     ..source_of(file)
@@ -649,7 +653,8 @@ impl Memory {
             .chain(repeat(Arc::default()));
         let configured = configured
             .zip(chosen_for)
-            .map(|(source, hosts)| CertificateSource { hosts, ..source });
+            .zip(places.names.iter().cloned().chain(repeat(None)))
+            .map(|((source, hosts), name)| CertificateSource { name, hosts, ..source });
         let found = inside.iter().map(|paths| CertificateSource {
             origin: CertificateOrigin::Found,
             ..self.source_at(paths)
@@ -704,6 +709,7 @@ fn authorities_of(file: &Option<PathBuf>) -> PathBuf {
 fn source_of(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
     CertificateSource {
         place: Arc::clone(&file.place),
+        name: None,
         certificate: file.value.clone(),
         error: file.error.clone(),
         origin: CertificateOrigin::Configured,

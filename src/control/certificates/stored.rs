@@ -67,6 +67,7 @@ impl StoredCache {
         match self.0.get(&stored.place) {
             Some((_, Ok(certificate))) => CertificateSource {
                 place,
+                name: None,
                 certificate: Some(Arc::clone(certificate)),
                 error: None,
                 origin: if stored.ordered_names.is_empty() {

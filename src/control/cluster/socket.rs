@@ -76,7 +76,8 @@ impl ClusterSocket {
             peers: Vec::new(),
             registered: None,
         }));
-        let shares_limits = settings.global_limits && own.store.is_some();
+        let is_replica = own.handle.snapshot().process.contains_key("kubernetes");
+        let shares_limits = settings.global_limits && (own.store.is_some() || is_replica);
         let sharing = shares_limits.then_some(limits);
         if let Some(limits) = &sharing {
             limits.share_with_nodes();

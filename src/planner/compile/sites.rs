@@ -182,7 +182,7 @@ fn closed(site: &Site) -> Site {
         rules: None,
         responses: RouteResponses::default(),
         limits: None,
-        mirror: None,
+        mirrors: Box::default(),
         ignores_client_abort: false,
         access: None,
         authentication: None,
@@ -326,10 +326,10 @@ fn route_of(
         rules: MessageRules::new(&route.request, &route.response),
         responses: responses_of(site, route, action),
         limits: (limits != RouteLimits::default()).then_some(limits),
-        mirror: site.mirror_of(route).and_then(|config| {
+        mirrors: site.mirrors_of(route).filter_map(|config| {
             let group = subsets.index_of(config.group?, &[]);
             Some(Mirror { group, config })
-        }),
+        }).collect(),
         ignores_client_abort: route
             .ignore_client_abort
             .unwrap_or(site.ignore_client_abort),
@@ -390,7 +390,7 @@ fn rule_of(route: &RouteConfig, action: Option<&RouteAction>, subsets: &GroupSub
         server_names: route.sni.clone(),
         excluded: excluded.collect(),
         redirect: match action {
-            Some(RouteAction::Redirect(redirect)) => Some(redirect.clone()),
+            Some(RouteAction::Redirect(redirect)) if !redirect.always => Some(redirect.clone()),
             _ => None,
         },
         destination: action.map_or(Destination::Local, |action| {
@@ -466,6 +466,7 @@ mod tests {
         let read = Certificate::from_pem(certificate.as_bytes(), key.as_bytes()).unwrap();
         let certificates = CertificateSet::new(vec![CertificateSource {
             place: "a.pem".into(),
+            name: None,
             certificate: Some(Arc::new(read)),
             error: None,
             origin: CertificateOrigin::Configured,

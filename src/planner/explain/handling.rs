@@ -21,7 +21,7 @@ pub(super) fn explain(
     };
     let (route, group) = (listener.route(at), table.group(group));
     let mut sentences = Vec::new();
-    if let Some(mirror) = route.mirror {
+    for mirror in &route.mirrors {
         let name = &table.group(mirror.group).name;
         if *name != group.name {
             sentences.push(format!("mirror: group {name} gets {}", mirror.config));

@@ -72,6 +72,23 @@ fn mirror_gets_whole_requests_over_one_connection_and_clients_see_nothing_of_it(
 }
 
 #[test]
+fn each_of_several_mirrors_gets_the_requests_that_its_own_limit_admits() {
+    let settings = "mirror = [{ group = \"copy\" }, { group = \"small\", body_bytes = 100 }]\n\
+                    [[group]]\nname = \"small\"\nbackends = [\"10.0.0.8:80\"]";
+    let (mut world, mirror) = mirrored(settings, "", "");
+    world.backend(8, |_, _| vec![respond(200, "")]);
+    let long = "0123456789".repeat(6_000);
+    for request in [request_with("PUT", "/a", "x"), request_with("PUT", "/b", &long)] {
+        assert_eq!(world.fetch(&request).0, 200);
+        world.run_for(millis(5));
+    }
+    assert_eq!(world.seen_by(8), ["PUT /a"]);
+    let bodies: Vec<String> = copies(&mirror).iter().map(text).collect();
+    assert!(bodies == ["x", &long]);
+    assert_nothing_is_left(&mut world);
+}
+
+#[test]
 fn buffered_request_is_copied_as_well() {
     let (mut world, mirror) = mirrored(ALL, "request_buffering = \"1MiB\"", "");
     let long = "0123456789".repeat(6_000);

@@ -108,6 +108,30 @@ fn preflight_needs_no_password_and_reaches_no_backend() {
 }
 
 #[test]
+fn credentials_for_all_origins_are_allowed_to_the_origin_that_asks() {
+    let cors = "cors = { origins = \"*\", credentials = true, insecure_any_origin = true }";
+    let response = ask(&mut world(cors, ""), "GET /", "Origin: https://a.test");
+    let allowed = response.field("access-control-allow-origin");
+    assert_eq!(allowed, Some("https://a.test"));
+    assert_eq!(response.field("vary"), Some("A, Origin"));
+}
+
+#[test]
+fn redirect_with_always_also_leads_to_the_same_address() {
+    let route = "[[site.route]]\npath = \"/a\"\nredirect = { status = 303, always = true }";
+    let response = ask(&mut world(route, ""), "GET /a", "A: b");
+    assert_eq!(response.status(), 303);
+    assert!(response.field("location").unwrap().ends_with("/a"));
+}
+
+#[test]
+fn group_without_backends_responds_with_its_empty_status() {
+    let route = "[[site.route]]\npath = \"/a\"\ngroup = \"none\"\n\
+                 [[group]]\nname = \"none\"\nempty_status = 500";
+    assert_eq!(ask(&mut world(route, ""), "GET /a", "A: b").status(), 500);
+}
+
+#[test]
 fn response_for_all_origins_does_not_vary() {
     let response = ask(&mut world("cors.origins = \"*\"", ""), "GET /", "A: b");
     assert_eq!(response.field("access-control-allow-origin"), Some("*"));

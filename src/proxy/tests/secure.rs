@@ -16,6 +16,7 @@ pub(super) static SITE: LazyLock<(SharedTls, SecureClients)> = LazyLock::new(|| 
     let read = Certificate::from_pem(issued.certificate.as_bytes(), issued.key.as_bytes());
     let certificates = CertificateSet::new(vec![CertificateSource {
         place: "a.pem".into(),
+        name: None,
         certificate: Some(Arc::new(read.expect("a certificate"))),
         error: None,
         origin: CertificateOrigin::Configured,

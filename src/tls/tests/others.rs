@@ -45,6 +45,25 @@ fn connect(client: &GroupTls, authorities: &str, server: &ServerTls) -> Result<(
     Ok(())
 }
 
+#[test]
+fn backend_needs_one_of_the_alternative_names_instead_of_the_server_name() {
+    let authority = Authority::new();
+    let named = |names: &[&str]| GroupTls {
+        subject_alt_names: names.iter().map(|name| Arc::from(*name)).collect(),
+        ca: Some(authority.pem.as_str().into()),
+        ..GroupTls::default()
+    };
+    for (issuer, name, expected) in [
+        (&authority, "b.test", None),
+        (&authority, "a.test", Some(PeerMistake::CertificateName)),
+        (&Authority::new(), "b.test", Some(PeerMistake::CertificateUntrusted)),
+    ] {
+        let server = server(&[&issuer.issue(&[name])], &ListenerTls::default());
+        let refused = connect(&named(&["spiffe://c.test/x", "b.test"]), "", &server).err();
+        assert_eq!(refused.and_then(|it| it.peer_mistake()), expected);
+    }
+}
+
 fn any_certificate() -> GroupTls {
     GroupTls {
         insecure_skip_verify: true,

@@ -255,6 +255,7 @@ impl Draft {
         if self.has_certificate {
             let certificates = CertificateSet::new(vec![CertificateSource {
                 place: "a.pem".into(),
+                name: None,
                 certificate: Some(Arc::clone(&CERTIFICATE)),
                 error: None,
                 origin: CertificateOrigin::Configured,

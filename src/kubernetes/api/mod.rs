@@ -1,0 +1,158 @@
+//! The client of the API server: JSON over HTTP/1.1, with a connection for each watch.
+
+mod credentials;
+pub(crate) mod lease;
+pub(crate) mod status_writer;
+pub(crate) mod watch;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Method, Request, StatusCode, header};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+pub(crate) use credentials::ApiServer;
+
+/// Time limit for a connection, including its handshake.
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+
+/// Time limit for a response that is not a watch.
+const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Maximum size of a response. A page of a list has up to 250 resources of at most 1.5 MiB.
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
+
+/// A connection to the API server that is opened when it is needed.
+pub(crate) struct ApiConnection {
+    server: Arc<ApiServer>,
+    sender: Option<SendRequest<Body>>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ApiError {
+    /// The API server has responded with this status and message.
+    Refused(StatusCode, String),
+    /// There is no usable response.
+    Failed(String),
+}
+
+impl ApiError {
+    pub(crate) fn is(&self, status: StatusCode) -> bool {
+        matches!(self, ApiError::Refused(own, _) if *own == status)
+    }
+
+    fn of(error: impl fmt::Display) -> ApiError {
+        ApiError::Failed(error.to_string())
+    }
+}
+
+impl fmt::Display for ApiError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ApiError::Refused(status, message) => write!(f, "{status}: {message}"),
+            ApiError::Failed(why) => f.write_str(why),
+        }
+    }
+}
+
+impl ApiConnection {
+    pub(crate) fn new(server: &Arc<ApiServer>) -> ApiConnection {
+        ApiConnection {
+            server: Arc::clone(server),
+            sender: None,
+        }
+    }
+
+    /// Sends a request and returns the JSON of its response. A PATCH is a merge patch.
+    ///
+    /// # Errors
+    /// If there is no response, or its status is not 2xx.
+    pub(crate) async fn call(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, ApiError> {
+        json_of(self.open(method, path, body).await?).await
+    }
+
+    /// Does the same as [`ApiConnection::call`], but returns when the response begins.
+    async fn open(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Body, ApiError> {
+        let content_type = match method {
+            Method::PATCH => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.server.path))
+            .header(header::HOST, &self.server.authority)
+            .header(header::USER_AGENT, concat!("weir/", env!("CARGO_PKG_VERSION")))
+            .header(header::CONTENT_TYPE, content_type);
+        if let Some(token) = self.server.token().await.map_err(ApiError::of)? {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let body = body.map_or_else(Body::empty, |body| body.to_string().into());
+        let request = request.body(body).map_err(ApiError::of)?;
+        let mut sender = self.take_sender().await?;
+        let response = within(RESPONSE_WITHIN, sender.send_request(request)).await?;
+        self.sender = Some(sender);
+        let (status, body) = (response.status(), Body::new(response.into_body()));
+        if status.is_success() {
+            return Ok(body);
+        }
+        let answer = json_of(body).await.unwrap_or_default();
+        let message = answer["message"].as_str().unwrap_or("no message");
+        Err(ApiError::Refused(status, message.to_owned()))
+    }
+
+    async fn take_sender(&mut self) -> Result<SendRequest<Body>, ApiError> {
+        if let Some(mut sender) = self.sender.take()
+            && within(CONNECT_WITHIN, sender.ready()).await.is_ok()
+        {
+            return Ok(sender);
+        }
+        let server = &self.server;
+        let stream = within(CONNECT_WITHIN, async {
+            let stream = TcpStream::connect((&*server.host, server.port)).await?;
+            stream.set_nodelay(true)?;
+            // A watch is silent for minutes, and must still notice that the network is cut.
+            let pause = Duration::from_secs(5);
+            let keepalive = TcpKeepalive::new().with_time(pause).with_interval(pause);
+            SockRef::from(&stream).set_tcp_keepalive(&keepalive.with_retries(3))?;
+            let connector = TlsConnector::from(Arc::clone(&server.tls));
+            connector.connect(server.name.clone(), stream).await
+        });
+        let handshake = http1::handshake(TokioIo::new(stream.await?));
+        let (mut sender, connection) = handshake.await.map_err(ApiError::of)?;
+        // The task ends when the sender and the body of the last response are dropped.
+        tokio::spawn(connection);
+        sender.ready().await.map_err(ApiError::of)?;
+        Ok(sender)
+    }
+}
+
+async fn json_of(body: Body) -> Result<Value, ApiError> {
+    let bytes = within(RESPONSE_WITHIN, to_bytes(body, RESPONSE_BYTES_MAX)).await?;
+    serde_json::from_slice(&bytes).map_err(ApiError::of)
+}
+
+async fn within<T, E: fmt::Display>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, ApiError> {
+    let late = |_| ApiError::Failed(format!("no response within {limit:?}"));
+    (timeout(limit, work).await.map_err(late)?).map_err(ApiError::of)
+}

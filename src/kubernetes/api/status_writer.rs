@@ -1,0 +1,121 @@
+//! Writes the statuses that differ from the wanted ones, a few at a time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::http::{Method, StatusCode};
+use serde_json::json;
+use tokio::task::JoinSet;
+use weir_base::date::time_text;
+use weir_runtime::clock::unix_time;
+
+use super::{ApiConnection, ApiError, ApiServer};
+use crate::kinds::ResourceId;
+use crate::known::KnownResources;
+use crate::status::{WantedStatuses, patch};
+
+/// Maximum number of writes in flight.
+const WRITES_MAX: usize = 4;
+
+pub(crate) struct StatusWriter {
+    controller: Arc<str>,
+    /// True while this node holds the lease.
+    leads: bool,
+    wanted: WantedStatuses,
+    /// The resources whose status may differ from the wanted one.
+    due: BTreeSet<ResourceId>,
+    /// The resources whose last write has failed.
+    failed: BTreeSet<ResourceId>,
+    /// True if writes pause until [`StatusWriter::retry`], because the API server is in trouble.
+    is_paused: bool,
+    idle: Vec<ApiConnection>,
+    writes: JoinSet<(ApiConnection, ResourceId, Option<ApiError>)>,
+}
+
+impl StatusWriter {
+    pub(crate) fn new(server: &Arc<ApiServer>, controller: &Arc<str>) -> StatusWriter {
+        StatusWriter {
+            controller: Arc::clone(controller),
+            leads: false,
+            wanted: WantedStatuses::new(),
+            due: BTreeSet::new(),
+            failed: BTreeSet::new(),
+            is_paused: false,
+            idle: (0..WRITES_MAX).map(|_| ApiConnection::new(server)).collect(),
+            writes: JoinSet::new(),
+        }
+    }
+
+    pub(crate) fn set_leading(&mut self, leads: bool) {
+        self.leads = leads;
+        self.check_all();
+    }
+
+    pub(crate) fn set_wanted(&mut self, wanted: WantedStatuses) {
+        if self.leads {
+            let changed = (wanted.iter()).filter(|(id, it)| self.wanted.get(id) != Some(it));
+            self.due.extend(changed.map(|(id, _)| id.clone()));
+        }
+        self.wanted = wanted;
+    }
+
+    /// Notes that the API server has another version of a resource.
+    pub(crate) fn check(&mut self, id: &ResourceId) {
+        if self.leads && self.wanted.contains_key(id) {
+            self.due.insert(id.clone());
+        }
+    }
+
+    pub(crate) fn check_all(&mut self) {
+        self.due = (self.wanted.keys().filter(|_| self.leads).cloned()).collect();
+    }
+
+    /// Tries the writes again that have failed.
+    pub(crate) fn retry(&mut self) {
+        self.is_paused = false;
+        for id in std::mem::take(&mut self.failed) {
+            self.check(&id);
+        }
+    }
+
+    /// Begins the writes that are due, as far as connections are free.
+    pub(crate) fn write(&mut self, known: &KnownResources) {
+        let now = time_text(unix_time());
+        while !self.is_paused
+            && !self.idle.is_empty()
+            && let Some(id) = self.due.pop_first()
+        {
+            if let (Some(record), Some(wanted)) = (known.record(&id), self.wanted.get(&id))
+                && !record.version.is_empty()
+                && let Some(status) = patch(&record.status, wanted, &self.controller, &now)
+                && let Some(mut connection) = self.idle.pop()
+            {
+                let body = json!({"metadata": {"resourceVersion": record.version}, "status": status});
+                self.writes.spawn(async move {
+                    let path = id.status_path();
+                    let result = connection.call(Method::PATCH, &path, Some(&body)).await;
+                    (connection, id, result.err())
+                });
+            }
+        }
+    }
+
+    /// Waits until a write has ended; returns `None` at once if there is none.
+    pub(crate) async fn finished(&mut self) -> Option<()> {
+        let (connection, id, error) = self.writes.join_next().await?.ok()?;
+        self.idle.push(connection);
+        // After these two, the watch brings the newer version or the deletion.
+        let is_overtaken = |it: &ApiError| it.is(StatusCode::CONFLICT) || it.is(StatusCode::NOT_FOUND);
+        if let Some(error) = error.filter(|error| !is_overtaken(error)) {
+            if !self.is_paused {
+                tracing::warn!("cannot write the status of {id}: {error}");
+            }
+            // A status that is invalid stays so, and must not delay the others.
+            if !error.is(StatusCode::UNPROCESSABLE_ENTITY) {
+                self.is_paused = true;
+                self.failed.insert(id);
+            }
+        }
+        Some(())
+    }
+}

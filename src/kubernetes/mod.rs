@@ -1,0 +1,78 @@
+//! Serves the Gateway API and the Ingresses of a Kubernetes cluster.
+#![doc = include_str!("README.md")]
+
+mod api;
+mod controller;
+mod kinds;
+mod known;
+mod objects;
+mod resources;
+mod specs;
+mod status;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::{io, thread};
+
+use rustix::process::{Signal, getpid, kill_process};
+use weir_config::KubernetesConfig;
+use weir_control::handle::Handle;
+
+use crate::api::ApiServer;
+use crate::controller::Controller;
+
+/// The connection of a node to its Kubernetes cluster, before it is started.
+pub struct KubernetesLink {
+    settings: KubernetesConfig,
+    server: Arc<ApiServer>,
+}
+
+impl KubernetesLink {
+    /// Reads the address of the API server and the credentials for it. Sends nothing.
+    ///
+    /// # Errors
+    /// What is missing or wrong, with a fix.
+    pub fn new(settings: &KubernetesConfig) -> Result<KubernetesLink, String> {
+        let server = match &settings.kubeconfig {
+            Some(path) => ApiServer::of_kubeconfig(path)
+                .map_err(|why| format!("kubernetes.kubeconfig {}: {why}", path.display()))?,
+            None => ApiServer::of_pod().map_err(|why| {
+                format!("[kubernetes]: {why}; outside of a pod, set kubeconfig = \"PATH\"")
+            })?,
+        };
+        Ok(KubernetesLink {
+            settings: settings.clone(),
+            server: Arc::new(server),
+        })
+    }
+
+    /// Follows the cluster until the process ends, on a thread of its own. If that fails, the node
+    /// drains and exits: a restart is better than backends that are never updated again.
+    pub fn start(self, handle: Handle) {
+        let builder = thread::Builder::new().name("weir-kubernetes".to_owned());
+        let spawned = builder.spawn(move || {
+            let ended = catch_unwind(AssertUnwindSafe(|| self.run(handle)));
+            if let Err(error) = ended.unwrap_or_else(|_| Err(io::Error::other("panic"))) {
+                shut_down(&error);
+            }
+        });
+        if let Err(error) = spawned {
+            shut_down(&error);
+        }
+    }
+
+    fn run(self, handle: Handle) -> io::Result<()> {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().max_blocking_threads(4).build()?;
+        runtime.block_on(Controller::new(self.settings, self.server, handle).run());
+        Ok(())
+    }
+}
+
+fn shut_down(error: &io::Error) {
+    tracing::error!("cannot follow the Kubernetes cluster, shutting down: {error}");
+    let _ = kill_process(getpid(), Signal::TERM);
+}

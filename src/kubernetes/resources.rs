@@ -1,0 +1,241 @@
+//! All resources that the translation reads, and the rules for references between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use weir_document::ObjectPath;
+use weir_tls::{Authorities, Certificate};
+
+use crate::kinds::{ResourceId, ResourceKind};
+use crate::objects::{NeededObject, PlannedObject, object_name};
+use crate::specs::{
+    AllowedNamespaces, BackendTlsPolicySpec, ClassSpec, ConfigMapSpec, GatewaySpec, IngressSpec,
+    ListenerSetSpec, ObjectReference, ReferenceGrantSpec, Resource, RouteSpec, SecretSpec,
+    ServiceSpec, SliceSpec, TrafficPolicySpec,
+};
+use crate::status::Objection;
+
+/// The label by which an EndpointSlice names its Service.
+pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+pub(crate) type ResourceMap<T> = BTreeMap<ResourceId, Resource<T>>;
+
+#[derive(Default)]
+pub(crate) struct Resources {
+    pub(crate) classes: ResourceMap<ClassSpec>,
+    pub(crate) gateways: ResourceMap<GatewaySpec>,
+    pub(crate) listener_sets: ResourceMap<ListenerSetSpec>,
+    pub(crate) routes: ResourceMap<RouteSpec>,
+    pub(crate) ingresses: ResourceMap<IngressSpec>,
+    pub(crate) tls_policies: ResourceMap<BackendTlsPolicySpec>,
+    pub(crate) traffic_policies: ResourceMap<TrafficPolicySpec>,
+    pub(crate) services: ResourceMap<ServiceSpec>,
+    secrets: ResourceMap<SecretSpec>,
+    config_maps: ResourceMap<ConfigMapSpec>,
+    grants: ResourceMap<ReferenceGrantSpec>,
+    namespaces: ResourceMap<serde::de::IgnoredAny>,
+    slices: ResourceMap<SliceSpec>,
+    /// The slices of each Service.
+    slice_ids: BTreeMap<ResourceId, BTreeSet<ResourceId>>,
+}
+
+impl Resources {
+    /// Replaces a resource, or removes it if there is no `text`.
+    ///
+    /// # Errors
+    /// If the text does not have the shape of the kind. The resource then counts as removed.
+    pub(crate) fn set(&mut self, id: &ResourceId, text: Option<&str>) -> serde_json::Result<()> {
+        match id.kind {
+            ResourceKind::BackendTlsPolicy => set(&mut self.tls_policies, id, text),
+            ResourceKind::ConfigMap => set(&mut self.config_maps, id, text),
+            ResourceKind::EndpointSlice => self.set_slice(id, text),
+            ResourceKind::Gateway => set(&mut self.gateways, id, text),
+            ResourceKind::GatewayClass | ResourceKind::IngressClass => {
+                set(&mut self.classes, id, text)
+            }
+            ResourceKind::GrpcRoute
+            | ResourceKind::HttpRoute
+            | ResourceKind::TcpRoute
+            | ResourceKind::TlsRoute => set(&mut self.routes, id, text),
+            ResourceKind::Ingress => set(&mut self.ingresses, id, text),
+            ResourceKind::ListenerSet => set(&mut self.listener_sets, id, text),
+            ResourceKind::Namespace => set(&mut self.namespaces, id, text),
+            ResourceKind::ReferenceGrant => set(&mut self.grants, id, text),
+            ResourceKind::Secret => set(&mut self.secrets, id, text),
+            ResourceKind::Service => set(&mut self.services, id, text),
+            ResourceKind::TrafficPolicy => set(&mut self.traffic_policies, id, text),
+        }
+    }
+
+    fn set_slice(&mut self, id: &ResourceId, text: Option<&str>) -> serde_json::Result<()> {
+        if let Some(service) = self.service_of(id)
+            && let Some(ids) = self.slice_ids.get_mut(&service)
+            && ids.remove(id)
+            && ids.is_empty()
+        {
+            self.slice_ids.remove(&service);
+        }
+        set(&mut self.slices, id, text)?;
+        if let Some(service) = self.service_of(id) {
+            let ids = self.slice_ids.entry(service).or_default();
+            ids.insert(id.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns the Service of an EndpointSlice.
+    pub(crate) fn service_of(&self, slice: &ResourceId) -> Option<ResourceId> {
+        let name = self.slices.get(slice)?.metadata.labels.get(SERVICE_LABEL)?;
+        Some(ResourceKind::Service.id(&slice.namespace, name))
+    }
+
+    pub(crate) fn slices_of(&self, service: &ResourceId) -> impl Iterator<Item = &SliceSpec> {
+        let ids = self.slice_ids.get(service).into_iter().flatten();
+        ids.filter_map(|id| Some(&self.slices.get(id)?.spec))
+    }
+
+    /// Reports whether something has referred to a Secret.
+    pub(crate) fn is_used(&self, secret: &ResourceId) -> bool {
+        (self.secrets.get(secret)).is_some_and(|it| it.spec.parsed.get().is_some())
+    }
+
+    /// Reports whether resources of `namespace` may attach to `parent`. `default` is the value of
+    /// `from` if that is missing.
+    pub(crate) fn admits(
+        &self,
+        parent: &ResourceId,
+        allowed: &AllowedNamespaces,
+        default: &str,
+        namespace: &str,
+    ) -> bool {
+        match (allowed.from.as_deref().unwrap_or(default), &allowed.selector) {
+            ("All", _) => true,
+            ("Same", _) => *parent.namespace == *namespace,
+            ("Selector", Some(selector)) => (self.namespaces)
+                .get(&ResourceKind::Namespace.id("", namespace))
+                .is_some_and(|namespace| selector.matches(&namespace.metadata.labels)),
+            _ => false,
+        }
+    }
+
+    /// Returns the resource of this `kind` that `from` refers to. It need not exist.
+    ///
+    /// # Errors
+    /// With the reason `wrong_kind`, or if a ReferenceGrant is missing.
+    pub(crate) fn follow(
+        &self,
+        from: &ResourceId,
+        reference: &ObjectReference,
+        kind: ResourceKind,
+        wrong_kind: &'static str,
+    ) -> Result<ResourceId, Objection> {
+        let Some(to) = reference.target(from, kind).filter(|to| to.kind == kind) else {
+            let message = format!("{} is not a {}", reference.name, kind.name());
+            return Err(Objection::new(wrong_kind, message));
+        };
+        if to.namespace == from.namespace || self.is_granted(from, &to) {
+            return Ok(to);
+        }
+        let message = format!("no ReferenceGrant permits the reference to {to}");
+        Err(Objection::new("RefNotPermitted", message))
+    }
+
+    fn is_granted(&self, from: &ResourceId, to: &ResourceId) -> bool {
+        let first = ResourceKind::ReferenceGrant.id(&to.namespace, "");
+        let grants = self.grants.range(first..).map(|(_, grant)| grant);
+        let mut grants = grants.take_while(|grant| grant.id.namespace == to.namespace);
+        grants.any(|grant| {
+            (grant.spec.from.iter()).any(|it| {
+                has_kind(it, from.kind) && it.namespace.as_deref() == Some(&*from.namespace)
+            }) && (grant.spec.to.iter())
+                .any(|it| has_kind(it, to.kind) && (it.name.is_empty() || *it.name == *to.name))
+        })
+    }
+
+    /// Returns the `[[certificate]]` for the Secret that `from` refers to.
+    ///
+    /// # Errors
+    /// With the reason `invalid`, or if a ReferenceGrant is missing.
+    pub(crate) fn certificate(
+        &self,
+        from: &ResourceId,
+        reference: &ObjectReference,
+        invalid: &'static str,
+    ) -> Result<&NeededObject, Objection> {
+        let id = self.follow(from, reference, ResourceKind::Secret, invalid)?;
+        let Some(secret) = self.secrets.get(&id) else {
+            let message = format!("{id} does not exist, or its type is not kubernetes.io/tls");
+            return Err(Objection::new(invalid, message));
+        };
+        let parsed = secret.spec.parsed.get_or_init(|| certificate_of(secret));
+        (parsed.as_ref()).map_err(|why| Objection::new(invalid, format!("{id}: {why}")))
+    }
+
+    /// Returns the authorities in the ConfigMaps that `from` refers to, as PEM.
+    ///
+    /// # Errors
+    /// If one of them cannot be used; with the reason `wrong_kind` if it is no ConfigMap.
+    pub(crate) fn authorities(
+        &self,
+        from: &ResourceId,
+        references: &[ObjectReference],
+        wrong_kind: &'static str,
+    ) -> Result<String, Objection> {
+        let mut all = String::new();
+        for reference in references {
+            let id = self.follow(from, reference, ResourceKind::ConfigMap, wrong_kind)?;
+            let text = self.config_maps.get(&id).map(|it| &*it.spec.authorities);
+            let checked = text.ok_or("does not exist".to_owned()).and_then(|text| {
+                Authorities::from_pem(text.as_bytes()).map_err(|why| format!("ca.crt: {why}"))?;
+                Ok(certificates_in(text))
+            });
+            all += &checked
+                .map_err(|why| Objection::new("InvalidCACertificateRef", format!("{id}: {why}")))?;
+        }
+        Ok(all)
+    }
+}
+
+fn set<T: DeserializeOwned>(
+    map: &mut ResourceMap<T>,
+    id: &ResourceId,
+    text: Option<&str>,
+) -> serde_json::Result<()> {
+    map.remove(id);
+    if let Some(text) = text {
+        map.insert(id.clone(), Resource::read(id, text)?);
+    }
+    Ok(())
+}
+
+/// Reports whether a reference is to this kind. Without a group it has that of the kind.
+pub(crate) fn has_kind(reference: &ObjectReference, kind: ResourceKind) -> bool {
+    reference.kind.as_deref() == Some(kind.name())
+        && (reference.group.as_deref()).is_none_or(|group| group == kind.group())
+}
+
+fn certificate_of(secret: &Resource<SecretSpec>) -> Result<NeededObject, String> {
+    let [chain, key] = [&secret.spec.certificate, &secret.spec.private_key].map(|text| {
+        let bytes = STANDARD.decode(text).unwrap_or_default();
+        String::from_utf8(bytes).unwrap_or_default()
+    });
+    let chain = certificates_in(&chain);
+    Certificate::from_pem(chain.as_bytes(), key.as_bytes())?;
+    let ResourceId {
+        namespace, name, ..
+    } = &secret.id;
+    let path = ObjectPath::Certificate(object_name(&[namespace, name], ""));
+    let settings = json!({"certificate": chain, "private_key": key});
+    Ok(PlannedObject::new(settings, None).at(path))
+}
+
+/// Returns only the certificates of a PEM text, which may have a private key as well.
+fn certificates_in(text: &str) -> String {
+    const END: &str = "-----END CERTIFICATE-----";
+    let blocks = text.split_inclusive(END).filter(|it| it.ends_with(END));
+    let blocks = blocks.filter_map(|it| Some(&it[it.rfind("-----BEGIN CERTIFICATE-----")?..]));
+    blocks.flat_map(|block| [block, "\n"]).collect()
+}

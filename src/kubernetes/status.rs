@@ -1,0 +1,95 @@
+//! Statuses: the conditions that the translation wants, and the patch that leads there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+
+use crate::kinds::ResourceId;
+
+/// The keys of each status that weir owns, without times.
+pub(crate) type WantedStatuses = BTreeMap<ResourceId, Arc<Value>>;
+
+/// The reason why a condition is false.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Objection {
+    /// One of the reasons that the Gateway API defines.
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Objection {
+    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Objection {
+        let message = message.into();
+        Objection { reason, message }
+    }
+
+    /// Returns a condition with this reason and message.
+    pub(crate) fn as_condition(&self, kind: &str, is_true: bool, generation: u64) -> Value {
+        json!({
+            "type": kind,
+            "status": if is_true { "True" } else { "False" },
+            "reason": self.reason,
+            "message": self.message,
+            "observedGeneration": generation,
+        })
+    }
+}
+
+/// Returns a condition that is true unless there is an objection.
+pub(crate) fn condition(
+    kind: &'static str,
+    objection: Option<&Objection>,
+    generation: u64,
+) -> Value {
+    match objection {
+        Some(objection) => objection.as_condition(kind, false, generation),
+        None => Objection::new(kind, "").as_condition(kind, true, generation),
+    }
+}
+
+/// Returns the keys of a status that must be written; `None` if it is as wanted. What other
+/// controllers have written stays, and so do the times of conditions that have not changed.
+pub(crate) fn patch(present: &Value, wanted: &Value, controller: &str, now: &str) -> Option<Value> {
+    let mut patch = Map::new();
+    for (key, wanted) in wanted.as_object()? {
+        let Value::Array(wanted) = wanted else {
+            if present[key] != *wanted {
+                patch.insert(key.clone(), wanted.clone());
+            }
+            continue;
+        };
+        let (foreign, own): (Vec<&Value>, Vec<&Value>) =
+            items(&present[key]).partition(|item| match &**key {
+                "ancestors" | "parents" => item["controllerName"] != controller,
+                "conditions" => item["type"].as_str().is_some_and(|it| it.contains('/')),
+                _ => false,
+            });
+        let timed = wanted.iter().map(|item| with_times(item, &own, now));
+        let timed: Vec<Value> = timed.collect();
+        if timed.len() != own.len() || !timed.iter().all(|item| own.contains(&item)) {
+            patch.insert(key.clone(), foreign.into_iter().cloned().chain(timed).collect());
+        }
+    }
+    (!patch.is_empty()).then_some(Value::Object(patch))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Returns a condition, or an item with conditions, with the times of its counterpart in `before`.
+fn with_times(item: &Value, before: &[&Value], now: &str) -> Value {
+    const IDENTITY: [&str; 5] = ["ancestorRef", "name", "parentRef", "status", "type"];
+    let mut before = before.iter().copied();
+    let former = before.find(|it| IDENTITY.iter().all(|key| it[key] == item[key]));
+    let former = former.unwrap_or(&Value::Null);
+    let mut item = item.clone();
+    if item.get("reason").is_some() {
+        item["lastTransitionTime"] = former["lastTransitionTime"].as_str().unwrap_or(now).into();
+    } else if let Some(conditions) = item.get_mut("conditions") {
+        let former: Vec<&Value> = items(&former["conditions"]).collect();
+        *conditions = (items(conditions).map(|it| with_times(it, &former, now))).collect();
+    }
+    item
+}

@@ -1,0 +1,182 @@
+//! The addresses on which Gateways listen, and those that their statuses show.
+//!
+//! With a pool, every replica must give a Gateway the same address without asking the others. So a
+//! Gateway keeps the one in its status, and a new one gets the first free address after the hash of
+//! its name.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use sha2::{Digest as _, Sha256};
+use weir_config::{KubernetesConfig, Network};
+
+use super::TranslationInputs;
+use crate::kinds::{ResourceId, ResourceKind};
+use crate::resources::Resources;
+use crate::specs::{GatewayAddress, GatewaySpec, Resource};
+use crate::status::Objection;
+
+/// Maximum number of addresses in a status.
+const SHOWN_MAX: usize = 16;
+
+#[derive(Clone, Debug)]
+pub(super) struct GatewayAddresses {
+    pub(super) bound: Vec<IpAddr>,
+    /// IP addresses or host names.
+    pub(super) shown: Vec<String>,
+}
+
+pub(super) struct AddressBook {
+    /// The addresses of all Gateways, if there is no pool.
+    shared: GatewayAddresses,
+    pool: Option<Network>,
+    /// The addresses of the pool that are in use.
+    holders: BTreeMap<IpAddr, ResourceId>,
+}
+
+impl AddressBook {
+    pub(super) fn new(inputs: TranslationInputs<'_>) -> AddressBook {
+        let settings = inputs.settings;
+        let specific = settings.bind.iter().filter(|it| !it.is_unspecified());
+        let choices = [
+            settings.addresses.iter().map(IpAddr::to_string).collect(),
+            service_addresses(settings, inputs.resources).unwrap_or_default(),
+            specific.map(IpAddr::to_string).collect(),
+        ];
+        let mut shown = (choices.into_iter().find(|it| !it.is_empty())).unwrap_or_default();
+        shown.sort_unstable();
+        shown.dedup();
+        shown.truncate(SHOWN_MAX);
+        let bound = settings.bind.clone();
+        AddressBook {
+            shared: GatewayAddresses { bound, shown },
+            pool: settings.address_pool,
+            holders: BTreeMap::new(),
+        }
+    }
+
+    /// Keeps the address in the status of a Gateway from being given to another one.
+    pub(super) fn reserve(&mut self, gateway: &Resource<GatewaySpec>) {
+        for address in gateway.spec.assigned.iter().filter_map(ip_of) {
+            if self.is_free(address, &gateway.id) {
+                self.holders.insert(address, gateway.id.clone());
+            }
+        }
+    }
+
+    /// Returns the addresses of a Gateway that asks for `wanted` ones, or for any.
+    ///
+    /// # Errors
+    /// If one of them cannot be used, or the pool is empty.
+    pub(super) fn assign(
+        &mut self,
+        holder: &ResourceId,
+        wanted: &[GatewayAddress],
+    ) -> Result<GatewayAddresses, Objection> {
+        let wanted = wanted.iter().filter(|it| !it.value.is_empty());
+        let unusable = wanted.clone().find(|wanted| match self.pool {
+            Some(_) => !ip_of(wanted).is_some_and(|it| self.is_free(it, holder)),
+            None => !self.shared.shown.contains(&wanted.value),
+        });
+        if let Some(GatewayAddress { value, .. }) = unusable {
+            let message = format!("{value} is not an address of weir, or another Gateway has it");
+            return Err(Objection::new("AddressNotUsable", message));
+        }
+        let Some(pool) = self.pool else {
+            let mut addresses = self.shared.clone();
+            if wanted.clone().next().is_some() {
+                addresses.shown = wanted.map(|it| it.value.clone()).collect();
+            }
+            return Ok(addresses);
+        };
+        let mut bound: Vec<IpAddr> = wanted.filter_map(ip_of).collect();
+        if bound.is_empty() {
+            let empty = || Objection::new("AddressNotAssigned", "address_pool is used up");
+            bound.push(self.choose(pool, holder).ok_or_else(empty)?);
+        }
+        (self.holders).extend(bound.iter().map(|address| (*address, holder.clone())));
+        let shown = bound.iter().map(IpAddr::to_string).collect();
+        Ok(GatewayAddresses { bound, shown })
+    }
+
+    fn choose(&self, pool: Network, holder: &ResourceId) -> Option<IpAddr> {
+        if let Some((reserved, _)) = self.holders.iter().find(|(_, it)| *it == holder) {
+            return Some(*reserved);
+        }
+        let (first, count) = range_of(pool);
+        let digest = Sha256::digest(holder.to_string());
+        let start = u128::from(u64::from_be_bytes(*digest.first_chunk()?));
+        let numbers = (start..=start + self.holders.len() as u128).map(|it| first + it % count);
+        let mut addresses = numbers.map(|number| match pool.address {
+            IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::from(number as u32)),
+            IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::from(number)),
+        });
+        addresses.find(|address| !self.holders.contains_key(address))
+    }
+
+    /// Reports whether an address is in the pool, and has no other holder.
+    fn is_free(&self, address: IpAddr, holder: &ResourceId) -> bool {
+        let pool = (self.pool).filter(|pool| pool.address.is_ipv4() == address.is_ipv4());
+        let offset = |first| number_of(address).checked_sub(first);
+        (pool.map(range_of)).is_some_and(|(first, count)| offset(first).is_some_and(|it| it < count))
+            && self.holders.get(&address).is_none_or(|it| it == holder)
+    }
+}
+
+/// Returns the first address of a pool and their number. As in any subnet of more than two, the
+/// lowest and the highest are not used.
+fn range_of(pool: Network) -> (u128, u128) {
+    let all_bits = if pool.address.is_ipv4() { 32 } else { 128 };
+    let count = 1_u128 << (all_bits - pool.bits).min(64);
+    let first = number_of(pool.address) & !(count - 1);
+    if count > 2 {
+        (first + 1, count - 2)
+    } else {
+        (first, count)
+    }
+}
+
+fn number_of(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+fn ip_of(address: &GatewayAddress) -> Option<IpAddr> {
+    address.value.parse().ok()
+}
+
+/// Returns the Service in front of the replicas.
+pub(super) fn own_service(settings: &KubernetesConfig) -> Option<ResourceId> {
+    Some(ResourceKind::Service.id(&settings.namespace, settings.service.as_ref()?))
+}
+
+fn service_addresses(settings: &KubernetesConfig, resources: &Resources) -> Option<Vec<String>> {
+    let id = own_service(settings)?;
+    let service = &resources.services.get(&id)?.spec;
+    let assigned = (service.assigned.iter()).filter_map(|it| it.ip.clone().or(it.hostname.clone()));
+    let outer: Vec<String> = assigned.chain(service.external_ips.clone()).collect();
+    Some(if !outer.is_empty() || service.r#type == "LoadBalancer" {
+        outer
+    } else if service.cluster_ip == "None" {
+        (resources.slices_of(&id))
+            .flat_map(|slice| &slice.endpoints)
+            .filter(|endpoint| endpoint.conditions.ready != Some(false))
+            .filter_map(|endpoint| endpoint.addresses.first().cloned())
+            .collect()
+    } else {
+        vec![service.cluster_ip.clone()]
+    })
+}
+
+/// Returns the zone of a replica. Its EndpointSlice has it, so weir need not read Nodes.
+pub(super) fn zone_of(
+    pod: &str,
+    settings: &KubernetesConfig,
+    resources: &Resources,
+) -> Option<String> {
+    let service = own_service(settings)?;
+    let mut endpoints = resources.slices_of(&service).flat_map(|it| &it.endpoints);
+    endpoints.find(|it| it.target_ref.name == pod)?.zone.clone()
+}

@@ -1,0 +1,166 @@
+//! From references to Services to groups, and from several groups to a shard rule.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use weir_document::{ObjectPath, Section};
+
+use super::TranslationInputs;
+use super::listeners::ListenerMode;
+use crate::kinds::ResourceId;
+use crate::objects::{EndpointSource, NeededObject, PlannedObject, object_name, section};
+use crate::specs::{PortSpec, Resource, ServiceSpec, ShardingSpec};
+use crate::status::Objection;
+
+/// Maximum weight of a group in a shard rule.
+const WEIGHT_MAX: u64 = 65_535;
+
+/// A port of a Service that exists.
+#[derive(Clone, Copy)]
+pub(super) struct ServicePort<'t> {
+    pub(super) service: &'t Resource<ServiceSpec>,
+    port: &'t PortSpec,
+}
+
+/// The way by which the traffic of a route comes to its backends.
+#[derive(Clone, Copy)]
+pub(super) struct TrafficSource<'t> {
+    pub(super) route: &'t ResourceId,
+    pub(super) mode: ListenerMode,
+    /// The certificate that the Gateway shows to backends, if it names one.
+    pub(super) identity: Option<&'t Result<&'t NeededObject, Objection>>,
+}
+
+/// A backend of a rule.
+pub(super) struct WeightedGroup<'t> {
+    /// The name of its Service.
+    pub(super) service: &'t str,
+    pub(super) group: NeededObject,
+    pub(super) weight: u64,
+}
+
+impl<'t> ServicePort<'t> {
+    /// Returns the TCP port of a Service that `is_meant`.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub(super) fn find(
+        inputs: TranslationInputs<'t>,
+        id: &ResourceId,
+        is_meant: impl Fn(&PortSpec) -> bool,
+    ) -> Result<ServicePort<'t>, Objection> {
+        let missing = |what| Objection::new("BackendNotFound", format!("{id} {what}"));
+        let service = inputs.resources.services.get(id);
+        let service = service.ok_or_else(|| missing("does not exist"))?;
+        if service.spec.r#type == "ExternalName" {
+            // Its name could lead to any namespace, or to weir itself (CVE-2021-25740).
+            return Err(missing("is an ExternalName; give it an EndpointSlice instead"));
+        }
+        let mut ports = service.spec.ports.iter();
+        let port = ports.find(|port| port.is_tcp() && is_meant(port));
+        let port = port.ok_or_else(|| missing("has no such TCP port"))?;
+        Ok(ServicePort { service, port })
+    }
+
+    /// Returns the group for this port. Routes share it if their `own` settings for it are equal.
+    /// Policies are not part of its name, so that a changed policy moves no keys of a shard rule.
+    pub(super) fn group(
+        self,
+        inputs: TranslationInputs<'_>,
+        source: TrafficSource<'_>,
+        mut own: Section,
+    ) -> NeededObject {
+        let (id, port) = (&self.service.id, self.port);
+        if source.mode.is_http() && port.app_protocol.as_deref() == Some("kubernetes.io/h2c") {
+            own.insert("protocol".into(), "h2".into());
+        }
+        let mut variant = Value::Object(own.clone()).to_string();
+        let sees_plain_text = source.mode.is_http() || source.mode.terminates_tls();
+        if !sees_plain_text {
+            variant += "relayed";
+        } else if let Some(tls) = inputs.policies.tls_for(id, &port.name) {
+            let (Ok(tls), Ok(identity)) = (tls, source.identity.map(Result::as_ref).transpose())
+            else {
+                return NeededObject::unresolved();
+            };
+            let mut tls = tls.clone();
+            if let Some(identity) = identity {
+                tls.extend(identity.object.settings.clone());
+                variant += identity.name();
+            }
+            own.insert("tls".into(), tls.into());
+        }
+        let tuning = inputs.policies.tuning_for(id, Some(&port.name));
+        own.extend(tuning.iter().flat_map(|tuning| tuning.group.clone()));
+        // The kubelet checks the pods.
+        own.extend(section(json!({"check": false, "empty_status": 503})));
+        let group = PlannedObject {
+            settings: own,
+            routes: Vec::new(),
+            endpoints: Some(EndpointSource {
+                service: id.clone(),
+                port: port.name.clone(),
+                requests_max: tuning.and_then(|tuning| tuning.requests_max_per_pod),
+            }),
+            owner: Some(source.route.clone()),
+        };
+        let name = object_name(&[&id.namespace, &id.name, &port.port.to_string()], &variant);
+        group.at(ObjectPath::Group(name))
+    }
+}
+
+/// Returns the group or shard rule for the backends of a rule, followed by all that it refers to.
+/// `rule` tells the rules of a route apart.
+pub(super) fn destination(
+    route: &ResourceId,
+    rule: &str,
+    backends: &[WeightedGroup<'_>],
+    sharding: Option<&ShardingSpec>,
+) -> Vec<NeededObject> {
+    let mut weights: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut needs: Vec<NeededObject> = Vec::new();
+    for backend in backends.iter().filter(|backend| backend.weight > 0) {
+        let weight = weights.entry(backend.group.name()).or_default();
+        if *weight == 0 {
+            needs.push(backend.group.clone());
+        }
+        *weight += backend.weight;
+    }
+    let first = needs.first().map_or_else(NeededObject::unresolved, Clone::clone);
+    if needs.is_empty() {
+        needs.push(first.clone());
+    }
+    let shard = |purpose: &str, mut settings: Value| {
+        if let Some(sharding) = sharding {
+            settings["key"] = sharding.key.clone().into();
+            let is_in_body = sharding.key.contains_key("json") || sharding.key.contains_key("form");
+            let outcomes = ["missing", "malformed", "oversized"].into_iter();
+            for outcome in outcomes.chain(is_in_body.then_some("compressed")) {
+                settings[outcome] = first.as_destination().into();
+            }
+        }
+        let variant = format!("{} {rule} {purpose}", route.kind.name());
+        let name = object_name(&[&route.namespace, &route.name], &variant);
+        PlannedObject::new(settings, Some(route)).at(ObjectPath::Shard(name))
+    };
+    if weights.len() > 1 {
+        let divisor = weights.values().max().map_or(1, |it| it.div_ceil(WEIGHT_MAX));
+        let groups = (weights.iter())
+            .map(|(group, weight)| json!({"group": group, "weight": weight.div_ceil(divisor)}));
+        let hash = json!({"groups": groups.collect::<Value>()});
+        needs.insert(0, shard("hash", json!({"key": {"random": true}, "hash": hash})));
+    }
+    let mut map = Vec::new();
+    for entry in sharding.iter().flat_map(|sharding| &sharding.map) {
+        // Only backends of the rule: the policy must not reach what the route may not.
+        if let Some(backend) = backends.iter().find(|it| it.service == entry.service) {
+            map.push(json!({"key": entry.keys, "group": backend.group.name()}));
+            needs.push(backend.group.clone());
+        }
+    }
+    if !map.is_empty() {
+        let default = needs[0].as_destination();
+        needs.insert(0, shard("map", json!({"map": map, "default": default})));
+    }
+    needs
+}

@@ -1,0 +1,296 @@
+//! Ingresses. They become the same entries as routes, on two ports that they share with Gateways.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::slice;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use weir_document::Section;
+
+use super::addresses::AddressBook;
+use super::annotations::IngressAnnotations;
+use super::backends::{ServicePort, TrafficSource};
+use super::gateways::is_own;
+use super::listeners::ListenerMode;
+use super::sites::{HostScope, wider_hosts};
+use super::sockets::{PlannedSocket, PlannedSockets};
+use super::{TranslationInputs, filters};
+use crate::kinds::{ResourceId, ResourceKind};
+use crate::objects::{
+    NeededObject, PathCondition, RequestConditions, RouteEntry, object_name, section,
+};
+use crate::specs::{IngressBackend, IngressPath, IngressSpec, ObjectReference, Resource};
+use crate::status::WantedStatuses;
+
+/// The translation of an Ingress. It has no paths if weir does not serve it.
+#[derive(Default)]
+pub(super) struct IngressPlan {
+    paths: Vec<PlannedPath>,
+    /// True if requests without TLS are redirected once their host has a certificate.
+    redirects_to_https: bool,
+    /// The Services that it refers to, whether they exist or not.
+    pub(super) services: Vec<ResourceId>,
+}
+
+struct PlannedPath {
+    /// Empty for all hosts.
+    host: String,
+    entry: Arc<RouteEntry>,
+    /// The entry that redirects the same requests to https.
+    redirect: Arc<RouteEntry>,
+}
+
+/// Translates the paths of one Ingress.
+struct PathTranslator<'t> {
+    inputs: TranslationInputs<'t>,
+    ingress: &'t Resource<IngressSpec>,
+    annotations: IngressAnnotations,
+    plan: IngressPlan,
+    warnings: Vec<String>,
+}
+
+impl IngressPlan {
+    pub(super) fn of(
+        inputs: TranslationInputs<'_>,
+        ingress: &Resource<IngressSpec>,
+        warnings: &mut Vec<String>,
+    ) -> IngressPlan {
+        let id = &ingress.id;
+        if !has_own_class(inputs, ingress) || inputs.rejections.resources.contains_key(id) {
+            return IngressPlan::default();
+        }
+        let annotations = IngressAnnotations::of(ingress);
+        if annotations.are_of_canary() {
+            warnings.push(format!("{id} is a canary and is ignored; use weights in an HTTPRoute"));
+            return IngressPlan::default();
+        }
+        let mut paths = PathTranslator {
+            inputs,
+            ingress,
+            annotations,
+            plan: IngressPlan::default(),
+            warnings: Vec::new(),
+        };
+        for rule in &ingress.spec.rules {
+            for path in &rule.http.paths {
+                paths.add(&rule.host, paths.condition(path), &path.backend);
+            }
+        }
+        if let Some(backend) = &ingress.spec.default_backend {
+            // Beside rules it holds for their hosts only, as in ingress-nginx.
+            let hosts = ingress.spec.rules.iter().map(|rule| &*rule.host);
+            for host in hosts.chain(ingress.spec.rules.is_empty().then_some("")) {
+                paths.add(host, PathCondition::Rest, backend);
+            }
+        }
+        let unknown = paths.annotations.unknown.join(", ");
+        if paths.annotations.lack_protection() {
+            warnings.push(format!("{id} responds with 500: weir lacks its annotations {unknown}"));
+        } else if !unknown.is_empty() {
+            warnings.push(format!("{id}: weir ignores its annotations {unknown}"));
+        }
+        warnings.append(&mut paths.warnings);
+        paths.plan.redirects_to_https = paths.annotations.redirects_to_https;
+        paths.plan
+    }
+}
+
+impl PathTranslator<'_> {
+    fn condition(&self, spec: &IngressPath) -> PathCondition {
+        let is_root = matches!(&*spec.path, "" | "/");
+        match &*spec.path_type {
+            "Exact" => PathCondition::exact(&spec.path),
+            _ if self.annotations.has_regex && !is_root => {
+                PathCondition::Regex(format!("(?i)^(?:{})", spec.path))
+            }
+            _ => PathCondition::prefix(&spec.path),
+        }
+    }
+
+    fn add(&mut self, host: &str, path: PathCondition, backend: &IngressBackend) {
+        let (id, group) = (&self.ingress.id, self.group(backend));
+        let mut keys = self.annotations.route.clone();
+        keys.extend(self.message_rules(&path));
+        keys.extend(group.as_destination());
+        let conditions = RequestConditions {
+            path,
+            ..RequestConditions::default()
+        };
+        let variant = format!("Ingress {}", self.plan.paths.len());
+        let name = object_name(&[&id.namespace, &id.name], &variant);
+        let entry = |mut settings: Section, needs| {
+            settings.insert("name".into(), (*name).into());
+            settings.extend(conditions.keys());
+            Arc::new(RouteEntry {
+                owner: id.clone(),
+                created: self.ingress.metadata.creation_timestamp.clone(),
+                conditions: conditions.clone(),
+                settings,
+                needs,
+            })
+        };
+        let target = match self.inputs.settings.ingress_https_port {
+            443 => "{host}".to_owned(),
+            port => format!("{{host}}:{port}"),
+        };
+        let redirect = json!({"status": 308, "scheme": "https", "host": target, "always": true});
+        let planned = PlannedPath {
+            host: host.to_owned(),
+            entry: entry(keys, vec![group]),
+            redirect: entry(section(json!({"redirect": redirect})), Vec::new()),
+        };
+        self.plan.paths.push(planned);
+    }
+
+    fn message_rules(&self, path: &PathCondition) -> Section {
+        let regex = match path {
+            PathCondition::Regex(pattern) => pattern,
+            _ => "^",
+        };
+        let target = self.annotations.rewrite_target.as_ref();
+        // ingress-nginx rewrites nothing if the target is the path itself.
+        let target = target.filter(|it| *path != PathCondition::prefix(it));
+        let request = section(json!({
+            "host": self.annotations.host,
+            "replace_path": target.map(|with| json!({"regex": regex, "with": with})),
+        }));
+        let response = (!request.is_empty()).then(filters::unchanged_addresses);
+        section(json!({"request": request, "response": response}))
+    }
+
+    fn group(&mut self, backend: &IngressBackend) -> NeededObject {
+        let (id, wanted) = (&self.ingress.id, &backend.service.port);
+        let service = ResourceKind::Service.id(&id.namespace, &backend.service.name);
+        let port = ServicePort::find(self.inputs, &service, |port| match wanted.number {
+            0 => port.name == wanted.name,
+            number => port.port == number,
+        });
+        self.plan.services.push(service);
+        match port {
+            Ok(port) if !self.annotations.lack_protection() => {
+                let mut own = self.annotations.group.clone();
+                if let Some(cookie) = &self.annotations.cookie {
+                    // All replicas know the UID, and clients do not.
+                    let secret = &port.service.metadata.uid;
+                    own.insert("sticky".into(), json!({"cookie": cookie, "secret": secret}));
+                }
+                let source = TrafficSource {
+                    route: id,
+                    mode: ListenerMode::Http,
+                    identity: None,
+                };
+                return port.group(self.inputs, source, own);
+            }
+            Ok(_) => {}
+            Err(objection) => self.warnings.push(format!("{id}: {}", objection.message)),
+        }
+        NeededObject::unresolved()
+    }
+}
+
+fn has_own_class(inputs: TranslationInputs<'_>, ingress: &Resource<IngressSpec>) -> bool {
+    const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+    let older = (ingress.metadata.annotations).get("kubernetes.io/ingress.class");
+    let name = ingress.spec.ingress_class_name.as_ref().or(older);
+    (inputs.resources.classes.values())
+        .filter(|class| class.id.kind == ResourceKind::IngressClass && is_own(inputs, class))
+        .any(|class| match name {
+            Some(name) => **name == *class.id.name,
+            None => (class.metadata.annotations.get(DEFAULT)).is_some_and(|it| it == "true"),
+        })
+}
+
+/// Adds all Ingresses to their ports, and their statuses to `statuses`.
+pub(super) fn attach<'t>(
+    inputs: TranslationInputs<'t>,
+    plans: &'t BTreeMap<ResourceId, IngressPlan>,
+    book: &mut AddressBook,
+    sockets: &mut PlannedSockets<'t>,
+    statuses: &mut WantedStatuses,
+) {
+    let mut served: Vec<_> = (plans.iter().filter(|(_, plan)| !plan.paths.is_empty()))
+        .filter_map(|(id, plan)| Some((inputs.resources.ingresses.get(id)?, plan)))
+        .collect();
+    if served.is_empty() {
+        return;
+    }
+    served.sort_by_key(|(ingress, _)| ingress.seniority());
+    let Ok(addresses) = book.assign(&ResourceKind::Ingress.id("", ""), &[]) else {
+        return;
+    };
+    let shown = (addresses.shown.iter()).map(|address| match address.parse::<IpAddr>() {
+        Ok(_) => json!({"ip": address}),
+        Err(_) => json!({"hostname": address}),
+    });
+    let balancer = section(json!({"ingress": shown.collect::<Value>()}));
+    let status = Arc::new(json!({"loadBalancer": balancer}));
+    let certificates = certificates_of(inputs, served.iter().map(|(ingress, _)| *ingress));
+    let (bound, settings) = (&addresses.bound, inputs.settings);
+    for (ingress, plan) in served {
+        statuses.insert(ingress.id.clone(), Arc::clone(&status));
+        for path in &plan.paths {
+            let certificate = wider_hosts(&path.host).find_map(|it| certificates.get(&*it));
+            let mut plain = &path.entry;
+            if let Some(certificate) = certificate
+                && let Ok((_, socket)) =
+                    sockets.open(bound, settings.ingress_https_port, ListenerMode::Https)
+                && join(socket, ListenerMode::Https, &path.host, &path.entry)
+            {
+                socket.offer(&path.host, &[certificate]);
+                if plan.redirects_to_https {
+                    plain = &path.redirect;
+                }
+            }
+            let port = settings.ingress_http_port;
+            if let Ok((_, socket)) = sockets.open(bound, port, ListenerMode::Http) {
+                join(socket, ListenerMode::Http, &path.host, plain);
+            }
+        }
+    }
+}
+
+/// Adds an entry to the listener that gets the requests for its host, or to one for all hosts.
+/// Returns false if a Gateway uses the port or the host for something else.
+fn join<'t>(
+    socket: &mut PlannedSocket<'t>,
+    mode: ListenerMode,
+    host: &'t str,
+    entry: &'t Arc<RouteEntry>,
+) -> bool {
+    let hostname = match socket.scopes.listener_for(host) {
+        _ if socket.verifies_clients() => return false,
+        Some((hostname, other)) if other == mode => hostname,
+        Some(_) => return false,
+        None => {
+            socket.scopes.insert("", HostScope::new(mode, None));
+            ""
+        }
+    };
+    socket.scopes.attach(hostname, host, slice::from_ref(entry));
+    true
+}
+
+/// Returns the certificate of each host. It holds for the paths of all Ingresses with that host.
+fn certificates_of<'t>(
+    inputs: TranslationInputs<'t>,
+    oldest_first: impl Iterator<Item = &'t Resource<IngressSpec>>,
+) -> BTreeMap<&'t str, &'t NeededObject> {
+    let mut certificates = BTreeMap::new();
+    for ingress in oldest_first {
+        for tls in &ingress.spec.tls {
+            let reference = ObjectReference {
+                name: tls.secret_name.clone(),
+                ..ObjectReference::default()
+            };
+            let Ok(found) = inputs.resources.certificate(&ingress.id, &reference, "") else {
+                continue;
+            };
+            let of_rules = (ingress.spec.rules.iter()).filter(|_| tls.hosts.is_empty());
+            for host in tls.hosts.iter().chain(of_rules.map(|rule| &rule.host)) {
+                certificates.entry(&**host).or_insert(found);
+            }
+        }
+    }
+    certificates
+}

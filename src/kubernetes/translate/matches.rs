@@ -1,0 +1,102 @@
+//! The conditions of routes: paths, methods, headers and parameters.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use weir_document::Section;
+
+use crate::objects::{PathCondition, RequestConditions, section};
+use crate::specs::{GrpcMethodMatch, MatchSpec, MethodMatch, ValueMatch};
+
+const REGEX: &str = "RegularExpression";
+
+impl RequestConditions {
+    pub(super) fn of(spec: &MatchSpec) -> RequestConditions {
+        let path = match (&spec.path, &spec.method) {
+            (_, Some(MethodMatch::Grpc(method))) => grpc_path(method),
+            (Some(path), _) if path.r#type == "Exact" => PathCondition::exact(&path.value),
+            (Some(path), _) if path.r#type == REGEX => PathCondition::Regex(whole(&path.value)),
+            (path, _) => PathCondition::prefix(path.as_ref().map_or("", |it| &it.value)),
+        };
+        RequestConditions {
+            path,
+            method: match &spec.method {
+                Some(MethodMatch::Http(method)) => Some(method.clone()),
+                _ => None,
+            },
+            headers: tests_of(&spec.headers, str::to_ascii_lowercase),
+            query: tests_of(&spec.query_params, str::to_owned),
+        }
+    }
+
+    /// Returns the keys of a route with these conditions.
+    pub(super) fn keys(&self) -> Section {
+        let mut keys = section(match &self.path {
+            PathCondition::Exact(path) => json!({"path": path}),
+            PathCondition::Prefix(prefix) if !prefix.is_empty() => {
+                json!({"path": prefix, "path_prefix": format!("{prefix}/")})
+            }
+            PathCondition::Regex(pattern) | PathCondition::AnyService(pattern) => {
+                json!({"path_regex": pattern})
+            }
+            PathCondition::Prefix(_) | PathCondition::Rest => Value::Null,
+        });
+        let others = json!({"method": self.method, "header": self.headers, "query": self.query});
+        keys.extend(section(others));
+        keys
+    }
+}
+
+impl PathCondition {
+    pub(super) fn exact(path: &str) -> PathCondition {
+        PathCondition::Exact(decoded(path))
+    }
+
+    pub(super) fn prefix(path: &str) -> PathCondition {
+        PathCondition::Prefix(decoded(path.trim_end_matches('/')))
+    }
+}
+
+fn grpc_path(spec: &GrpcMethodMatch) -> PathCondition {
+    const ANY: &str = "[^/]+";
+    match (spec.service.as_deref(), spec.method.as_deref()) {
+        (service, method) if spec.r#type == REGEX => {
+            let (service, method) = (service.unwrap_or(ANY), method.unwrap_or(ANY));
+            PathCondition::Regex(format!("^/(?:{service})/(?:{method})$"))
+        }
+        (Some(service), Some(method)) => PathCondition::Exact(format!("/{service}/{method}")),
+        (Some(service), None) => PathCondition::Prefix(format!("/{service}")),
+        // The name of a method has only letters, digits and underscores.
+        (None, Some(method)) => PathCondition::AnyService(format!("^/{ANY}/{method}$")),
+        (None, None) => PathCondition::Prefix(String::new()),
+    }
+}
+
+/// Returns the tests of headers or parameters, sorted. Of several for one name, the first counts.
+fn tests_of(specs: &[ValueMatch], normalise: fn(&str) -> String) -> Vec<Value> {
+    let by_name: BTreeMap<String, &ValueMatch> =
+        (specs.iter().rev().map(|it| (normalise(&it.name), it))).collect();
+    let tests = by_name.into_iter().map(|(name, spec)| match &*spec.r#type {
+        REGEX => json!({"name": name, "regex": whole(&spec.value)}),
+        _ => json!({"name": name, "value": spec.value}),
+    });
+    tests.collect()
+}
+
+/// Returns an expression that must match a whole text.
+fn whole(pattern: &str) -> String {
+    format!("^(?:{pattern})$")
+}
+
+/// Returns a path without percent-encoding, as routes compare it.
+fn decoded(path: &str) -> String {
+    let mut parts = path.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let digits = (part.get(..2)).filter(|it| it.bytes().all(|it| it.is_ascii_hexdigit()));
+        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        bytes.push(byte.unwrap_or(b'%'));
+        bytes.extend(part.bytes().skip(if byte.is_some() { 2 } else { 0 }));
+    }
+    String::from_utf8(bytes).unwrap_or_else(|_| path.to_owned())
+}

@@ -1,0 +1,328 @@
+//! Translates resources into objects of the configuration and into statuses. Pure.
+//!
+//! Gateways are few, and are translated every time. The plan of each route is kept until something
+//! that it depends on changes. Endpoints are not part of any plan.
+
+mod addresses;
+mod annotations;
+mod backends;
+mod endpoints;
+mod filters;
+mod gateways;
+mod ingresses;
+mod listeners;
+mod matches;
+mod policies;
+mod routes;
+mod rules;
+mod sites;
+mod sockets;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::Value;
+use weir_config::KubernetesConfig;
+use weir_document::{Document, ObjectError, ObjectPath, Operation, Section};
+
+use self::addresses::AddressBook;
+use self::gateways::ListenerParents;
+use self::ingresses::IngressPlan;
+use self::policies::Policies;
+use self::routes::RoutePlan;
+use self::sockets::PlannedSockets;
+use crate::kinds::{ResourceId, ResourceKind};
+use crate::objects::{PlannedObject, PlannedObjects};
+use crate::resources::Resources;
+use crate::status::WantedStatuses;
+
+#[derive(Default)]
+pub(crate) struct Translation {
+    pub(crate) objects: PlannedObjects,
+    pub(crate) statuses: WantedStatuses,
+    /// New problems of resources whose status cannot show them.
+    pub(crate) warnings: Vec<String>,
+}
+
+pub(crate) struct Translator {
+    settings: KubernetesConfig,
+    /// The name of this pod.
+    pod: String,
+    resources: Resources,
+    policies: Option<Policies>,
+    routes: BTreeMap<ResourceId, RoutePlan>,
+    ingresses: BTreeMap<ResourceId, IngressPlan>,
+    rejections: Rejections,
+    zone: Option<String>,
+    /// True if the next translation may differ from the last.
+    is_outdated: bool,
+    /// The Services whose endpoints have changed since the last call of `update_backends`.
+    moved: BTreeSet<ResourceId>,
+}
+
+/// What the node has refused, each with its reason. It is left out of the next translation.
+#[derive(Default)]
+struct Rejections {
+    resources: BTreeMap<ResourceId, String>,
+    listeners: BTreeMap<Arc<str>, String>,
+    /// Addresses of backends.
+    backends: BTreeSet<Arc<str>>,
+}
+
+/// What every part of a translation reads.
+#[derive(Clone, Copy)]
+struct TranslationInputs<'t> {
+    settings: &'t KubernetesConfig,
+    resources: &'t Resources,
+    policies: &'t Policies,
+    rejections: &'t Rejections,
+}
+
+impl Translator {
+    pub(crate) fn new(settings: KubernetesConfig, pod: String) -> Translator {
+        Translator {
+            zone: settings.zone.as_deref().map(str::to_owned),
+            settings,
+            pod,
+            resources: Resources::default(),
+            policies: None,
+            routes: BTreeMap::new(),
+            ingresses: BTreeMap::new(),
+            rejections: Rejections::default(),
+            is_outdated: true,
+            moved: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn resources(&self) -> &Resources {
+        &self.resources
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_outdated
+    }
+
+    /// Reports whether a GatewayClass or an IngressClass names this controller.
+    pub(crate) fn has_class(&self) -> bool {
+        let mut classes = self.resources.classes.values();
+        classes.any(|class| *class.spec.controller_name == *self.settings.controller_name)
+    }
+
+    /// Replaces a resource, or removes it if there is no `text`.
+    ///
+    /// # Errors
+    /// As for [`Resources::set`].
+    pub(crate) fn set(&mut self, id: &ResourceId, text: Option<&str>) -> serde_json::Result<()> {
+        let service_before = self.resources.service_of(id);
+        let result = self.resources.set(id, text);
+        if id.kind == ResourceKind::EndpointSlice {
+            for service in [service_before, self.resources.service_of(id)] {
+                let own = addresses::own_service(&self.settings);
+                self.is_outdated |= service.is_some() && service == own;
+                self.moved.extend(service);
+            }
+        } else {
+            self.rejections.resources.remove(id);
+            self.outdate(id);
+        }
+        result
+    }
+
+    /// Drops the plans that may depend on a resource.
+    fn outdate(&mut self, id: &ResourceId) {
+        self.is_outdated = true;
+        let affects_all = match id.kind {
+            ResourceKind::GrpcRoute
+            | ResourceKind::HttpRoute
+            | ResourceKind::Ingress
+            | ResourceKind::TcpRoute
+            | ResourceKind::TlsRoute => {
+                self.routes.remove(id);
+                self.ingresses.remove(id);
+                false
+            }
+            ResourceKind::Service => {
+                self.routes.retain(|_, plan| !plan.services.contains(id));
+                self.ingresses.retain(|_, plan| !plan.services.contains(id));
+                false
+            }
+            ResourceKind::ConfigMap => (self.resources.tls_policies.values())
+                .flat_map(|policy| &policy.spec.validation.ca_certificate_refs)
+                .any(|reference| *reference.name == *id.name),
+            ResourceKind::Secret => (self.resources.gateways.values())
+                .filter_map(|gateway| gateway.spec.tls.backend.client_certificate_ref.as_ref())
+                .any(|reference| *reference.name == *id.name),
+            ResourceKind::BackendTlsPolicy | ResourceKind::TrafficPolicy => {
+                // A route may have been refused for what a policy has added to it.
+                self.rejections.resources.clear();
+                true
+            }
+            _ => true,
+        };
+        if affects_all {
+            self.policies = None;
+            self.routes.clear();
+            self.ingresses.clear();
+        }
+    }
+
+    pub(crate) fn translate(&mut self) -> Translation {
+        self.is_outdated = false;
+        self.follow_zone();
+        let resources = &self.resources;
+        let inputs = TranslationInputs {
+            settings: &self.settings,
+            resources,
+            policies: self.policies.get_or_insert_with(|| Policies::of(resources)),
+            rejections: &self.rejections,
+        };
+        let mut translation = Translation::default();
+        let mut book = AddressBook::new(inputs);
+        let mut sockets = PlannedSockets::new(inputs);
+        let mut parents = ListenerParents::of(inputs, &mut book, &mut sockets);
+        for (id, route) in &resources.routes {
+            if !self.routes.contains_key(id) {
+                let plan = RoutePlan::of(inputs, route, &parents);
+                self.routes.insert(id.clone(), plan);
+            }
+        }
+        for (id, ingress) in &resources.ingresses {
+            if !self.ingresses.contains_key(id) {
+                let plan = IngressPlan::of(inputs, ingress, &mut translation.warnings);
+                self.ingresses.insert(id.clone(), plan);
+            }
+        }
+        let statuses = &mut translation.statuses;
+        for (id, plan) in &self.routes {
+            plan.attach(&mut parents, &mut sockets);
+            statuses.insert(id.clone(), Arc::clone(&plan.status));
+        }
+        ingresses::attach(inputs, &self.ingresses, &mut book, &mut sockets, statuses);
+        parents.add_statuses(inputs, statuses);
+        (inputs.policies).add_statuses(inputs.settings, &self.routes, statuses);
+        translation.objects = sockets.into_objects();
+        translation
+    }
+
+    fn follow_zone(&mut self) {
+        if self.zone.is_none() {
+            self.zone = addresses::zone_of(&self.pod, &self.settings, &self.resources);
+            if self.zone.is_some() {
+                self.moved.extend(self.resources.services.keys().cloned());
+            }
+        }
+    }
+
+    /// Returns the operations that turn the objects that were `applied` to `document` into the
+    /// `wanted` ones.
+    pub(crate) fn operations(
+        &self,
+        document: &Document,
+        applied: &PlannedObjects,
+        wanted: &PlannedObjects,
+    ) -> Vec<Operation> {
+        let gone = (applied.keys())
+            .filter(|path| !wanted.contains_key(path) && document.contains(path))
+            .map(|path| Operation::Delete { path: path.clone() });
+        let new = (wanted.iter())
+            .filter(|(path, object)| {
+                let is_same = applied.get(path).is_some_and(|it| it.is_like(object));
+                !is_same || !document.contains(path)
+            })
+            .map(|(path, object)| self.put(path, object));
+        gone.chain(new).collect()
+    }
+
+    /// Returns the operations for the `applied` groups whose endpoints have changed, until
+    /// [`Translator::backends_updated`] is called.
+    pub(crate) fn update_backends(&self, applied: &PlannedObjects) -> Vec<Operation> {
+        if self.moved.is_empty() {
+            return Vec::new();
+        }
+        (applied.range(ObjectPath::Group("".into())..))
+            .take_while(|(path, _)| matches!(path, ObjectPath::Group(_)))
+            .filter(|(_, group)| {
+                (group.endpoints.as_ref()).is_some_and(|it| self.moved.contains(&it.service))
+            })
+            .map(|(path, group)| self.put(path, group))
+            .collect()
+    }
+
+    pub(crate) fn backends_updated(&mut self) {
+        self.moved.clear();
+    }
+
+    fn put(&self, path: &ObjectPath, object: &PlannedObject) -> Operation {
+        let mut value: Section = object.settings.clone();
+        if !object.routes.is_empty() {
+            let routes = object.routes.iter().map(|it| it.settings.clone());
+            value.insert("route".into(), routes.map(Value::Object).collect());
+        }
+        if let Some(source) = &object.endpoints {
+            let (zone, refused) = (self.zone.as_deref(), &self.rejections.backends);
+            let backends = endpoints::backends(&self.resources, source, zone, refused);
+            value.insert("backend".into(), backends.into());
+        }
+        Operation::Put {
+            path: path.clone(),
+            value,
+            place: None,
+        }
+    }
+
+    /// Leaves out whatever has caused a mistake in `objects`. Returns its name; `None` if it is
+    /// unknown, or was left out already.
+    pub(crate) fn reject(
+        &mut self,
+        mistake: &ObjectError,
+        objects: &PlannedObjects,
+    ) -> Option<String> {
+        let colon = if mistake.field.is_empty() { "" } else { ": " };
+        let why = format!("{}{colon}{}", mistake.field, mistake.problem);
+        let owner = match mistake.object.as_ref()? {
+            ObjectPath::Backend { id, .. } => {
+                let is_new = self.rejections.backends.insert(Arc::clone(id));
+                self.is_outdated = true;
+                return is_new.then(|| format!("endpoint {id}"));
+            }
+            ObjectPath::Listener(name) => {
+                let is_new = self.reject_listener(name, why);
+                return is_new.then(|| format!("listener {name}"));
+            }
+            ObjectPath::Route { site, name } => {
+                let site = objects.get(&ObjectPath::Site(Arc::clone(site)))?;
+                let mut routes = site.routes.iter();
+                &routes.find(|route| route.settings["name"] == **name)?.owner
+            }
+            path => objects.get(path)?.owner.as_ref()?,
+        };
+        if self.rejections.resources.contains_key(owner) {
+            return None;
+        }
+        self.rejections.resources.insert(owner.clone(), why);
+        self.outdate(owner);
+        Some(owner.to_string())
+    }
+
+    /// Leaves out a listener that cannot be opened. Returns false if it was left out already.
+    pub(crate) fn reject_listener(&mut self, name: &Arc<str>, why: String) -> bool {
+        self.is_outdated = true;
+        let before = self.rejections.listeners.insert(Arc::clone(name), why);
+        before.is_none()
+    }
+
+    /// Lets the next translation try the listeners again that could not be opened.
+    pub(crate) fn retry_listeners(&mut self) {
+        self.is_outdated |= !self.rejections.listeners.is_empty();
+        self.rejections.listeners.clear();
+    }
+}
+
+impl PlannedObject {
+    /// Reports whether both give the same object of the configuration.
+    fn is_like(&self, other: &PlannedObject) -> bool {
+        self.settings == other.settings
+            && self.endpoints == other.endpoints
+            && self.routes == other.routes
+    }
+}

@@ -1,0 +1,202 @@
+//! The rules of a route, as entries for the sites of one listener.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weir_config::RETRIES_MAX;
+use weir_document::Section;
+
+use super::backends::{self, ServicePort, TrafficSource, WeightedGroup};
+use super::{TranslationInputs, filters};
+use crate::kinds::{ResourceId, ResourceKind};
+use crate::objects::{
+    NeededObject, PathCondition, RequestConditions, RouteEntry, object_name, section,
+};
+use crate::specs::{
+    BackendReference, MatchSpec, MirrorFilter, ObjectReference, Resource, RouteSpec, RuleSpec,
+};
+use crate::status::Objection;
+
+/// The longest timeout of the configuration, which stands for none.
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The longest pause in a gRPC call, unless its route says otherwise. Streams may be silent for
+/// much longer than the minute that weir gives a response.
+const GRPC_PAUSE_MAX: &str = "1h";
+
+/// Translates the rules of a route for one listener.
+pub(super) struct RuleTranslator<'t> {
+    pub(super) inputs: TranslationInputs<'t>,
+    pub(super) route: &'t Resource<RouteSpec>,
+    pub(super) source: TrafficSource<'t>,
+    /// The Gateway, and the port of its listener.
+    pub(super) gateway: &'t ResourceId,
+    pub(super) port: u16,
+}
+
+impl<'t> RuleTranslator<'t> {
+    pub(super) fn entries(&self) -> Vec<Arc<RouteEntry>> {
+        let mut entries = Vec::new();
+        let any = [MatchSpec::default()];
+        for (number, rule) in self.route.spec.rules.iter().enumerate() {
+            let matches = if rule.matches.is_empty() {
+                &any[..]
+            } else {
+                &rule.matches
+            };
+            for (position, spec) in matches.iter().enumerate() {
+                let conditions = RequestConditions::of(spec);
+                let (mut settings, needs) = self.action(rule, number, &conditions.path);
+                let id = &self.route.id;
+                if self.source.mode.is_http() {
+                    let variant = format!("{} {number} {position}", id.kind.name());
+                    let name = object_name(&[&id.namespace, &id.name], &variant);
+                    settings.insert("name".into(), (*name).into());
+                    settings.extend(conditions.keys());
+                }
+                entries.push(Arc::new(RouteEntry {
+                    owner: id.clone(),
+                    created: self.route.metadata.creation_timestamp.clone(),
+                    conditions,
+                    settings,
+                    needs,
+                }));
+            }
+        }
+        entries
+    }
+
+    /// Returns the keys that say what happens to the requests of a rule, and what they refer to.
+    fn action(
+        &self,
+        rule: &'t RuleSpec,
+        number: usize,
+        path: &PathCondition,
+    ) -> (Section, Vec<NeededObject>) {
+        if filters::check(&rule.filters, &filters::OF_RULES).is_err() {
+            let unresolved = NeededObject::unresolved();
+            return (unresolved.as_destination(), vec![unresolved]);
+        }
+        let tuning = (self.inputs.policies).tuning_for(&self.route.id, rule.name.as_deref());
+        let mut keys = filters::message_rules(&rule.filters, path);
+        keys.extend(section(json!({
+            "cors": rule.filters.iter().find_map(|it| filters::cors(it.cors.as_ref()?)),
+            "rate_limit": tuning.map(|tuning| &tuning.rate_limits),
+        })));
+        if let Some(spec) = rule.filters.iter().find_map(|it| it.request_redirect.as_ref()) {
+            let redirect = filters::redirect(spec, path, self.source.mode, self.port);
+            keys.remove("request");
+            keys.insert("redirect".into(), redirect);
+            return (keys, Vec::new());
+        }
+        let groups = rule.backend_refs.iter().map(|backend| WeightedGroup {
+            service: &backend.target.name,
+            group: (self.group(rule, backend, path)).unwrap_or_else(|_| NeededObject::unresolved()),
+            weight: backend.weight.unwrap_or(1).into(),
+        });
+        let groups: Vec<_> = groups.collect();
+        let sharding = tuning.and_then(|tuning| tuning.sharding.as_ref());
+        // The filters of a backend may depend on the path, and its certificate on the Gateway.
+        let variant = format!("{number} {path:?} {:?} {}", self.source.mode, self.gateway);
+        let mut needs = backends::destination(&self.route.id, &variant, &groups, sharding);
+        keys.extend(needs[0].as_destination());
+        let mirrors = rule.filters.iter().filter_map(|it| it.request_mirror.as_ref());
+        let mirrors: Value = (mirrors.filter_map(|it| self.mirror(it, &mut needs))).collect();
+        let retries = rule.retry.as_ref().and_then(|retry| retry.attempts);
+        keys.extend(section(json!({
+            "mirror": mirrors,
+            "retries": retries.map(|attempts| attempts.min(RETRIES_MAX)),
+            "timeouts": self.timeouts(rule),
+        })));
+        (keys, needs)
+    }
+
+    fn group(
+        &self,
+        rule: &RuleSpec,
+        backend: &BackendReference,
+        path: &PathCondition,
+    ) -> Result<NeededObject, Objection> {
+        filters::check(&backend.filters, &[])?;
+        let port = service_port(self.inputs, &self.route.id, &backend.target)?;
+        let mut own = filters::message_rules(&backend.filters, path);
+        own.extend(self.protocol());
+        if let Some(retry) = &rule.retry {
+            let codes = retry.codes.iter().map(u16::to_string);
+            let per_try = rule.timeouts.backend_request.as_deref().and_then(timeout);
+            let settings = json!({
+                "on": codes.chain(["reset".to_owned()]).collect::<Value>(),
+                "per_try_timeout": per_try.map(timeout_text),
+            });
+            own.insert("retry".into(), section(settings).into());
+        }
+        Ok(port.group(self.inputs, self.source, own))
+    }
+
+    fn protocol(&self) -> Section {
+        let is_grpc = self.route.id.kind == ResourceKind::GrpcRoute;
+        section(json!({"protocol": is_grpc.then_some("h2")}))
+    }
+
+    /// Returns an item of the key `mirror`, and adds its group to `needs`.
+    fn mirror(&self, spec: &MirrorFilter, needs: &mut Vec<NeededObject>) -> Option<Value> {
+        let port = service_port(self.inputs, &self.route.id, &spec.backend_ref).ok()?;
+        let group = port.group(self.inputs, self.source, self.protocol());
+        let percent = match &spec.fraction {
+            Some(fraction) => {
+                let whole = u64::from(fraction.denominator.unwrap_or(100).max(1));
+                (u64::from(fraction.numerator) * 100).div_ceil(whole)
+            }
+            None => spec.percent.unwrap_or(100).into(),
+        };
+        if percent == 0 || needs.iter().any(|needed| needed.path == group.path) {
+            return None;
+        }
+        let mirror = json!({"group": group.name(), "percent": percent.min(100)});
+        needs.push(group);
+        Some(mirror)
+    }
+
+    fn timeouts(&self, rule: &RuleSpec) -> Value {
+        let written = [&rule.timeouts.request, &rule.timeouts.backend_request];
+        match written.into_iter().flatten().filter_map(|it| timeout(it)).min() {
+            Some(shortest) => json!({"response": timeout_text(shortest)}),
+            None if self.route.id.kind == ResourceKind::GrpcRoute => {
+                json!({"response": GRPC_PAUSE_MAX, "body": GRPC_PAUSE_MAX})
+            }
+            None => Value::Null,
+        }
+    }
+}
+
+/// Returns the port that a route refers to.
+///
+/// # Errors
+/// If it does not exist, or the route may not use it.
+pub(super) fn service_port<'t>(
+    inputs: TranslationInputs<'t>,
+    route: &ResourceId,
+    reference: &ObjectReference,
+) -> Result<ServicePort<'t>, Objection> {
+    let id = (inputs.resources).follow(route, reference, ResourceKind::Service, "InvalidKind")?;
+    ServicePort::find(inputs, &id, |port| Some(port.port) == reference.port)
+}
+
+/// Reads a duration of the Gateway API, in which zero stands for no timeout.
+fn timeout(text: &str) -> Option<Duration> {
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
+    while !rest.is_empty() {
+        let (digits, after) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit())?);
+        let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
+        let (unit, millis) = units.into_iter().find(|(unit, _)| after.starts_with(unit))?;
+        sum += Duration::from_millis(u64::from(digits.parse::<u32>().ok()?) * millis);
+        rest = &after[unit.len()..];
+    }
+    Some(if sum.is_zero() { TIMEOUT_MAX } else { sum.min(TIMEOUT_MAX) })
+}
+
+fn timeout_text(timeout: Duration) -> String {
+    weir_config::duration_text(&timeout)
+}

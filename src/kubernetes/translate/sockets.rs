@@ -1,0 +1,180 @@
+//! Ports: which listeners of Gateways share one, and the `[[listener]]` that serves them.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use weir_config::{KubernetesConfig, Network};
+use weir_document::{KUBERNETES_PREFIX, ObjectPath};
+
+use super::TranslationInputs;
+use super::listeners::{GatewayListener, ListenerMode};
+use super::sites::{HostScope, HostScopes};
+use crate::kinds::ResourceId;
+use crate::objects::{NeededObject, PlannedObject, PlannedObjects, RouteEntry, section};
+use crate::status::Objection;
+
+/// All ports, by the names of their `[[listener]]`.
+pub(super) struct PlannedSockets<'t> {
+    inputs: TranslationInputs<'t>,
+    all: BTreeMap<Arc<str>, PlannedSocket<'t>>,
+}
+
+pub(super) struct PlannedSocket<'t> {
+    addresses: Vec<SocketAddr>,
+    client_auth: Option<Value>,
+    /// The certificates of each host; "*" stands for all others.
+    certificates: BTreeMap<&'t str, Vec<&'t NeededObject>>,
+    pub(super) scopes: HostScopes<'t>,
+}
+
+impl<'t> PlannedSockets<'t> {
+    pub(super) fn new(inputs: TranslationInputs<'t>) -> PlannedSockets<'t> {
+        let all = BTreeMap::new();
+        PlannedSockets { inputs, all }
+    }
+
+    /// Gives a listener its host name on its port. Returns the name of the `[[listener]]`.
+    ///
+    /// # Errors
+    /// If an earlier listener is in the way, or the port cannot be opened.
+    pub(super) fn claim(
+        &mut self,
+        addresses: &[IpAddr],
+        listener: &GatewayListener<'t>,
+        mode: ListenerMode,
+        owner: &'t ResourceId,
+    ) -> Result<Arc<str>, Objection> {
+        let (name, socket) = self.open(addresses, listener.spec.port, mode)?;
+        let hostname = &*listener.spec.hostname;
+        if socket.scopes.has(hostname) {
+            let message = "an earlier listener has the same port and host name";
+            return Err(Objection::new("HostnameConflict", message));
+        }
+        if mode.terminates_tls() {
+            if !socket.certificates.is_empty() && socket.client_auth != listener.client_auth {
+                let message = "another Gateway on this port verifies its clients differently";
+                return Err(Objection::new("ProtocolConflict", message));
+            }
+            socket.client_auth.clone_from(&listener.client_auth);
+            socket.offer(hostname, &listener.certificates);
+        }
+        let scope = HostScope::new(mode, Some(owner));
+        socket.scopes.insert(hostname, scope);
+        Ok(name)
+    }
+
+    /// Returns a port that can serve this mode, with its name.
+    ///
+    /// # Errors
+    /// If it serves another protocol, or cannot be opened.
+    pub(super) fn open(
+        &mut self,
+        addresses: &[IpAddr],
+        port: u16,
+        mode: ListenerMode,
+    ) -> Result<(Arc<str>, &mut PlannedSocket<'t>), Objection> {
+        let first = addresses.first().map(IpAddr::to_string).unwrap_or_default();
+        let name: Arc<str> = format!("{KUBERNETES_PREFIX}{}-{port}", first.replace(':', "_")).into();
+        if let Some(why) = self.inputs.rejections.listeners.get(&name) {
+            return Err(Objection::new("PortUnavailable", &**why));
+        }
+        let socket = self.all.entry(Arc::clone(&name));
+        let socket = socket.or_insert_with(|| PlannedSocket {
+            addresses: (addresses.iter().map(|ip| SocketAddr::new(*ip, port))).collect(),
+            client_auth: None,
+            certificates: BTreeMap::new(),
+            scopes: HostScopes::default(),
+        });
+        if !socket.scopes.modes().all(|it| it.shares_port_with(mode)) {
+            let message = "an earlier listener has the same port and another protocol";
+            return Err(Objection::new("ProtocolConflict", message));
+        }
+        Ok((name, socket))
+    }
+
+    /// Adds entries for a host to the listener with this `hostname`.
+    pub(super) fn attach(
+        &mut self,
+        socket: &str,
+        hostname: &str,
+        host: &'t str,
+        entries: &'t [Arc<RouteEntry>],
+    ) {
+        if let Some(socket) = self.all.get_mut(socket) {
+            socket.scopes.attach(hostname, host, entries);
+        }
+    }
+
+    pub(super) fn into_objects(self) -> PlannedObjects {
+        let mut objects = PlannedObjects::new();
+        for (name, socket) in self.all {
+            socket.add_to(&mut objects, &name, self.inputs.settings);
+        }
+        objects
+    }
+}
+
+impl<'t> PlannedSocket<'t> {
+    /// Adds the certificates for a host name, unless it has some.
+    pub(super) fn offer(&mut self, hostname: &'t str, certificates: &[&'t NeededObject]) {
+        let host = if hostname.is_empty() { "*" } else { hostname };
+        let known = self.certificates.entry(host);
+        known.or_insert_with(|| certificates.to_vec());
+    }
+
+    pub(super) fn verifies_clients(&self) -> bool {
+        self.client_auth.is_some()
+    }
+
+    fn add_to(mut self, objects: &mut PlannedObjects, name: &Arc<str>, all: &KubernetesConfig) {
+        if self.scopes.modes().next().is_none() {
+            return;
+        }
+        let texts = |list: &[Network]| list.iter().map(Network::to_string).collect::<Value>();
+        let mut settings = section(json!({
+            "address": self.addresses.iter().map(SocketAddr::to_string).collect::<Value>(),
+            "proxy_protocol_from": texts(&all.proxy_protocol_from),
+            "tls": self.tls(objects),
+        }));
+        let has_tls = settings.contains_key("tls");
+        if self.scopes.modes().any(ListenerMode::is_http) {
+            settings.extend(section(json!({"trusted_proxies": texts(&all.trusted_proxies)})));
+            // gRPC needs it without TLS as well.
+            settings.insert("http2".into(), json!({}));
+        } else {
+            settings.insert("protocol".into(), "tcp".into());
+            settings.extend(self.scopes.tcp_destination(objects));
+        }
+        self.scopes.add_sites(objects, name, has_tls);
+        let listener = PlannedObject {
+            settings,
+            ..PlannedObject::default()
+        };
+        objects.insert(ObjectPath::Listener(Arc::clone(name)), Arc::new(listener));
+    }
+
+    /// Returns the section `tls`, which is empty if the port terminates none.
+    fn tls(&self, objects: &mut PlannedObjects) -> Value {
+        let mut hosts: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (host, certificates) in &self.certificates {
+            for certificate in certificates {
+                certificate.add_to(objects);
+                let hosts = hosts.entry(certificate.name()).or_default();
+                // Of several certificates, clients get the one that has their name.
+                let is_chosen = certificates.len() == 1
+                    || *host == "*" && certificate.path == certificates[0].path;
+                if is_chosen && hosts.last() != Some(host) {
+                    hosts.push(host);
+                }
+            }
+        }
+        let certificates = (hosts.into_iter())
+            .map(|(name, hosts)| Value::Object(section(json!({"name": name, "hosts": hosts}))));
+        Value::Object(section(json!({
+            "certificates": certificates.collect::<Value>(),
+            "client_auth": self.client_auth,
+        })))
+    }
+}
