@@ -23,6 +23,7 @@ mod examples;
 mod health;
 mod import;
 mod kernel;
+mod kubernetes;
 mod l4;
 mod l7;
 mod observability;

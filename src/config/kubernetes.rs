@@ -68,7 +68,8 @@ texts! {
 
 fn ip_address(text: &str) -> Result<IpAddr, Refusal> {
     let fix = "write it without a port, such as \"203.0.113.10\"";
-    text.parse().or_else(|_| refuse("is not an IP address", fix))
+    text.parse()
+        .or_else(|_| refuse("is not an IP address", fix))
 }
 
 fn controller_name(text: &str) -> Result<Arc<str>, Refusal> {

@@ -140,8 +140,8 @@ pub use store::{Password, StoreConfig};
 pub use switch::Switch;
 pub use template::Template;
 pub use tls::{
-    CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerCertificate, ListenerTls,
-    TlsConfig, TlsVersion, default_certificate_name,
+    CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerCertificate,
+    ListenerTls, TlsConfig, TlsVersion, default_certificate_name,
 };
 pub use units::duration_text;
 pub use value::Object;

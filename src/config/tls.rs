@@ -205,7 +205,10 @@ fn refuse_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut Reader<'_>
 fn check_group(tls: &mut GroupTls, keys: &Value<'_>, reader: &mut Reader<'_>) {
     refuse_both("ca", "ca_file", keys, reader);
     refuse_both("certificate", "cert_file", keys, reader);
-    for (one, other) in [("certificate", "private_key"), ("private_key", "certificate")] {
+    for (one, other) in [
+        ("certificate", "private_key"),
+        ("private_key", "certificate"),
+    ] {
         if let Some(written) = keys.get(one).filter(|_| keys.get(other).is_none()) {
             let what = format!("has no effect without {other}");
             reader.error(written.place, what, format!("add {other}"));

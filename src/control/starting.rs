@@ -156,6 +156,7 @@ impl StartingParts {
             stats,
             marker: std::mem::take(&mut initial.marker),
             awaited: None,
+            logs_epochs: initial.config.kubernetes.is_none(),
             logged_listeners: None,
         };
         Ok(StartingParts {

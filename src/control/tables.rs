@@ -46,6 +46,8 @@ pub(crate) struct NodeTables {
     pub(crate) marker: ApplyMarker,
     /// The newest epoch, until every worker has adopted it.
     pub(crate) awaited: Option<PendingEpoch>,
+    /// False in Kubernetes, where endpoints may bring a hundred tables a second.
+    pub(crate) logs_epochs: bool,
     /// The listeners that the log has named; `None` until the node is ready.
     pub(crate) logged_listeners: Option<BTreeSet<(Arc<str>, Address)>>,
 }
@@ -105,7 +107,9 @@ impl NodeTables {
         });
         // After an upgrade, both processes write to the same log.
         if self.planner.listens() {
-            tracing::info!(%epoch, "publishing a new table");
+            if self.logs_epochs {
+                tracing::info!(%epoch, "publishing a new table");
+            }
             if self.logged_listeners.is_some() {
                 self.log_listeners();
             }
@@ -164,7 +168,7 @@ impl NodeTables {
         self.stats.adoption.record_micros(micros);
         self.awaited = None;
         self.marker.served(Revision(epoch.revision()));
-        if self.planner.listens() {
+        if self.planner.listens() && self.logs_epochs {
             tracing::info!(%epoch, "all workers serve the new table");
         }
         true

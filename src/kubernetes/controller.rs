@@ -56,6 +56,8 @@ pub(crate) struct Controller {
     /// The last write of the cache file.
     saving: Option<JoinHandle<()>>,
     ports_tried_at: Instant,
+    /// When all kinds were known for the first time.
+    complete_at: Option<Instant>,
 }
 
 /// The result of a change.
@@ -78,6 +80,7 @@ impl Controller {
             is_cache_outdated: false,
             saving: None,
             ports_tried_at: Instant::now(),
+            complete_at: None,
             settings,
             server,
             handle,
@@ -87,7 +90,11 @@ impl Controller {
     pub(crate) async fn run(mut self) {
         let (sender, mut receiver) = mpsc::channel(EVENTS_MAX);
         for kind in ResourceKind::all() {
-            tokio::spawn(watch::follow(kind, Arc::clone(&self.server), sender.clone()));
+            tokio::spawn(watch::follow(
+                kind,
+                Arc::clone(&self.server),
+                sender.clone(),
+            ));
         }
         tokio::spawn(LeaseCandidate::new(&self.settings, &self.server, &pod_name()).run(sender));
         let mut upkeep = interval(UPKEEP_EVERY);
@@ -103,6 +110,7 @@ impl Controller {
             }
             // With only some kinds, routes would be refused for Services that do exist.
             if self.known.is_complete() {
+                self.complete_at.get_or_insert_with(Instant::now);
                 self.synchronise().await;
                 self.writer.write(&self.known);
             }
@@ -178,7 +186,14 @@ impl Controller {
     async fn update_backends(&mut self) {
         loop {
             let operations = self.translator.update_backends(&self.applied);
-            match change(&self.handle, operations, &mut self.translator, &self.applied).await {
+            match change(
+                &self.handle,
+                operations,
+                &mut self.translator,
+                &self.applied,
+            )
+            .await
+            {
                 ChangeVerdict::Made => return self.translator.backends_updated(),
                 ChangeVerdict::Narrowed => {}
                 ChangeVerdict::Failed => return,
@@ -215,7 +230,12 @@ impl Controller {
         // A worker that hangs shows in /live.
         let _ = self.handle.adopted(epoch, UPKEEP_EVERY).await;
         self.handle.set_serves_kubernetes();
-        tracing::info!(objects = self.applied.len(), "serving the resources of Kubernetes");
+        let took_ms = self.complete_at.map_or(0, |at| at.elapsed().as_millis());
+        tracing::info!(
+            objects = self.applied.len(),
+            took_ms,
+            "serving the resources of Kubernetes"
+        );
     }
 
     async fn keep_up(&mut self) {
@@ -238,11 +258,14 @@ impl Controller {
         {
             self.is_cache_outdated = false;
             let resources = self.translator.resources();
-            let text =
-                (self.known).to_cache(|id| id.kind != ResourceKind::Secret || resources.is_used(id));
+            let text = (self.known)
+                .to_cache(|id| id.kind != ResourceKind::Secret || resources.is_used(id));
             self.saving = Some(spawn_blocking(move || {
                 if let Err(error) = replace_secret(&path, text) {
-                    tracing::warn!("cannot write kubernetes.cache_file {}: {error}", path.display());
+                    tracing::warn!(
+                        "cannot write kubernetes.cache_file {}: {error}",
+                        path.display()
+                    );
                 }
             }));
         }
@@ -267,11 +290,9 @@ async fn change(
     match &error {
         ChangeError::Ending => return verdict,
         ChangeError::Invalid(mistakes) => {
-            for mistake in mistakes {
-                if let Some(culprit) = translator.reject(mistake, objects) {
-                    tracing::warn!("{culprit} is not served: {mistake}");
-                    verdict = ChangeVerdict::Narrowed;
-                }
+            for line in translator.reject(mistakes, objects) {
+                tracing::warn!("{line}");
+                verdict = ChangeVerdict::Narrowed;
             }
             why = mistakes.first().map_or(why, ToString::to_string);
         }
@@ -303,7 +324,10 @@ fn read_cache(settings: &KubernetesConfig) -> KnownResources {
     });
     known.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!("kubernetes.cache_file {} is not used: {error}", path.display());
+            tracing::warn!(
+                "kubernetes.cache_file {} is not used: {error}",
+                path.display()
+            );
         }
         KnownResources::default()
     })
@@ -312,6 +336,11 @@ fn read_cache(settings: &KubernetesConfig) -> KnownResources {
 /// Returns the name of this pod. With the network of its host, a pod has the name of that instead,
 /// so the manifests set `POD_NAME`.
 fn pod_name() -> String {
-    let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = || {
+        rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned()
+    };
     std::env::var("POD_NAME").unwrap_or_else(|_| host())
 }

@@ -111,7 +111,10 @@ impl Resources {
         default: &str,
         namespace: &str,
     ) -> bool {
-        match (allowed.from.as_deref().unwrap_or(default), &allowed.selector) {
+        match (
+            allowed.from.as_deref().unwrap_or(default),
+            &allowed.selector,
+        ) {
             ("All", _) => true,
             ("Same", _) => *parent.namespace == *namespace,
             ("Selector", Some(selector)) => (self.namespaces)

@@ -68,7 +68,10 @@ pub(crate) fn patch(present: &Value, wanted: &Value, controller: &str, now: &str
         let timed = wanted.iter().map(|item| with_times(item, &own, now));
         let timed: Vec<Value> = timed.collect();
         if timed.len() != own.len() || !timed.iter().all(|item| own.contains(&item)) {
-            patch.insert(key.clone(), foreign.into_iter().cloned().chain(timed).collect());
+            patch.insert(
+                key.clone(),
+                foreign.into_iter().cloned().chain(timed).collect(),
+            );
         }
     }
     (!patch.is_empty()).then_some(Value::Object(patch))

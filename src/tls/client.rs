@@ -70,9 +70,13 @@ impl ClientTls {
             Some(text) => Authorities::from_pem(text.as_bytes()).unwrap_or_default(),
             None => authorities.cloned().unwrap_or_default(),
         };
-        let texts = options.certificate.as_ref().zip(options.private_key.as_ref());
-        let own = texts
-            .and_then(|(chain, key)| Certificate::from_pem(chain.as_bytes(), key.0.as_bytes()).ok());
+        let texts = options
+            .certificate
+            .as_ref()
+            .zip(options.private_key.as_ref());
+        let own = texts.and_then(|(chain, key)| {
+            Certificate::from_pem(chain.as_bytes(), key.0.as_bytes()).ok()
+        });
         settings.update(roots.digest());
         let builder = if options.insecure_skip_verify {
             builder
@@ -83,7 +87,9 @@ impl ClientTls {
         } else {
             let (roots, names) = (roots.store(), options.subject_alt_names.clone());
             let verifier = Arc::new(AlternativeNames { roots, names });
-            builder.dangerous().with_custom_certificate_verifier(verifier)
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(verifier)
         };
         let mut config = match own.as_ref().or(certificate) {
             Some(certificate) => {

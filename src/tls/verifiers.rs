@@ -41,7 +41,10 @@ impl ServerCertVerifier for AlternativeNames {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let (roots, all) = (&self.roots, provider().signature_verification_algorithms.all);
+        let (roots, all) = (
+            &self.roots,
+            provider().signature_verification_algorithms.all,
+        );
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
         let written = written_names(certificate);
         let has_name = self.names.iter().any(|name| {

@@ -15,7 +15,10 @@ fn routes_have_the_mirror_of_their_site_unless_they_say_otherwise() {
     let config = sound(&format!("{defaults}{}", site(routes)));
     assert!(config.warnings.is_empty(), "{:?}", config.warnings);
     let site = &config.sites[0];
-    let mirrors = site.routes.iter().map(|route| site.mirrors_of(route).next());
+    let mirrors = site
+        .routes
+        .iter()
+        .map(|route| site.mirrors_of(route).next());
     let found: Vec<_> = mirrors
         .map(|it| it.map(|it| (it.group, it.percent)))
         .collect();

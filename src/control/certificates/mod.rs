@@ -112,7 +112,9 @@ impl CertificatePlaces {
             .iter()
             .flat_map(|group| group.all_tls())
             .map(|(_, tls)| tls);
-        let verified = groups.clone().filter(|tls| !tls.insecure_skip_verify && tls.ca.is_none());
+        let verified = groups
+            .clone()
+            .filter(|tls| !tls.insecure_skip_verify && tls.ca.is_none());
         let issuers = config
             .client_auths()
             .filter_map(|(_, auth)| auth.ca_file.clone().map(Some));
@@ -125,7 +127,11 @@ impl CertificatePlaces {
                 .map(|certificate| CertificatePlace::of(certificate))
                 .collect(),
             chosen_for: chosen_hosts(config),
-            names: config.certificates.iter().map(|it| it.name.clone()).collect(),
+            names: config
+                .certificates
+                .iter()
+                .map(|it| it.name.clone())
+                .collect(),
             self_signed: config.hosts_over_tls(),
             challenges: acme::challenges_of(config),
             directory: config.tls.certificate_directory.clone(),
@@ -654,7 +660,11 @@ impl Memory {
         let configured = configured
             .zip(chosen_for)
             .zip(places.names.iter().cloned().chain(repeat(None)))
-            .map(|((source, hosts), name)| CertificateSource { name, hosts, ..source });
+            .map(|((source, hosts), name)| CertificateSource {
+                name,
+                hosts,
+                ..source
+            });
         let found = inside.iter().map(|paths| CertificateSource {
             origin: CertificateOrigin::Found,
             ..self.source_at(paths)

@@ -86,7 +86,9 @@ impl ApiServer {
     fn new(url: &str, tls: &GroupTls, token: Option<BearerToken>) -> Result<ApiServer, String> {
         let wrong = || format!("the server {url:?} is not like \"https://10.0.0.1:6443\"");
         let uri: Uri = url.parse().map_err(|_| wrong())?;
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("https"));
+        let authority = uri
+            .authority()
+            .filter(|_| uri.scheme_str() == Some("https"));
         let authority = authority.ok_or_else(wrong)?;
         let host = authority.host().trim_matches(['[', ']']);
         let name = tls.server_name.as_deref().unwrap_or(host).to_owned();

@@ -99,7 +99,10 @@ impl ApiConnection {
             .method(method)
             .uri(format!("{}{path}", self.server.path))
             .header(header::HOST, &self.server.authority)
-            .header(header::USER_AGENT, concat!("weir/", env!("CARGO_PKG_VERSION")))
+            .header(
+                header::USER_AGENT,
+                concat!("weir/", env!("CARGO_PKG_VERSION")),
+            )
             .header(header::CONTENT_TYPE, content_type);
         if let Some(token) = self.server.token().await.map_err(ApiError::of)? {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));

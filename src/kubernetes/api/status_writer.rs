@@ -41,7 +41,9 @@ impl StatusWriter {
             due: BTreeSet::new(),
             failed: BTreeSet::new(),
             is_paused: false,
-            idle: (0..WRITES_MAX).map(|_| ApiConnection::new(server)).collect(),
+            idle: (0..WRITES_MAX)
+                .map(|_| ApiConnection::new(server))
+                .collect(),
             writes: JoinSet::new(),
         }
     }
@@ -90,7 +92,8 @@ impl StatusWriter {
                 && let Some(status) = patch(&record.status, wanted, &self.controller, &now)
                 && let Some(mut connection) = self.idle.pop()
             {
-                let body = json!({"metadata": {"resourceVersion": record.version}, "status": status});
+                let body =
+                    json!({"metadata": {"resourceVersion": record.version}, "status": status});
                 self.writes.spawn(async move {
                     let path = id.status_path();
                     let result = connection.call(Method::PATCH, &path, Some(&body)).await;
@@ -105,7 +108,8 @@ impl StatusWriter {
         let (connection, id, error) = self.writes.join_next().await?.ok()?;
         self.idle.push(connection);
         // After these two, the watch brings the newer version or the deletion.
-        let is_overtaken = |it: &ApiError| it.is(StatusCode::CONFLICT) || it.is(StatusCode::NOT_FOUND);
+        let is_overtaken =
+            |it: &ApiError| it.is(StatusCode::CONFLICT) || it.is(StatusCode::NOT_FOUND);
         if let Some(error) = error.filter(|error| !is_overtaken(error)) {
             if !self.is_paused {
                 tracing::warn!("cannot write the status of {id}: {error}");

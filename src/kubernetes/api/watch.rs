@@ -35,7 +35,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 pub(crate) enum ClusterEvent {
     /// All resources of a kind. Without an origin, the API server does not have the kind.
-    Listed(ResourceKind, Option<ListOrigin>, BTreeMap<ResourceId, ResourceRecord>),
+    Listed(
+        ResourceKind,
+        Option<ListOrigin>,
+        BTreeMap<ResourceId, ResourceRecord>,
+    ),
     Changed(ResourceId, ResourceRecord),
     Deleted(ResourceId),
     /// A kind cannot be watched at present.
@@ -128,7 +132,9 @@ impl KindWatch {
         let path = "/api/v1/namespaces/kube-system";
         let namespace = self.connection.call(Method::GET, path, None).await;
         // Its 404 must not be taken for that of the kind.
-        Ok(text_of(&namespace.map_err(ApiError::of)?["metadata"]["uid"]))
+        Ok(text_of(
+            &namespace.map_err(ApiError::of)?["metadata"]["uid"],
+        ))
     }
 
     async fn watch(&mut self) -> Result<(), ApiError> {
@@ -142,7 +148,10 @@ impl KindWatch {
         let (mut chunks, mut pending) = (body.into_data_stream(), Vec::new());
         let deadline = Instant::now() + WATCH_FOR + PAUSE_MAX;
         while let Some(chunk) = (timeout_at(deadline, chunks.next()).await).map_err(ApiError::of)? {
-            for part in chunk.map_err(ApiError::of)?.split_inclusive(|it| *it == b'\n') {
+            for part in chunk
+                .map_err(ApiError::of)?
+                .split_inclusive(|it| *it == b'\n')
+            {
                 pending.extend_from_slice(part);
                 if part.ends_with(b"\n") {
                     let line = std::mem::take(&mut pending);

@@ -118,7 +118,8 @@ impl AddressBook {
     fn is_free(&self, address: IpAddr, holder: &ResourceId) -> bool {
         let pool = (self.pool).filter(|pool| pool.address.is_ipv4() == address.is_ipv4());
         let offset = |first| number_of(address).checked_sub(first);
-        (pool.map(range_of)).is_some_and(|(first, count)| offset(first).is_some_and(|it| it < count))
+        (pool.map(range_of))
+            .is_some_and(|(first, count)| offset(first).is_some_and(|it| it < count))
             && self.holders.get(&address).is_none_or(|it| it == holder)
     }
 }

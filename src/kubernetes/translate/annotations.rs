@@ -15,7 +15,13 @@ use crate::specs::{CorsFilter, IngressSpec, Resource};
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
 /// Parts of the names of annotations that may keep clients out.
-const PROTECTIVE: [&str; 5] = ["auth-", "modsecurity", "proxy-ssl-", "snippet", "ssl-passthrough"];
+const PROTECTIVE: [&str; 5] = [
+    "auth-",
+    "modsecurity",
+    "proxy-ssl-",
+    "snippet",
+    "ssl-passthrough",
+];
 
 /// What the annotations of an Ingress ask for.
 #[derive(Default)]
@@ -46,8 +52,13 @@ impl IngressAnnotations {
         let own = all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())));
         let mut unread = UnreadAnnotations(own.collect());
         let rewrite_target = unread.take("rewrite-target").map(str::to_owned);
-        let cookie = unread.take("session-cookie-name").unwrap_or("INGRESSCOOKIE");
-        let (forced, wanted) = (unread.take("force-ssl-redirect"), unread.take("ssl-redirect"));
+        let cookie = unread
+            .take("session-cookie-name")
+            .unwrap_or("INGRESSCOOKIE");
+        let (forced, wanted) = (
+            unread.take("force-ssl-redirect"),
+            unread.take("ssl-redirect"),
+        );
         IngressAnnotations {
             route: unread.route_keys(ingress),
             group: unread.group_keys(),

@@ -54,7 +54,9 @@ impl<'t> ServicePort<'t> {
         let service = service.ok_or_else(|| missing("does not exist"))?;
         if service.spec.r#type == "ExternalName" {
             // Its name could lead to any namespace, or to weir itself (CVE-2021-25740).
-            return Err(missing("is an ExternalName; give it an EndpointSlice instead"));
+            return Err(missing(
+                "is an ExternalName; give it an EndpointSlice instead",
+            ));
         }
         let mut ports = service.spec.ports.iter();
         let port = ports.find(|port| port.is_tcp() && is_meant(port));
@@ -126,7 +128,9 @@ pub(super) fn destination(
         }
         *weight += backend.weight;
     }
-    let first = needs.first().map_or_else(NeededObject::unresolved, Clone::clone);
+    let first = needs
+        .first()
+        .map_or_else(NeededObject::unresolved, Clone::clone);
     if needs.is_empty() {
         needs.push(first.clone());
     }
@@ -144,11 +148,17 @@ pub(super) fn destination(
         PlannedObject::new(settings, Some(route)).at(ObjectPath::Shard(name))
     };
     if weights.len() > 1 {
-        let divisor = weights.values().max().map_or(1, |it| it.div_ceil(WEIGHT_MAX));
+        let divisor = weights
+            .values()
+            .max()
+            .map_or(1, |it| it.div_ceil(WEIGHT_MAX));
         let groups = (weights.iter())
             .map(|(group, weight)| json!({"group": group, "weight": weight.div_ceil(divisor)}));
         let hash = json!({"groups": groups.collect::<Value>()});
-        needs.insert(0, shard("hash", json!({"key": {"random": true}, "hash": hash})));
+        needs.insert(
+            0,
+            shard("hash", json!({"key": {"random": true}, "hash": hash})),
+        );
     }
     let mut map = Vec::new();
     for entry in sharding.iter().flat_map(|sharding| &sharding.map) {

@@ -60,7 +60,11 @@ pub(super) fn message_rules(filters: &[FilterSpec], path: &PathCondition) -> Sec
 
 /// Returns the rules that keep weir from undoing a rewrite in the Location and cookies of responses.
 pub(super) fn unchanged_addresses() -> Section {
-    let keys = ["replace_location", "replace_cookie_path", "replace_cookie_domain"];
+    let keys = [
+        "replace_location",
+        "replace_cookie_path",
+        "replace_cookie_domain",
+    ];
     (keys.into_iter().map(|key| (key.to_owned(), false.into()))).collect()
 }
 

@@ -158,7 +158,7 @@ impl<'t> ListenerParent<'t> {
         sockets: &mut PlannedSockets<'t>,
     ) {
         for spec in specs {
-            let mut listener = GatewayListener::of(inputs, self.gateway, self.id, spec, specs);
+            let mut listener = GatewayListener::of(inputs, self.gateway, self.id, spec);
             if let (Ok(addresses), Some(mode)) = (&self.addresses, listener.mode)
                 && listener.is_valid()
             {
@@ -176,7 +176,13 @@ impl<'t> ListenerParent<'t> {
         &self,
         inputs: TranslationInputs<'t>,
     ) -> Option<Result<&'t NeededObject, Objection>> {
-        let reference = self.gateway.spec.tls.backend.client_certificate_ref.as_ref()?;
+        let reference = self
+            .gateway
+            .spec
+            .tls
+            .backend
+            .client_certificate_ref
+            .as_ref()?;
         let invalid = "InvalidClientCertificateRef";
         Some((inputs.resources).certificate(&self.gateway.id, reference, invalid))
     }
@@ -223,7 +229,11 @@ impl<'t> ListenerParent<'t> {
         };
         if let Some(identity) = self.identity(inputs) {
             let unresolved = identity.err();
-            conditions.push(condition("ResolvedRefs", unresolved.as_ref(), self.generation));
+            conditions.push(condition(
+                "ResolvedRefs",
+                unresolved.as_ref(),
+                self.generation,
+            ));
         }
         let ports = self.listeners.iter().map(|listener| listener.spec.port);
         let mut validations = ports.filter_map(|port| validation_at(&self.gateway.spec, port));
@@ -271,6 +281,6 @@ fn parameters_refusal(parameters: Option<&Value>) -> Option<Objection> {
 }
 
 fn rejection_of(inputs: TranslationInputs<'_>, id: &ResourceId) -> Option<Objection> {
-    let why = inputs.rejections.resources.get(id)?;
-    Some(Objection::new("Invalid", &**why))
+    let rejection = inputs.rejections.resources.get(id)?;
+    Some(Objection::new("Invalid", &*rejection.why))
 }

@@ -46,6 +46,8 @@ struct PathTranslator<'t> {
     inputs: TranslationInputs<'t>,
     ingress: &'t Resource<IngressSpec>,
     annotations: IngressAnnotations,
+    /// True if its requests get 500.
+    is_closed: bool,
     plan: IngressPlan,
     warnings: Vec<String>,
 }
@@ -57,18 +59,30 @@ impl IngressPlan {
         warnings: &mut Vec<String>,
     ) -> IngressPlan {
         let id = &ingress.id;
-        if !has_own_class(inputs, ingress) || inputs.rejections.resources.contains_key(id) {
+        let rejection = inputs.rejections.resources.get(id);
+        if !has_own_class(inputs, ingress) || rejection.is_some_and(|it| it.is_repeated) {
             return IngressPlan::default();
         }
-        let annotations = IngressAnnotations::of(ingress);
+        let mut annotations = IngressAnnotations::of(ingress);
+        let is_closed = rejection.is_some() || annotations.lack_protection();
+        if rejection.is_some() {
+            // Its paths respond with 500, so that a wider Ingress does not serve them unprotected.
+            annotations = IngressAnnotations {
+                has_regex: annotations.has_regex,
+                ..IngressAnnotations::default()
+            };
+        }
         if annotations.are_of_canary() {
-            warnings.push(format!("{id} is a canary and is ignored; use weights in an HTTPRoute"));
+            warnings.push(format!(
+                "{id} is a canary and is ignored; use weights in an HTTPRoute"
+            ));
             return IngressPlan::default();
         }
         let mut paths = PathTranslator {
             inputs,
             ingress,
             annotations,
+            is_closed,
             plan: IngressPlan::default(),
             warnings: Vec::new(),
         };
@@ -86,7 +100,9 @@ impl IngressPlan {
         }
         let unknown = paths.annotations.unknown.join(", ");
         if paths.annotations.lack_protection() {
-            warnings.push(format!("{id} responds with 500: weir lacks its annotations {unknown}"));
+            warnings.push(format!(
+                "{id} responds with 500: weir lacks its annotations {unknown}"
+            ));
         } else if !unknown.is_empty() {
             warnings.push(format!("{id}: weir ignores its annotations {unknown}"));
         }
@@ -168,7 +184,7 @@ impl PathTranslator<'_> {
         });
         self.plan.services.push(service);
         match port {
-            Ok(port) if !self.annotations.lack_protection() => {
+            Ok(port) if !self.is_closed => {
                 let mut own = self.annotations.group.clone();
                 if let Some(cookie) = &self.annotations.cookie {
                     // All replicas know the UID, and clients do not.

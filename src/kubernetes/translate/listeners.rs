@@ -80,14 +80,12 @@ impl ListenerMode {
 }
 
 impl<'t> GatewayListener<'t> {
-    /// Reads a listener of `parent`, which is `gateway` or one of its ListenerSets. `siblings` are
-    /// all listeners of the parent.
+    /// Reads a listener of `parent`, which is `gateway` or one of its ListenerSets.
     pub(super) fn of(
         inputs: TranslationInputs<'t>,
         gateway: &Resource<GatewaySpec>,
         parent: &ResourceId,
         spec: &'t ListenerSpec,
-        siblings: &[ListenerSpec],
     ) -> GatewayListener<'t> {
         let mode = ListenerMode::of(spec);
         let mut listener = GatewayListener {
@@ -115,8 +113,13 @@ impl<'t> GatewayListener<'t> {
             listener.read_validation(inputs, &gateway.id, validation);
         }
         listener.read_kinds(mode);
-        // Among the listeners of one resource, the Gateway API allows no winner.
-        let same_port = siblings.iter().filter(|other| other.port == spec.port);
+        // Among the listeners of the Gateway itself, the Gateway API allows no winner.
+        let siblings = gateway
+            .spec
+            .listeners
+            .iter()
+            .filter(|_| *parent == gateway.id);
+        let same_port = siblings.filter(|other| other.port == spec.port);
         if (same_port.filter_map(ListenerMode::of)).any(|other| !mode.shares_port_with(other)) {
             let message = "another listener has the same port and another protocol";
             listener.refusal = Some(Objection::new("ProtocolConflict", message));
@@ -143,7 +146,8 @@ impl<'t> GatewayListener<'t> {
         gateway: &ResourceId,
         validation: &FrontendValidation,
     ) {
-        let (references, wrong_kind) = (&validation.ca_certificate_refs, "InvalidCACertificateKind");
+        let (references, wrong_kind) =
+            (&validation.ca_certificate_refs, "InvalidCACertificateKind");
         match (inputs.resources).authorities(gateway, references, wrong_kind) {
             Ok(ca) if validation.mode == INSECURE_FALLBACK => {
                 self.client_auth = Some(json!({"mode": "requested", "ca": ca}));
@@ -159,7 +163,8 @@ impl<'t> GatewayListener<'t> {
     fn read_kinds(&mut self, mode: ListenerMode) {
         let (wanted, possible) = (&self.spec.allowed_routes.kinds, mode.route_kinds());
         self.kinds = possible.to_vec();
-        (self.kinds).retain(|kind| wanted.is_empty() || wanted.iter().any(|it| has_kind(it, *kind)));
+        (self.kinds)
+            .retain(|kind| wanted.is_empty() || wanted.iter().any(|it| has_kind(it, *kind)));
         if (wanted.iter()).any(|it| !possible.iter().any(|kind| has_kind(it, *kind))) {
             let message = "allowedRoutes has a kind that this protocol cannot serve";
             self.note_unresolved(Objection::new("InvalidRouteKinds", message));
@@ -187,7 +192,8 @@ impl<'t> GatewayListener<'t> {
             Some(conflict) => conflict.as_condition("Conflicted", true, generation),
             None => Objection::new("NoConflicts", "").as_condition("Conflicted", false, generation),
         };
-        let kinds = (self.kinds.iter()).map(|it| json!({"group": GATEWAY_GROUP, "kind": it.name()}));
+        let kinds =
+            (self.kinds.iter()).map(|it| json!({"group": GATEWAY_GROUP, "kind": it.name()}));
         json!({
             "name": self.spec.name,
             "attachedRoutes": self.attached,

@@ -63,10 +63,16 @@ pub(crate) struct Translator {
 /// What the node has refused, each with its reason. It is left out of the next translation.
 #[derive(Default)]
 struct Rejections {
-    resources: BTreeMap<ResourceId, String>,
+    resources: BTreeMap<ResourceId, Rejection>,
     listeners: BTreeMap<Arc<str>, String>,
     /// Addresses of backends.
     backends: BTreeSet<Arc<str>>,
+}
+
+struct Rejection {
+    why: String,
+    /// True if the node has also refused what was left of the resource.
+    is_repeated: bool,
 }
 
 /// What every part of a translation reads.
@@ -270,38 +276,46 @@ impl Translator {
         }
     }
 
-    /// Leaves out whatever has caused a mistake in `objects`. Returns its name; `None` if it is
-    /// unknown, or was left out already.
+    /// Leaves out whatever has caused these mistakes in `objects`, and returns a line for the log
+    /// for each. Without any, the causes are unknown.
     pub(crate) fn reject(
         &mut self,
-        mistake: &ObjectError,
+        mistakes: &[ObjectError],
         objects: &PlannedObjects,
-    ) -> Option<String> {
-        let colon = if mistake.field.is_empty() { "" } else { ": " };
-        let why = format!("{}{colon}{}", mistake.field, mistake.problem);
-        let owner = match mistake.object.as_ref()? {
-            ObjectPath::Backend { id, .. } => {
-                let is_new = self.rejections.backends.insert(Arc::clone(id));
-                self.is_outdated = true;
-                return is_new.then(|| format!("endpoint {id}"));
-            }
-            ObjectPath::Listener(name) => {
-                let is_new = self.reject_listener(name, why);
-                return is_new.then(|| format!("listener {name}"));
-            }
-            ObjectPath::Route { site, name } => {
-                let site = objects.get(&ObjectPath::Site(Arc::clone(site)))?;
-                let mut routes = site.routes.iter();
-                &routes.find(|route| route.settings["name"] == **name)?.owner
-            }
-            path => objects.get(path)?.owner.as_ref()?,
-        };
-        if self.rejections.resources.contains_key(owner) {
-            return None;
+    ) -> Vec<String> {
+        let (mut lines, mut owners) = (Vec::new(), BTreeSet::new());
+        for mistake in mistakes {
+            let colon = if mistake.field.is_empty() { "" } else { ": " };
+            let why = format!("{}{colon}{}", mistake.field, mistake.problem);
+            let culprit = match &mistake.object {
+                Some(ObjectPath::Backend { id, .. }) => {
+                    let is_new = self.rejections.backends.insert(Arc::clone(id));
+                    is_new.then(|| format!("endpoint {id}"))
+                }
+                Some(ObjectPath::Listener(name)) => {
+                    let is_new = self.reject_listener(name, why.clone());
+                    is_new.then(|| format!("listener {name}"))
+                }
+                path => (path.as_ref().and_then(|path| owner_of(path, objects)))
+                    .filter(|owner| owners.insert(*owner) && self.reject_resource(owner, &why))
+                    .map(ResourceId::to_string),
+            };
+            lines.extend(culprit.map(|culprit| format!("{culprit} is not served: {why}")));
         }
-        self.rejections.resources.insert(owner.clone(), why);
-        self.outdate(owner);
-        Some(owner.to_string())
+        self.is_outdated |= !lines.is_empty();
+        lines
+    }
+
+    /// Returns false if nothing was left of the resource.
+    fn reject_resource(&mut self, id: &ResourceId, why: &str) -> bool {
+        let before = self.rejections.resources.get(id);
+        if before.is_some_and(|it| it.is_repeated) {
+            return false;
+        }
+        let (why, is_repeated) = (why.to_owned(), before.is_some());
+        (self.rejections.resources).insert(id.clone(), Rejection { why, is_repeated });
+        self.outdate(id);
+        true
     }
 
     /// Leaves out a listener that cannot be opened. Returns false if it was left out already.
@@ -325,4 +339,13 @@ impl PlannedObject {
             && self.endpoints == other.endpoints
             && self.routes == other.routes
     }
+}
+
+fn owner_of<'o>(path: &ObjectPath, objects: &'o PlannedObjects) -> Option<&'o ResourceId> {
+    let ObjectPath::Route { site, name } = path else {
+        return objects.get(path)?.owner.as_ref();
+    };
+    let site = objects.get(&ObjectPath::Site(Arc::clone(site)))?;
+    let route = site.routes.iter().find(|it| it.settings["name"] == **name);
+    route.map(|route| &route.owner)
 }

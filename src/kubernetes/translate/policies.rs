@@ -169,7 +169,9 @@ impl TrafficTuning {
     fn check(&self) -> Result<(), String> {
         let mut group = self.group.clone();
         let backend = json!({"address": "192.0.2.1:80", "requests_max": self.requests_max_per_pod});
-        group.extend(section(json!({"name": "policy", "backend": [section(backend)]})));
+        group.extend(section(
+            json!({"name": "policy", "backend": [section(backend)]}),
+        ));
         let shards = self.sharding.iter().map(|sharding| {
             let map = (sharding.map.iter()).map(|it| json!({"key": it.keys, "group": "policy"}));
             let mut shard = json!({"name": "policy", "key": sharding.key});

@@ -53,7 +53,7 @@ impl RoutePlan {
                 continue;
             };
             let refusal = match inputs.rejections.resources.get(&route.id) {
-                Some(why) => Some(Objection::new("UnsupportedValue", &**why)),
+                Some(rejection) => Some(Objection::new("UnsupportedValue", &*rejection.why)),
                 None => plan.join(inputs, route, reference, parent).err(),
             };
             statuses.push(json!({
@@ -81,7 +81,10 @@ impl RoutePlan {
             for backend in &rule.backend_refs {
                 first = first.or(filters::check(&backend.filters, &[]).err());
             }
-            let mirrors = rule.filters.iter().filter_map(|it| it.request_mirror.as_ref());
+            let mirrors = rule
+                .filters
+                .iter()
+                .filter_map(|it| it.request_mirror.as_ref());
             let backends = rule.backend_refs.iter().map(|backend| &backend.target);
             for reference in backends.chain(mirrors.map(|mirror| &mirror.backend_ref)) {
                 (self.services).extend(reference.target(&route.id, ResourceKind::Service));
@@ -127,7 +130,8 @@ impl RoutePlan {
                 continue;
             };
             result = Ok(());
-            if (self.attachments.iter()).any(|it| it.parent == *parent.id && it.listener == position)
+            if (self.attachments.iter())
+                .any(|it| it.parent == *parent.id && it.listener == position)
             {
                 continue;
             }

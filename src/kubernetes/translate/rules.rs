@@ -84,7 +84,11 @@ impl<'t> RuleTranslator<'t> {
             "cors": rule.filters.iter().find_map(|it| filters::cors(it.cors.as_ref()?)),
             "rate_limit": tuning.map(|tuning| &tuning.rate_limits),
         })));
-        if let Some(spec) = rule.filters.iter().find_map(|it| it.request_redirect.as_ref()) {
+        if let Some(spec) = rule
+            .filters
+            .iter()
+            .find_map(|it| it.request_redirect.as_ref())
+        {
             let redirect = filters::redirect(spec, path, self.source.mode, self.port);
             keys.remove("request");
             keys.insert("redirect".into(), redirect);
@@ -101,7 +105,10 @@ impl<'t> RuleTranslator<'t> {
         let variant = format!("{number} {path:?} {:?} {}", self.source.mode, self.gateway);
         let mut needs = backends::destination(&self.route.id, &variant, &groups, sharding);
         keys.extend(needs[0].as_destination());
-        let mirrors = rule.filters.iter().filter_map(|it| it.request_mirror.as_ref());
+        let mirrors = rule
+            .filters
+            .iter()
+            .filter_map(|it| it.request_mirror.as_ref());
         let mirrors: Value = (mirrors.filter_map(|it| self.mirror(it, &mut needs))).collect();
         let retries = rule.retry.as_ref().and_then(|retry| retry.attempts);
         keys.extend(section(json!({
@@ -160,7 +167,12 @@ impl<'t> RuleTranslator<'t> {
 
     fn timeouts(&self, rule: &RuleSpec) -> Value {
         let written = [&rule.timeouts.request, &rule.timeouts.backend_request];
-        match written.into_iter().flatten().filter_map(|it| timeout(it)).min() {
+        match written
+            .into_iter()
+            .flatten()
+            .filter_map(|it| timeout(it))
+            .min()
+        {
             Some(shortest) => json!({"response": timeout_text(shortest)}),
             None if self.route.id.kind == ResourceKind::GrpcRoute => {
                 json!({"response": GRPC_PAUSE_MAX, "body": GRPC_PAUSE_MAX})
@@ -190,11 +202,17 @@ fn timeout(text: &str) -> Option<Duration> {
     while !rest.is_empty() {
         let (digits, after) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit())?);
         let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
-        let (unit, millis) = units.into_iter().find(|(unit, _)| after.starts_with(unit))?;
+        let (unit, millis) = units
+            .into_iter()
+            .find(|(unit, _)| after.starts_with(unit))?;
         sum += Duration::from_millis(u64::from(digits.parse::<u32>().ok()?) * millis);
         rest = &after[unit.len()..];
     }
-    Some(if sum.is_zero() { TIMEOUT_MAX } else { sum.min(TIMEOUT_MAX) })
+    Some(if sum.is_zero() {
+        TIMEOUT_MAX
+    } else {
+        sum.min(TIMEOUT_MAX)
+    })
 }
 
 fn timeout_text(timeout: Duration) -> String {

@@ -78,7 +78,6 @@ impl<'t> HostScopes<'t> {
     }
 
     pub(super) fn insert(&mut self, hostname: &'t str, mut scope: HostScope<'t>) {
-        // Even without routes, its requests must not reach those of a wider listener.
         if !hostname.is_empty() {
             scope.hosts.insert(hostname, Vec::new());
         }
@@ -101,32 +100,46 @@ impl<'t> HostScopes<'t> {
         }
     }
 
-    /// Returns where a tcp listener sends the connections that belong to no site.
+    /// Returns where a tcp listener without sites sends its connections.
     pub(super) fn tcp_destination(&self, objects: &mut PlannedObjects) -> Section {
         let scope = self.0.get("").filter(|it| it.mode == ListenerMode::Tcp);
         let entries = scope.and_then(|it| it.hosts.get("")).into_iter().flatten();
         destination(entries.copied().min_by_key(|it| rank(it)), objects)
     }
 
-    pub(super) fn add_sites(&mut self, objects: &mut PlannedObjects, listener: &str, tls: bool) {
+    /// Adds the sites of a listener to `objects`; returns false if it has none.
+    pub(super) fn add_sites(
+        &mut self,
+        objects: &mut PlannedObjects,
+        listener: &str,
+        terminates_tls: bool,
+    ) -> bool {
         for entries in self.0.values_mut().flat_map(|it| it.hosts.values_mut()) {
             // The sort is stable, so the rules of a route stay in their order.
             entries.sort_by_key(|entry| rank(entry));
         }
-        let mut copied = 0;
+        let (mut copied, mut has_sites) = (0, false);
         for (hostname, scope) in &self.0 {
             for host in scope.hosts.keys() {
                 let is_own = self.0.len() == 1
-                    || self.listener_for(host).is_some_and(|(it, _)| it == *hostname);
+                    || self
+                        .listener_for(host)
+                        .is_some_and(|(it, _)| it == *hostname);
                 if !is_own || host.is_empty() && !scope.mode.is_http() {
                     continue;
                 }
-                let mut site = scope.site(scope.entries_for(host, &mut copied), objects);
+                let entries = scope.entries_for(host, &mut copied);
+                // Without routes, a site only keeps its host from those of a wider listener.
+                if entries.is_empty() && !wider_hosts(host).skip(1).any(|wider| self.has(&wider)) {
+                    continue;
+                }
+                has_sites = true;
+                let mut site = scope.site(entries, objects);
                 site.settings.insert("listeners".into(), listener.into());
                 if !host.is_empty() {
                     site.settings.insert("hosts".into(), (*host).into());
                 }
-                if tls && scope.mode == ListenerMode::TlsPassthrough {
+                if terminates_tls && scope.mode == ListenerMode::TlsPassthrough {
                     site.settings.insert("tls".into(), "passthrough".into());
                 }
                 let readable = if host.is_empty() { "default" } else { host };
@@ -134,6 +147,7 @@ impl<'t> HostScopes<'t> {
                 objects.insert(ObjectPath::Site(name), Arc::new(site));
             }
         }
+        has_sites
     }
 }
 
@@ -207,11 +221,15 @@ fn wider_paths(path: &PathCondition) -> impl Iterator<Item = (char, &str)> + Clo
     let (own, plain) = match path {
         PathCondition::Exact(path) => (('=', &**path), &**path),
         PathCondition::Prefix(prefix) => (('/', &**prefix), &**prefix),
-        PathCondition::Regex(pattern) | PathCondition::AnyService(pattern) => (('~', &**pattern), ""),
+        PathCondition::Regex(pattern) | PathCondition::AnyService(pattern) => {
+            (('~', &**pattern), "")
+        }
         PathCondition::Rest => (('/', ""), ""),
     };
     let ends = plain.match_indices('/').map(|(at, _)| at);
-    let prefixes = ends.chain([plain.len()]).map(move |end| ('/', &plain[..end]));
+    let prefixes = ends
+        .chain([plain.len()])
+        .map(move |end| ('/', &plain[..end]));
     iter::once(own).chain(prefixes)
 }
 

@@ -76,7 +76,8 @@ impl<'t> PlannedSockets<'t> {
         mode: ListenerMode,
     ) -> Result<(Arc<str>, &mut PlannedSocket<'t>), Objection> {
         let first = addresses.first().map(IpAddr::to_string).unwrap_or_default();
-        let name: Arc<str> = format!("{KUBERNETES_PREFIX}{}-{port}", first.replace(':', "_")).into();
+        let name: Arc<str> =
+            format!("{KUBERNETES_PREFIX}{}-{port}", first.replace(':', "_")).into();
         if let Some(why) = self.inputs.rejections.listeners.get(&name) {
             return Err(Objection::new("PortUnavailable", &**why));
         }
@@ -138,16 +139,19 @@ impl<'t> PlannedSocket<'t> {
             "proxy_protocol_from": texts(&all.proxy_protocol_from),
             "tls": self.tls(objects),
         }));
-        let has_tls = settings.contains_key("tls");
+        let has_sites = (self.scopes).add_sites(objects, name, settings.contains_key("tls"));
         if self.scopes.modes().any(ListenerMode::is_http) {
-            settings.extend(section(json!({"trusted_proxies": texts(&all.trusted_proxies)})));
+            settings.extend(section(
+                json!({"trusted_proxies": texts(&all.trusted_proxies)}),
+            ));
             // gRPC needs it without TLS as well.
             settings.insert("http2".into(), json!({}));
         } else {
             settings.insert("protocol".into(), "tcp".into());
-            settings.extend(self.scopes.tcp_destination(objects));
+            if !has_sites {
+                settings.extend(self.scopes.tcp_destination(objects));
+            }
         }
-        self.scopes.add_sites(objects, name, has_tls);
         let listener = PlannedObject {
             settings,
             ..PlannedObject::default()

@@ -326,10 +326,13 @@ fn route_of(
         rules: MessageRules::new(&route.request, &route.response),
         responses: responses_of(site, route, action),
         limits: (limits != RouteLimits::default()).then_some(limits),
-        mirrors: site.mirrors_of(route).filter_map(|config| {
-            let group = subsets.index_of(config.group?, &[]);
-            Some(Mirror { group, config })
-        }).collect(),
+        mirrors: site
+            .mirrors_of(route)
+            .filter_map(|config| {
+                let group = subsets.index_of(config.group?, &[]);
+                Some(Mirror { group, config })
+            })
+            .collect(),
         ignores_client_abort: route
             .ignore_client_abort
             .unwrap_or(site.ignore_client_abort),

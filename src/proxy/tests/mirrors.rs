@@ -78,7 +78,10 @@ fn each_of_several_mirrors_gets_the_requests_that_its_own_limit_admits() {
     let (mut world, mirror) = mirrored(settings, "", "");
     world.backend(8, |_, _| vec![respond(200, "")]);
     let long = "0123456789".repeat(6_000);
-    for request in [request_with("PUT", "/a", "x"), request_with("PUT", "/b", &long)] {
+    for request in [
+        request_with("PUT", "/a", "x"),
+        request_with("PUT", "/b", &long),
+    ] {
         assert_eq!(world.fetch(&request).0, 200);
         world.run_for(millis(5));
     }

@@ -56,7 +56,11 @@ fn backend_needs_one_of_the_alternative_names_instead_of_the_server_name() {
     for (issuer, name, expected) in [
         (&authority, "b.test", None),
         (&authority, "a.test", Some(PeerMistake::CertificateName)),
-        (&Authority::new(), "b.test", Some(PeerMistake::CertificateUntrusted)),
+        (
+            &Authority::new(),
+            "b.test",
+            Some(PeerMistake::CertificateUntrusted),
+        ),
     ] {
         let server = server(&[&issuer.issue(&[name])], &ListenerTls::default());
         let refused = connect(&named(&["spiffe://c.test/x", "b.test"]), "", &server).err();

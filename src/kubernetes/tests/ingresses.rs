@@ -1,0 +1,105 @@
+//! Ingresses, with the annotations of ingress-nginx.
+
+use super::*;
+
+/// Returns an Ingress for a path of `a.test`. `annotations` are YAML, without their prefix.
+fn ingress(name: &str, path: &str, annotations: &[&str], more: &str) -> String {
+    let annotations = (annotations.iter()).map(|it| format!("nginx.ingress.kubernetes.io/{it},"));
+    format!(
+        "Ingress a/{name}: {{metadata: {{annotations: {{{}}}}}, spec: {{ingressClassName: weir, \
+         rules: [{{host: a.test, http: {{paths: [{{path: '{path}', pathType: Prefix, \
+         backend: {{service: {{name: one, port: {{number: 80}}}}}}}}]}}}}], {more}}}}}\n",
+        annotations.collect::<String>()
+    )
+}
+
+#[test]
+fn certificate_holds_for_all_ingresses_of_its_host_and_plain_requests_are_redirected() {
+    let mut cluster = TestCluster::new("addresses = [\"192.0.2.1\"]");
+    let manifests = [
+        ingress(
+            "first",
+            "/",
+            &[],
+            "tls: [{hosts: [a.test], secretName: cert}]",
+        ),
+        ingress("second", "/b", &["ssl-redirect: 'false'"], ""),
+    ];
+    cluster.apply(&manifests.concat());
+    assert_eq!(cluster.routes("a.test"), ["/b/ one", "/ one"]);
+    cluster.apply(&secret("a/cert", "a.test"));
+    assert_eq!(cluster.routes("a.test"), ["/b/ one", "/ "]);
+    assert_eq!(
+        cluster.site(80, "a.test")["route"][1]["redirect"]["status"],
+        308
+    );
+    assert_eq!(
+        cluster.site(443, "a.test")["route"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
+    let status = &cluster.statuses[&id("Ingress a/first")];
+    assert_eq!(
+        status["loadBalancer"]["ingress"],
+        json!([{"ip": "192.0.2.1"}])
+    );
+}
+
+#[test]
+fn annotations_become_keys_that_the_node_accepts() {
+    let mut cluster = TestCluster::with_gateway();
+    let annotations = [
+        "rewrite-target: /$2",
+        "proxy-body-size: 8m",
+        "proxy-read-timeout: '120'",
+        "whitelist-source-range: '10.0.0.0/8, 192.0.2.1'",
+        "enable-cors: 'true'",
+        "limit-rps: '10'",
+        "backend-protocol: GRPCS",
+        "affinity: cookie",
+        "proxy-buffer-size: 8k",
+    ];
+    cluster.apply(&ingress("i", "/app(/|$)(.*)", &annotations, ""));
+    let route = &cluster.site(80, "a.test")["route"][0];
+    assert_eq!(
+        route["request"]["replace_path"]["regex"],
+        route["path_regex"]
+    );
+    assert_eq!(route["limits"]["body_bytes"], "8MiB");
+    assert_eq!(route["allow"], json!(["10.0.0.0/8", "192.0.2.1"]));
+    assert_eq!(route["rate_limit"][0]["burst"], 50);
+    assert_eq!(cluster.destination(route)["protocol"], "h2");
+    let warning = "Ingress a/i: weir ignores its annotations proxy-buffer-size";
+    assert_eq!(cluster.warnings, [warning]);
+}
+
+#[test]
+fn ingress_whose_protection_weir_lacks_reaches_no_backend() {
+    let mut cluster = TestCluster::new("");
+    let manifests = [
+        ingress("open", "/", &[], ""),
+        ingress("admin", "/admin", &["auth-type: basic"], ""),
+        ingress("canary", "/new", &["canary: 'true'"], ""),
+        ingress("foreign", "/foreign", &[], "").replace("weir", "nginx"),
+    ];
+    cluster.apply(&manifests.concat());
+    assert_eq!(
+        cluster.routes("a.test"),
+        ["/admin/ k8s.unresolved", "/ one"]
+    );
+}
+
+#[test]
+fn ingress_with_a_mistake_is_not_served_by_a_wider_one() {
+    let mut cluster = TestCluster::new("");
+    let admin = ingress("admin", "/admin", &["allowlist-source-range: office"], "");
+    cluster.apply(&(ingress("open", "/", &[], "") + &admin));
+    assert_eq!(
+        cluster.routes("a.test"),
+        ["/admin/ k8s.unresolved", "/ one"]
+    );
+    cluster.apply(&ingress("admin", "/(", &["use-regex: 'true'"], ""));
+    assert_eq!(cluster.routes("a.test"), ["/ one"]);
+}

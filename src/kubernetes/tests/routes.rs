@@ -1,0 +1,220 @@
+//! Gateways, routes and endpoints.
+
+use super::*;
+
+#[test]
+fn routes_follow_the_precedence_of_the_gateway_api_and_go_on_to_wider_hosts() {
+    let mut cluster = TestCluster::with_gateway();
+    let manifests = [
+        route("all", "", &rule("PathPrefix", "/", "two")),
+        route("wide", "'*.x.test'", &rule("PathPrefix", "/a/b/c", "two")),
+        route("wide2", "'*.x.test'", &rule("PathPrefix", "/z", "two")),
+        route("short", "a.x.test", &rule("PathPrefix", "/a", "one")),
+        route("long", "a.x.test", &rule("PathPrefix", "/a/b/", "one")),
+        route("exact", "a.x.test", &rule("Exact", "/%61", "two")),
+        route("a-younger", "a.x.test", &rule("PathPrefix", "/a/", "two")),
+    ];
+    cluster.apply(&manifests.concat());
+    let expected = ["/a two", "/a/b/ one", "/a/ one", "/z/ two", "/ two"];
+    assert_eq!(cluster.routes("a.x.test"), expected);
+    assert_eq!(cluster.routes(""), ["/ two"]);
+}
+
+#[test]
+fn route_that_the_node_refuses_is_reported_and_harms_no_other() {
+    let mut cluster = TestCluster::with_gateway();
+    let bad = route("bad", "a.test", &rule("RegularExpression", "/(", "two"));
+    cluster.apply(&(bad + &route("good", "a.test", &rule("PathPrefix", "/", "one"))));
+    assert_eq!(cluster.routes("a.test"), ["/ one"]);
+    assert_eq!(
+        cluster.reasons("HTTPRoute a/bad", "/parents/0")[0],
+        "UnsupportedValue"
+    );
+    assert_eq!(
+        cluster.reasons("HTTPRoute a/good", "/parents/0")[0],
+        "Accepted"
+    );
+    cluster.apply(&route("bad", "a.test", &rule("Exact", "/b", "two")));
+    assert_eq!(cluster.routes("a.test"), ["/b two", "/ one"]);
+}
+
+#[test]
+fn share_of_a_backend_in_another_namespace_gets_500_unless_it_is_granted() {
+    let mut cluster = TestCluster::with_gateway();
+    let backends = "backendRefs: [{name: one, port: 80, weight: 1000000}, \
+                    {name: far, namespace: b, port: 80, weight: 500000}]";
+    cluster.apply(&(route("r", "", backends) + "Service b/far: {spec: {ports: [{port: 80}]}}"));
+    let second = |cluster: &TestCluster| {
+        let shard = cluster.destination(&cluster.site(80, "")["route"][0]);
+        let share = &shard["hash"]["groups"][1];
+        assert_eq!(share["weight"], 31_250);
+        cluster.destination(share)["empty_status"].clone()
+    };
+    assert_eq!(second(&cluster), 500);
+    assert_eq!(
+        cluster.reasons("HTTPRoute a/r", "/parents/0")[1],
+        "RefNotPermitted"
+    );
+    cluster.apply(
+        "ReferenceGrant b/g: {spec: {from: [{kind: HTTPRoute, namespace: a}], \
+         to: [{kind: Service}]}}",
+    );
+    assert_eq!(second(&cluster), 503);
+    cluster.apply("Service b/far:");
+    assert_eq!(
+        cluster.reasons("HTTPRoute a/r", "/parents/0")[1],
+        "BackendNotFound"
+    );
+}
+
+#[test]
+fn rule_with_an_unknown_filter_reaches_no_backend() {
+    let mut cluster = TestCluster::with_gateway();
+    let keys = format!(
+        "filters: [{{type: ExternalAuth}}], {}",
+        rule("Exact", "/", "one")
+    );
+    cluster.apply(&route("r", "", &keys));
+    assert_eq!(cluster.routes(""), ["/ k8s.unresolved"]);
+}
+
+#[test]
+fn change_of_one_route_or_slice_is_one_operation() {
+    let mut cluster = TestCluster::with_gateway();
+    let host = |at, path| {
+        route(
+            &format!("r{at}"),
+            &format!("h{at}.test"),
+            &rule("Exact", path, "one"),
+        )
+    };
+    cluster.apply(&(0..20).map(|at| host(at, "/")).collect::<String>());
+    assert_eq!(cluster.apply(&host(7, "/new")), 1);
+    assert_eq!(cluster.apply(&slice("{addresses: [10.0.0.1]}")), 1);
+    assert_eq!(cluster.apply("Service a/unused: {spec: {}}"), 0);
+}
+
+fn slice(endpoints: &str) -> String {
+    format!(
+        "EndpointSlice a/s: {{metadata: {{labels: {{kubernetes.io/service-name: one}}}}, \
+         ports: [{{port: 8}}], endpoints: [{endpoints}]}}"
+    )
+}
+
+#[test]
+fn pods_that_end_serve_only_without_ready_ones_and_other_zones_are_backups() {
+    let mut cluster = TestCluster::new("zone = \"x\"");
+    cluster.apply(&(GATEWAY.to_owned() + &route("r", "", &rule("Exact", "/", "one"))));
+    let ends = "{addresses: [10.0.0.1], conditions: {serving: true, terminating: true}}";
+    let gone = "{addresses: [10.0.0.2], conditions: {serving: false, terminating: true}}";
+    let starts = "{addresses: [10.0.0.3], conditions: {ready: false}}";
+    let near = "{addresses: [10.0.0.4], hints: {forZones: [{name: x}]}}";
+    let far = "{addresses: [10.0.0.5], hints: {forZones: [{name: y}]}}";
+    for (endpoints, expected) in [
+        (vec![ends, gone, starts, far], "10.0.0.5:8"),
+        (vec![ends, gone, starts], "10.0.0.1:8"),
+        (vec![near, far], "10.0.0.4:8 (10.0.0.5:8)"),
+        (vec![gone], ""),
+    ] {
+        cluster.apply(&slice(&endpoints.join(",")));
+        let group = cluster.destination(&cluster.site(80, "")["route"][0]);
+        let backends = group["backend"].as_array().into_iter().flatten();
+        let found = backends.map(
+            |it| match (it["address"].as_str().unwrap(), it.get("backup")) {
+                (address, Some(_)) => format!("({address})"),
+                (address, None) => address.to_owned(),
+            },
+        );
+        assert_eq!(found.collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn listener_keeps_its_hosts_from_the_routes_of_a_wider_one() {
+    let mut cluster = TestCluster::with_gateway();
+    cluster.apply(
+        "Gateway b/own: {spec: {gatewayClassName: weir, listeners: [\
+         {name: own, protocol: HTTP, port: 80, hostname: b.test}, \
+         {name: all, protocol: HTTP, port: 80}]}}",
+    );
+    cluster.apply(&route(
+        "r",
+        "a.test, b.test",
+        &rule("PathPrefix", "/", "one"),
+    ));
+    assert_eq!(cluster.routes("a.test"), ["/ one"]);
+    assert_eq!(cluster.site(80, "b.test")["return"]["status"], 404);
+    assert_eq!(
+        cluster.reasons("Gateway b/own", "/listeners/1")[0],
+        "HostnameConflict"
+    );
+}
+
+#[test]
+fn gateways_of_a_pool_keep_the_addresses_in_their_statuses() {
+    let mut cluster = TestCluster::new("address_pool = \"10.0.0.0/30\"");
+    let gateway = |name: &str, status: &str| {
+        GATEWAY.replace(
+            "a/web: {",
+            &format!("a/{name}: {{status: {{addresses: [{status}]}}, "),
+        )
+    };
+    let (new, late) = (gateway("new", ""), gateway("late", ""));
+    for (held, free) in [("10.0.0.1", "10.0.0.2"), ("10.0.0.2", "10.0.0.1")] {
+        cluster.apply(&format!(
+            "{new}{late}{}",
+            gateway("old", &format!("{{value: {held}}}"))
+        ));
+        let address = |name| cluster.statuses[&id(name)]["addresses"][0]["value"].clone();
+        assert_eq!(
+            ["Gateway a/old", "Gateway a/new"].map(address),
+            [held, free]
+        );
+        assert_eq!(
+            cluster.reasons("Gateway a/late", "")[1],
+            "AddressNotAssigned"
+        );
+    }
+}
+
+#[test]
+fn port_that_cannot_be_opened_is_reported_and_tried_again() {
+    let mut cluster = TestCluster::with_gateway();
+    (cluster.translator).reject_listener(&"k8s.0.0.0.0-80".into(), "in use".to_owned());
+    cluster.translate();
+    assert_eq!(
+        cluster.reasons("Gateway a/web", "/listeners/0")[0],
+        "PortUnavailable"
+    );
+    assert!(cluster.all(&Family::Listeners).is_empty());
+    cluster.translator.retry_listeners();
+    cluster.translate();
+    assert_eq!(cluster.all(&Family::Listeners).len(), 1);
+}
+
+#[test]
+fn one_port_terminates_tls_for_one_host_and_passes_it_through_for_others() {
+    let mut cluster = TestCluster::new("");
+    cluster.apply(
+        &(secret("a/cert", "a.test")
+            + "
+Gateway a/web: {spec: {gatewayClassName: weir, listeners: [
+  {name: a, protocol: HTTPS, port: 443, hostname: a.test, tls: {certificateRefs: [{name: cert}]}},
+  {name: b, protocol: TLS, port: 443, hostname: '*.b.test', tls: {mode: Passthrough}}]}}
+TLSRoute a/r: {spec: {parentRefs: [{name: web}], hostnames: ['*.test'],
+  rules: [{backendRefs: [{name: two, port: 80}]}]}}"),
+    );
+    let site = cluster.site(443, "*.b.test");
+    assert_eq!(
+        (service_of(&site["group"]), &site["tls"]),
+        ("two", &json!("passthrough"))
+    );
+    let tls = &cluster.all(&Family::Listeners)[0]["tls"];
+    assert_eq!(tls["certificates"][0]["hosts"], json!(["a.test"]));
+    cluster.apply("Secret a/cert: {data: {tls.crt: eA==}}");
+    assert_eq!(
+        cluster.reasons("Gateway a/web", "/listeners/0")[2],
+        "InvalidCertificateRef"
+    );
+    assert_eq!(service_of(&cluster.site(443, "*.b.test")["group"]), "two");
+}
