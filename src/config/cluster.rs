@@ -34,8 +34,8 @@ section! {
         key_file: PathBuf, like "/etc/weir/cluster.key";
         /// Apply requests_max and connections_max of backends and groups, and the capacity that a
         /// backend reports, to all nodes together. Each node gets the part that it needs; the
-        /// others take over the part of a dead node after 30 s. With false, or with neither a [store]
-        /// in etcd nor [kubernetes], each node applies the limits separately.
+        /// others take over the part of a dead node after 30 s. With false, or with neither
+        /// [kubernetes] nor a [store] in etcd, each node applies the limits separately.
         global_limits: bool = true;
         /// Number of nodes that check each backend; the majority result applies to all nodes.
         /// Rendezvous hashing over the serving nodes selects them. If there are no more nodes than

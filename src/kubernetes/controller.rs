@@ -56,7 +56,7 @@ pub(crate) struct Controller {
     /// The last write of the cache file.
     saving: Option<JoinHandle<()>>,
     ports_tried_at: Instant,
-    /// When all kinds were known for the first time.
+    /// The moment from which all kinds were known.
     complete_at: Option<Instant>,
 }
 
@@ -336,11 +336,6 @@ fn read_cache(settings: &KubernetesConfig) -> KnownResources {
 /// Returns the name of this pod. With the network of its host, a pod has the name of that instead,
 /// so the manifests set `POD_NAME`.
 fn pod_name() -> String {
-    let host = || {
-        rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned()
-    };
-    std::env::var("POD_NAME").unwrap_or_else(|_| host())
+    let machine = rustix::system::uname();
+    std::env::var("POD_NAME").unwrap_or_else(|_| machine.nodename().to_string_lossy().into_owned())
 }

@@ -2,9 +2,9 @@
 //!
 //! A resource that a watch reports as deleted goes at once. One that is only missing in a list may
 //! have been deleted meanwhile, or the API server may have lost its data. That is assumed if the
-//! list is from another cluster (`kube-system` has another UID), is older than what was seen before,
-//! or the kind itself is gone. Such a resource is *lost*: it is served until it is created again,
-//! or until `lost_timeout` has passed.
+//! list is from another cluster (`kube-system` has another UID), if it is older than what was seen
+//! before, or if the kind itself is gone. Such a resource is *lost*: it is served until it is
+//! created again, or until `lost_timeout` has passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

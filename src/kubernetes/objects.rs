@@ -28,7 +28,7 @@ pub(crate) struct PlannedObject {
     pub(crate) owner: Option<ResourceId>,
 }
 
-/// An object that another one refers to.
+/// A group, shard rule or certificate that a route or listener refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NeededObject {
     pub(crate) path: ObjectPath,

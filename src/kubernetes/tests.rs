@@ -216,7 +216,7 @@ fn patch_keeps_other_controllers_and_the_times_of_unchanged_conditions() {
             Value::Object(crate::objects::section(all))
         });
         let conditions: Value = conditions.collect();
-        json!({"controllerName": controller, "parentRef": {"name": "web"}, "conditions": conditions})
+        json!({"controllerName": controller, "parentRef": "web", "conditions": conditions})
     };
     let [own, other] = ["own", "other"].map(|it| entry(it, "True", ["old".into(), "old".into()]));
     let present = json!({"parents": [own, other]});

@@ -279,7 +279,11 @@ impl Dispatcher {
             }
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
                 placement.attempts.failed(backend, fault);
-                if exchange.pause.is_some() && pause::was_refused(placement) {
+                let is_replaced = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout)
+                    && exchange.other.is_none()
+                    && (parts.listeners.table(exchange.listener))
+                        .is_some_and(|latest| placement.leave_removed(backend, latest));
+                if !is_replaced && exchange.pause.is_some() && pause::was_refused(placement) {
                     Err(fault)
                 } else {
                     self.start_attempt(parts, exchange, None)

@@ -65,7 +65,7 @@ impl SentAttempt {
 /// The tables of a request or a relayed connection, kept while another backend may be needed.
 pub(super) struct Tables {
     routed: PinnedTable,
-    /// A newer table, whose groups are used instead since the request waited for capacity.
+    /// A newer table, whose groups are used since the request waited, or its backend was removed.
     renewed: Option<PinnedTable>,
 }
 
@@ -273,6 +273,24 @@ impl Placement {
         self.affinity.preferred = preferred;
         self.group = Some(index);
         self.table.renewed = Some(PinnedTable::clone(latest));
+    }
+
+    /// Starts over with the version of its group in the table `latest`, if `failed` was removed from
+    /// that: the other backends that it knows may be gone as well. Returns whether it did.
+    #[cold]
+    pub(super) fn leave_removed(&mut self, failed: BackendIndex, latest: &PinnedTable) -> bool {
+        let is_newer = self.table.newest().epoch < latest.epoch;
+        let is_removed = self.group().filter(|_| is_newer).is_some_and(|group| {
+            let slot = group.backends[failed.index()].slot;
+            let renewed = latest.groups.iter().find(|it| it.slot == group.slot);
+            renewed.is_some_and(|it| it.backends.iter().all(|backend| backend.slot != slot))
+        });
+        if is_removed {
+            self.attempts.start_over();
+            self.attempt = None;
+            self.renew(latest);
+        }
+        is_removed
     }
 
     /// Switches to the group that owned the key before, which is possible once. Returns false if

@@ -38,7 +38,6 @@ impl ApiServer {
     /// # Errors
     /// If the process has no service account.
     pub(crate) fn of_pod() -> Result<ApiServer, String> {
-        let variable = |name| env::var(name).map_err(|_| format!("{name} is not set"));
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let port = variable("KUBERNETES_SERVICE_PORT")?;
         let url = if host.contains(':') {
@@ -141,4 +140,8 @@ fn pem(section: &Value, key: &str, directory: &Path) -> Result<Option<Arc<str>>,
 
 fn read(path: &Path) -> Result<String, String> {
     read_text(path, SECRET_BYTES_MAX).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+fn variable(name: &str) -> Result<String, String> {
+    env::var(name).map_err(|_| format!("{name} is not set"))
 }

@@ -156,6 +156,8 @@ async fn within<T, E: fmt::Display>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ApiError> {
-    let late = |_| ApiError::Failed(format!("no response within {limit:?}"));
-    (timeout(limit, work).await.map_err(late)?).map_err(ApiError::of)
+    match timeout(limit, work).await {
+        Ok(result) => result.map_err(ApiError::of),
+        Err(_) => Err(ApiError::Failed(format!("no response within {limit:?}"))),
+    }
 }

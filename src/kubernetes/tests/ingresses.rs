@@ -48,6 +48,15 @@ fn certificate_holds_for_all_ingresses_of_its_host_and_plain_requests_are_redire
 }
 
 #[test]
+fn certificate_of_an_ingress_without_hosts_redirects_no_other_host() {
+    let mut cluster = TestCluster::new("");
+    let any = ingress("any", "/", &[], "tls: [{secretName: cert}]").replace("host: a.test, ", "");
+    cluster.apply(&(any + &secret("a/cert", "b.test") + &ingress("plain", "/", &[], "")));
+    assert_eq!(cluster.routes("a.test"), ["/ one"]);
+    assert!(!cluster.site(443, "").is_null());
+}
+
+#[test]
 fn annotations_become_keys_that_the_node_accepts() {
     let mut cluster = TestCluster::with_gateway();
     let annotations = [

@@ -68,6 +68,24 @@ fn share_of_a_backend_in_another_namespace_gets_500_unless_it_is_granted() {
 }
 
 #[test]
+fn timeout_of_a_backend_request_is_one_of_each_attempt_if_the_rule_has_retries() {
+    let mut cluster = TestCluster::with_gateway();
+    let keys = format!(
+        "timeouts: {{backendRequest: 1m30s}}, {}",
+        rule("Exact", "/", "one")
+    );
+    cluster.apply(&(route("a", "a.test", &keys) + &route("b", "", &(keys + ", retry: {}"))));
+    let [once, retried] = ["a.test", ""].map(|host| cluster.site(80, host)["route"][0].clone());
+    let expected = weir_config::duration_text(&std::time::Duration::from_secs(90));
+    assert_eq!(once["timeouts"]["response"], expected);
+    assert!(retried["timeouts"].is_null());
+    assert_eq!(
+        cluster.destination(&retried)["retry"]["per_try_timeout"],
+        expected
+    );
+}
+
+#[test]
 fn rule_with_an_unknown_filter_reaches_no_backend() {
     let mut cluster = TestCluster::with_gateway();
     let keys = format!(
@@ -175,6 +193,25 @@ fn gateways_of_a_pool_keep_the_addresses_in_their_statuses() {
             "AddressNotAssigned"
         );
     }
+}
+
+#[test]
+fn gateway_is_served_before_the_service_in_front_has_an_address() {
+    let mut cluster = TestCluster::new("service = \"weir\"");
+    cluster.apply(&format!(
+        "{GATEWAY}Service weir/weir: {{spec: {{type: LoadBalancer}}}}"
+    ));
+    assert_eq!(
+        cluster.reasons("Gateway a/web", "")[1],
+        "AddressNotAssigned"
+    );
+    assert_eq!(cluster.all(&Family::Listeners).len(), 1);
+    cluster.apply("Service weir/weir: {status: {loadBalancer: {ingress: [{hostname: lb.test}]}}}");
+    let addresses = &cluster.statuses[&id("Gateway a/web")]["addresses"];
+    assert_eq!(
+        *addresses,
+        json!([{"type": "Hostname", "value": "lb.test"}])
+    );
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl AddressBook {
         }
     }
 
-    /// Keeps the address in the status of a Gateway from being given to another one.
+    /// Reserves the address in the status of a Gateway for that Gateway.
     pub(super) fn reserve(&mut self, gateway: &Resource<GatewaySpec>) {
         for address in gateway.spec.assigned.iter().filter_map(ip_of) {
             if self.is_free(address, &gateway.id) {
@@ -64,36 +64,34 @@ impl AddressBook {
         }
     }
 
-    /// Returns the addresses of a Gateway that asks for `wanted` ones, or for any.
+    /// Returns the addresses of a Gateway that asks for `wanted` ones, or for any. Without a pool
+    /// it is served in any case, because the addresses of the Service in front come and go.
     ///
     /// # Errors
-    /// If one of them cannot be used, or the pool is empty.
+    /// If the pool does not have them.
     pub(super) fn assign(
         &mut self,
         holder: &ResourceId,
         wanted: &[GatewayAddress],
     ) -> Result<GatewayAddresses, Objection> {
-        let wanted = wanted.iter().filter(|it| !it.value.is_empty());
-        let unusable = wanted.clone().find(|wanted| match self.pool {
-            Some(_) => !ip_of(wanted).is_some_and(|it| self.is_free(it, holder)),
-            None => !self.shared.shown.contains(&wanted.value),
-        });
-        if let Some(GatewayAddress { value, .. }) = unusable {
-            let message = format!("{value} is not an address of weir, or another Gateway has it");
-            return Err(Objection::new("AddressNotUsable", message));
-        }
+        let wanted: Vec<_> = wanted.iter().filter(|it| !it.value.is_empty()).collect();
         let Some(pool) = self.pool else {
             let mut addresses = self.shared.clone();
-            if wanted.clone().next().is_some() {
-                addresses.shown = wanted.map(|it| it.value.clone()).collect();
+            if !(wanted.iter()).all(|it| addresses.shown.contains(&it.value)) {
+                addresses.shown.clear();
+            } else if !wanted.is_empty() {
+                addresses.shown = wanted.iter().map(|it| it.value.clone()).collect();
             }
             return Ok(addresses);
         };
-        let mut bound: Vec<IpAddr> = wanted.filter_map(ip_of).collect();
-        if bound.is_empty() {
-            let empty = || Objection::new("AddressNotAssigned", "address_pool is used up");
-            bound.push(self.choose(pool, holder).ok_or_else(empty)?);
-        }
+        let bound: Option<Vec<IpAddr>> = if wanted.is_empty() {
+            self.choose(pool, holder).map(|address| vec![address])
+        } else {
+            (wanted.iter())
+                .map(|wanted| ip_of(wanted).filter(|it| self.is_free(*it, holder)))
+                .collect()
+        };
+        let bound = bound.ok_or_else(|| lack_of_address(!wanted.is_empty()))?;
         (self.holders).extend(bound.iter().map(|address| (*address, holder.clone())));
         let shown = bound.iter().map(IpAddr::to_string).collect();
         Ok(GatewayAddresses { bound, shown })
@@ -117,10 +115,21 @@ impl AddressBook {
     /// Reports whether an address is in the pool, and has no other holder.
     fn is_free(&self, address: IpAddr, holder: &ResourceId) -> bool {
         let pool = (self.pool).filter(|pool| pool.address.is_ipv4() == address.is_ipv4());
-        let offset = |first| number_of(address).checked_sub(first);
         (pool.map(range_of))
-            .is_some_and(|(first, count)| offset(first).is_some_and(|it| it < count))
+            .is_some_and(|(first, count)| number_of(address).wrapping_sub(first) < count)
             && self.holders.get(&address).is_none_or(|it| it == holder)
+    }
+}
+
+/// Returns why a Gateway has no address. `is_specific` is true if it has asked for certain ones.
+pub(super) fn lack_of_address(is_specific: bool) -> Objection {
+    if is_specific {
+        let message = "weir does not have these addresses, or another Gateway has one of them";
+        Objection::new("AddressNotUsable", message)
+    } else {
+        let message = "weir has no address for it: see service, addresses and address_pool in \
+                       [kubernetes]";
+        Objection::new("AddressNotAssigned", message)
     }
 }
 

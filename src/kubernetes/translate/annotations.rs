@@ -23,7 +23,7 @@ const PROTECTIVE: [&str; 5] = [
     "ssl-passthrough",
 ];
 
-/// What the annotations of an Ingress ask for.
+/// The settings in the annotations of an Ingress.
 #[derive(Default)]
 pub(super) struct IngressAnnotations {
     /// Keys of each route.
@@ -79,7 +79,7 @@ impl IngressAnnotations {
         (self.unknown.iter()).any(|name| PROTECTIVE.iter().any(|part| name.contains(part)))
     }
 
-    /// Reports whether the Ingress is only meant for a part of the requests of another one.
+    /// Reports whether the Ingress is a canary, which must not get all requests for its paths.
     pub(super) fn are_of_canary(&self) -> bool {
         self.unknown.iter().any(|name| name == "canary")
     }

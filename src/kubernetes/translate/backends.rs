@@ -112,10 +112,10 @@ impl<'t> ServicePort<'t> {
 }
 
 /// Returns the group or shard rule for the backends of a rule, followed by all that it refers to.
-/// `rule` tells the rules of a route apart.
+/// `rule` is the position of the rule in its route.
 pub(super) fn destination(
     route: &ResourceId,
-    rule: &str,
+    rule: usize,
     backends: &[WeightedGroup<'_>],
     sharding: Option<&ShardingSpec>,
 ) -> Vec<NeededObject> {
@@ -143,7 +143,9 @@ pub(super) fn destination(
                 settings[outcome] = first.as_destination().into();
             }
         }
-        let variant = format!("{} {rule} {purpose}", route.kind.name());
+        // The groups of a rule may differ by its match and its Gateway.
+        let groups: String = backends.iter().map(|it| it.group.name()).collect();
+        let variant = format!("{} {rule} {purpose} {groups}", route.kind.name());
         let name = object_name(&[&route.namespace, &route.name], &variant);
         PlannedObject::new(settings, Some(route)).at(ObjectPath::Shard(name))
     };

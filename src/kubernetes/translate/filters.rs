@@ -58,7 +58,7 @@ pub(super) fn message_rules(filters: &[FilterSpec], path: &PathCondition) -> Sec
     section(json!({"request": request, "response": response}))
 }
 
-/// Returns the rules that keep weir from undoing a rewrite in the Location and cookies of responses.
+/// Returns the rules that keep weir from undoing a rewrite in `Location` and in cookies.
 pub(super) fn unchanged_addresses() -> Section {
     let keys = [
         "replace_location",
@@ -84,7 +84,6 @@ fn header_rules(modifier: &HeaderModifier) -> Section {
 }
 
 fn replace_path(modifier: &PathModifier, matched: &PathCondition) -> Value {
-    let literal = |path: &str| path.replace('$', "%24").replace('{', "%7B");
     if let Some(path) = &modifier.replace_full_path {
         let slash = if path.starts_with('/') { "" } else { "/" };
         return json!({"regex": "^", "with": format!("{slash}{}", literal(path))});
@@ -96,6 +95,11 @@ fn replace_path(modifier: &PathModifier, matched: &PathCondition) -> Value {
         }
         (_, with) => json!({"prefix": "/", "with": format!("{with}/")}),
     }
+}
+
+/// Returns a path in which no character is taken for a group or a variable.
+fn literal(path: &str) -> String {
+    path.replace('$', "%24").replace('{', "%7B")
 }
 
 /// Returns the key `redirect` for requests that have matched `path` on a listener.
@@ -128,21 +132,26 @@ pub(super) fn redirect(
 /// Returns the key `cors`; `None` if no origin is allowed.
 pub(super) fn cors(spec: &CorsFilter) -> Option<Value> {
     const MAX_AGE_MAX: u32 = 24 * 3600;
-    let or = |list: &[String], default: Value| match list {
-        [] => default,
-        list => list.into(),
-    };
+
     let credentials = spec.allow_credentials;
     // With credentials, browsers take "*" for the name of a header.
     let exposed = (spec.expose_headers.iter()).filter(|name| !credentials || *name != "*");
     let cors = json!({
         "origins": spec.allow_origins,
-        "methods": or(&spec.allow_methods, json!(["GET", "HEAD", "POST"])),
-        "headers": or(&spec.allow_headers, json!("Accept")),
+        "methods": list_or(&spec.allow_methods, &["GET", "HEAD", "POST"]),
+        "headers": list_or(&spec.allow_headers, &["Accept"]),
         "expose_headers": exposed.cloned().collect::<Value>(),
         "credentials": credentials,
         "insecure_any_origin": credentials,
         "max_age": format!("{}s", spec.max_age.unwrap_or(5).min(MAX_AGE_MAX)),
     });
     (!spec.allow_origins.is_empty()).then(|| Value::Object(section(cors)))
+}
+
+fn list_or(list: &[String], default: &[&str]) -> Value {
+    if list.is_empty() {
+        default.into()
+    } else {
+        list.into()
+    }
 }

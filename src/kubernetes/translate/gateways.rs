@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::TranslationInputs;
-use super::addresses::{AddressBook, GatewayAddresses};
+use super::addresses::{AddressBook, GatewayAddresses, lack_of_address};
 use super::listeners::{GatewayListener, INSECURE_FALLBACK, validation_at};
 use super::sockets::PlannedSockets;
 use crate::kinds::{ResourceId, ResourceKind};
@@ -193,8 +193,9 @@ impl<'t> ListenerParent<'t> {
             ResourceKind::Gateway => listener.refusal.is_none(),
             _ => listener.is_valid(),
         });
-        let lack = || Objection::new("ListenersNotValid", "no listener is valid");
-        self.refusal.clone().or_else(|| (!has_listener).then(lack))
+        let lack =
+            (!has_listener).then(|| Objection::new("ListenersNotValid", "no listener is valid"));
+        self.refusal.clone().or(lack)
     }
 
     fn status(&self) -> Value {
@@ -207,7 +208,14 @@ impl<'t> ListenerParent<'t> {
         };
         let idle = match (self.id.kind, objection) {
             (ResourceKind::Gateway, Some(it)) => Some(Objection::new("Invalid", it.message)),
-            (_, objection) => objection.or_else(|| self.addresses.clone().err()),
+            (_, Some(objection)) => Some(objection),
+            (_, None) => match &self.addresses {
+                Ok(addresses) if addresses.shown.is_empty() => {
+                    let mut wanted = self.gateway.spec.addresses.iter();
+                    Some(lack_of_address(wanted.any(|it| !it.value.is_empty())))
+                }
+                other => other.clone().err(),
+            },
         };
         let listeners = self.listeners.iter().map(|it| it.status(generation));
         json!({

@@ -246,7 +246,10 @@ pub(super) fn attach<'t>(
     for (ingress, plan) in served {
         statuses.insert(ingress.id.clone(), Arc::clone(&status));
         for path in &plan.paths {
-            let certificate = wider_hosts(&path.host).find_map(|it| certificates.get(&*it));
+            // The wildcard of a certificate stands for one label.
+            let certificate = (wider_hosts(&path.host).take(2))
+                .filter(|name| name.is_empty() == path.host.is_empty())
+                .find_map(|name| certificates.get(&*name));
             let mut plain = &path.entry;
             if let Some(certificate) = certificate
                 && let Ok((_, socket)) =

@@ -60,7 +60,7 @@ pub(crate) struct Translator {
     moved: BTreeSet<ResourceId>,
 }
 
-/// What the node has refused, each with its reason. It is left out of the next translation.
+/// The parts that the node has refused. They are left out of the next translation.
 #[derive(Default)]
 struct Rejections {
     resources: BTreeMap<ResourceId, Rejection>,
@@ -75,7 +75,7 @@ struct Rejection {
     is_repeated: bool,
 }
 
-/// What every part of a translation reads.
+/// The inputs that all parts of a translation share.
 #[derive(Clone, Copy)]
 struct TranslationInputs<'t> {
     settings: &'t KubernetesConfig,

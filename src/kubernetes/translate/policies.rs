@@ -146,14 +146,15 @@ impl TrafficTuning {
             limit.insert("zone".into(), (*zone).into());
             limit
         });
-        let breaker = |max| json!({"requests_max": max, "connections_max": "none"});
+        let breaker = (limits.requests_max)
+            .map(|max| json!({"requests_max": max, "connections_max": "none"}));
         TrafficTuning {
             group: section(json!({
                 "policy": balancing.policy.as_deref().map(snake_case),
                 "hash_on": balancing.hash_on.as_ref().map(snake_keys),
                 "bounded_load": balancing.bounded_load,
                 "hedge": balancing.hedge,
-                "breaker": limits.requests_max.map(breaker),
+                "breaker": breaker,
                 "queue": limits.queue_timeout.as_ref().map(|it| json!({"timeout": it})),
             })),
             requests_max_per_pod: limits.requests_max_per_pod,

@@ -143,7 +143,7 @@ impl RoutePlan {
                     mode,
                     identity: identity.as_ref(),
                 },
-                gateway: &parent.gateway.id,
+
                 port: listener.spec.port,
             };
             self.gateways.insert(parent.gateway.id.clone());

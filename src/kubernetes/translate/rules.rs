@@ -30,8 +30,7 @@ pub(super) struct RuleTranslator<'t> {
     pub(super) inputs: TranslationInputs<'t>,
     pub(super) route: &'t Resource<RouteSpec>,
     pub(super) source: TrafficSource<'t>,
-    /// The Gateway, and the port of its listener.
-    pub(super) gateway: &'t ResourceId,
+    /// The port of the listener.
     pub(super) port: u16,
 }
 
@@ -101,9 +100,7 @@ impl<'t> RuleTranslator<'t> {
         });
         let groups: Vec<_> = groups.collect();
         let sharding = tuning.and_then(|tuning| tuning.sharding.as_ref());
-        // The filters of a backend may depend on the path, and its certificate on the Gateway.
-        let variant = format!("{number} {path:?} {:?} {}", self.source.mode, self.gateway);
-        let mut needs = backends::destination(&self.route.id, &variant, &groups, sharding);
+        let mut needs = backends::destination(&self.route.id, number, &groups, sharding);
         keys.extend(needs[0].as_destination());
         let mirrors = rule
             .filters
@@ -131,12 +128,13 @@ impl<'t> RuleTranslator<'t> {
         own.extend(self.protocol());
         if let Some(retry) = &rule.retry {
             let codes = retry.codes.iter().map(u16::to_string);
-            let per_try = rule.timeouts.backend_request.as_deref().and_then(timeout);
+            let per_try = per_try_timeout(rule).map(timeout_text);
             let settings = json!({
                 "on": codes.chain(["reset".to_owned()]).collect::<Value>(),
-                "per_try_timeout": per_try.map(timeout_text),
+                "per_try_timeout": per_try,
             });
             own.insert("retry".into(), section(settings).into());
+            own.extend(per_try.map(|it| ("timeouts".to_owned(), json!({"response": it}))));
         }
         Ok(port.group(self.inputs, self.source, own))
     }
@@ -173,6 +171,8 @@ impl<'t> RuleTranslator<'t> {
             .filter_map(|it| timeout(it))
             .min()
         {
+            // A timeout of the route would end the request without a retry.
+            Some(_) if per_try_timeout(rule).is_some() => Value::Null,
             Some(shortest) => json!({"response": timeout_text(shortest)}),
             None if self.route.id.kind == ResourceKind::GrpcRoute => {
                 json!({"response": GRPC_PAUSE_MAX, "body": GRPC_PAUSE_MAX})
@@ -193,6 +193,12 @@ pub(super) fn service_port<'t>(
 ) -> Result<ServicePort<'t>, Objection> {
     let id = (inputs.resources).follow(route, reference, ResourceKind::Service, "InvalidKind")?;
     ServicePort::find(inputs, &id, |port| Some(port.port) == reference.port)
+}
+
+/// Returns the time after which an attempt is given up for a retry.
+fn per_try_timeout(rule: &RuleSpec) -> Option<Duration> {
+    rule.retry.as_ref()?;
+    timeout(rule.timeouts.backend_request.as_deref()?).filter(|it| *it < TIMEOUT_MAX)
 }
 
 /// Reads a duration of the Gateway API, in which zero stands for no timeout.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use weir_config::{KubernetesConfig, Network};
+use weir_config::KubernetesConfig;
 use weir_document::{KUBERNETES_PREFIX, ObjectPath};
 
 use super::TranslationInputs;
@@ -14,6 +14,9 @@ use super::sites::{HostScope, HostScopes};
 use crate::kinds::ResourceId;
 use crate::objects::{NeededObject, PlannedObject, PlannedObjects, RouteEntry, section};
 use crate::status::Objection;
+
+/// Maximum number of hosts in one item of `tls.certificates`.
+const HOSTS_MAX: usize = 4096;
 
 /// All ports, by the names of their `[[listener]]`.
 pub(super) struct PlannedSockets<'t> {
@@ -133,9 +136,9 @@ impl<'t> PlannedSocket<'t> {
         if self.scopes.modes().next().is_none() {
             return;
         }
-        let texts = |list: &[Network]| list.iter().map(Network::to_string).collect::<Value>();
+
         let mut settings = section(json!({
-            "address": self.addresses.iter().map(SocketAddr::to_string).collect::<Value>(),
+            "address": texts(&self.addresses),
             "proxy_protocol_from": texts(&all.proxy_protocol_from),
             "tls": self.tls(objects),
         }));
@@ -174,11 +177,19 @@ impl<'t> PlannedSocket<'t> {
                 }
             }
         }
-        let certificates = (hosts.into_iter())
-            .map(|(name, hosts)| Value::Object(section(json!({"name": name, "hosts": hosts}))));
+        let certificates = hosts.iter().flat_map(|(name, hosts)| {
+            let chunks = hosts
+                .chunks(HOSTS_MAX)
+                .chain(hosts.is_empty().then_some(&[][..]));
+            chunks.map(move |hosts| Value::Object(section(json!({"name": name, "hosts": hosts}))))
+        });
         Value::Object(section(json!({
             "certificates": certificates.collect::<Value>(),
             "client_auth": self.client_auth,
         })))
     }
+}
+
+fn texts(list: &[impl ToString]) -> Value {
+    list.iter().map(ToString::to_string).collect()
 }

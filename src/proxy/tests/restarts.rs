@@ -172,6 +172,18 @@ fn waiting_request_goes_to_the_backend_that_replaces_the_stopped_one() {
 }
 
 #[test]
+fn request_whose_backends_were_all_replaced_while_it_connected_goes_to_a_new_one() {
+    let mut world = stopped(1, 3, "", Fate::Unanswered);
+    let client = post(&world, "");
+    world.run_for(millis(500));
+    world.backend(4, |_, _| vec![reply("new")]);
+    world.publish(&load(&site(0, "", "backends = [\"10.0.0.4:80\"]")));
+    world.run_for(millis(5_000));
+    assert_eq!(text(&world.wait_for(&client, 0).unwrap()), "new");
+    assert_eq!((1..=3).map(|it| world.attempts_at(it)).sum::<usize>(), 1);
+}
+
+#[test]
 fn request_of_a_client_that_left_during_the_pause_is_not_sent() {
     let mut world = stopped(1, 1, "", Fate::Refused);
     let clients = [post(&world, "gone"), post(&world, "waits")];
