@@ -26,7 +26,7 @@ use crate::api::watch::{self, ClusterEvent};
 use crate::kinds::ResourceKind;
 use crate::known::KnownResources;
 use crate::objects::PlannedObjects;
-use crate::translate::{Translation, Translator};
+use crate::translate::{ClusterPlan, Translator};
 
 /// Maximum number of events that wait; then the watches stop reading.
 const EVENTS_MAX: usize = 1024;
@@ -48,7 +48,7 @@ pub(crate) struct Controller {
     /// The objects that the node has.
     applied: PlannedObjects,
     /// A translation that the node has refused for a reason that may pass.
-    postponed: Option<Translation>,
+    postponed: Option<ClusterPlan>,
     writer: StatusWriter,
     /// The kinds that cannot be watched at present.
     interrupted: BTreeSet<ResourceKind>,
@@ -201,7 +201,7 @@ impl Controller {
         }
     }
 
-    async fn apply(&mut self, translation: Translation) {
+    async fn apply(&mut self, translation: ClusterPlan) {
         self.postponed = None;
         let (snapshot, wanted) = (self.handle.snapshot(), &translation.objects);
         let operations = (self.translator).operations(&snapshot.document, &self.applied, wanted);

@@ -21,7 +21,7 @@ pub(crate) struct PlannedObject {
     /// Its keys, without routes and backends.
     pub(crate) settings: Section,
     /// For a site, its routes in order.
-    pub(crate) routes: Vec<Arc<RouteEntry>>,
+    pub(crate) routes: Vec<Arc<MatchEntry>>,
     /// For a group, the source of its backends. They change often, so they are not planned.
     pub(crate) endpoints: Option<EndpointSource>,
     /// The resource that is at fault if the node refuses the object.
@@ -48,7 +48,7 @@ pub(crate) struct EndpointSource {
 /// One match of one rule of a route or Ingress. It becomes a route of each site for its hosts. If
 /// connections are relayed, it becomes the destination of the site or listener.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RouteEntry {
+pub(crate) struct MatchEntry {
     pub(crate) owner: ResourceId,
     /// The creation time of the owner.
     pub(crate) created: String,

@@ -12,8 +12,8 @@ use weir_tls::{Authorities, Certificate};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{NeededObject, PlannedObject, object_name};
 use crate::specs::{
-    AllowedNamespaces, BackendTlsPolicySpec, ClassSpec, ConfigMapSpec, GatewaySpec, IngressSpec,
-    ListenerSetSpec, ObjectReference, ReferenceGrantSpec, Resource, RouteSpec, SecretSpec,
+    AllowedNamespaces, ApiResource, BackendTlsPolicySpec, ClassSpec, ConfigMapSpec, GatewaySpec,
+    IngressSpec, ListenerSetSpec, ObjectReference, ReferenceGrantSpec, RouteSpec, SecretSpec,
     ServiceSpec, SliceSpec, TrafficPolicySpec,
 };
 use crate::status::Objection;
@@ -21,7 +21,7 @@ use crate::status::Objection;
 /// The label by which an EndpointSlice names its Service.
 pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
-pub(crate) type ResourceMap<T> = BTreeMap<ResourceId, Resource<T>>;
+pub(crate) type ResourceMap<T> = BTreeMap<ResourceId, ApiResource<T>>;
 
 #[derive(Default)]
 pub(crate) struct Resources {
@@ -209,7 +209,7 @@ fn set<T: DeserializeOwned>(
 ) -> serde_json::Result<()> {
     map.remove(id);
     if let Some(text) = text {
-        map.insert(id.clone(), Resource::read(id, text)?);
+        map.insert(id.clone(), ApiResource::read(id, text)?);
     }
     Ok(())
 }
@@ -220,7 +220,7 @@ pub(crate) fn has_kind(reference: &ObjectReference, kind: ResourceKind) -> bool 
         && (reference.group.as_deref()).is_none_or(|group| group == kind.group())
 }
 
-fn certificate_of(secret: &Resource<SecretSpec>) -> Result<NeededObject, String> {
+fn certificate_of(secret: &ApiResource<SecretSpec>) -> Result<NeededObject, String> {
     let [chain, key] = [&secret.spec.certificate, &secret.spec.private_key].map(|text| {
         let bytes = STANDARD.decode(text).unwrap_or_default();
         String::from_utf8(bytes).unwrap_or_default()

@@ -275,7 +275,7 @@ impl Placement {
         self.table.renewed = Some(PinnedTable::clone(latest));
     }
 
-    /// Starts over with the version of its group in the table `latest`, if `failed` was removed from
+    /// Starts over with the version of its group in the table `latest`, if `failed` is no longer in
     /// that: the other backends that it knows may be gone as well. Returns whether it did.
     #[cold]
     pub(super) fn leave_removed(&mut self, failed: BackendIndex, latest: &PinnedTable) -> bool {

@@ -4,32 +4,48 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use weir_config::{Config, SiteCertificate};
-use weir_tls::TlsFiles;
+use weir_tls::{CertificateSource, TlsFiles};
 
 /// Maximum number of hosts that a line names.
 const NAMED_MAX: usize = 5;
 
-/// Returns for each certificate the hosts whose sites name it.
-pub(super) fn chosen_hosts(config: &Config) -> Vec<Arc<[Box<str>]>> {
-    let mut hosts: HashMap<&str, Vec<Box<str>>> = HashMap::new();
-    for site in &config.sites {
-        if let Some(SiteCertificate::Named(name)) = &site.certificate {
-            let of_certificate = hosts.entry(name).or_default();
-            of_certificate.extend(site.hosts.iter().map(|host| host.to_string().into()));
-            if site.hosts.is_empty() {
-                of_certificate.push("*".into());
+/// The ways in which sites and listeners refer to a certificate.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct CertificateUse {
+    name: Option<Arc<str>>,
+    /// The hosts whose sites name it.
+    hosts: Arc<[Box<str>]>,
+}
+
+impl CertificateUse {
+    /// Returns one for each certificate of the configuration.
+    pub(super) fn all(config: &Config) -> Vec<CertificateUse> {
+        let mut hosts: HashMap<&str, Vec<Box<str>>> = HashMap::new();
+        for site in &config.sites {
+            if let Some(SiteCertificate::Named(name)) = &site.certificate {
+                let of_certificate = hosts.entry(name).or_default();
+                of_certificate.extend(site.hosts.iter().map(|host| host.to_string().into()));
+                if site.hosts.is_empty() {
+                    of_certificate.push("*".into());
+                }
             }
         }
+        let uses = config.certificates.iter().map(|certificate| {
+            let name = certificate.name.clone();
+            let own = hosts.remove(name.as_deref().unwrap_or_default());
+            let hosts = own.unwrap_or_default().into();
+            CertificateUse { name, hosts }
+        });
+        uses.collect()
     }
-    let names = config.certificates.iter().map(|it| it.name.as_deref());
-    names
-        .map(|name| {
-            hosts
-                .remove(name.unwrap_or_default())
-                .unwrap_or_default()
-                .into()
-        })
-        .collect()
+
+    pub(super) fn apply(self, source: CertificateSource) -> CertificateSource {
+        CertificateSource {
+            name: self.name,
+            hosts: self.hosts,
+            ..source
+        }
+    }
 }
 
 /// Returns a line for the hosts whose certificates weir orders, and one for those that only have a

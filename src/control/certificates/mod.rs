@@ -15,7 +15,6 @@ mod watch;
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::iter::repeat;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,7 +23,7 @@ use std::{fs, io};
 use arc_swap::ArcSwap;
 use cache::{Cache, KnownFile, Paths};
 pub use expiry::{days_left, expiry_warnings};
-use hosts::chosen_hosts;
+use hosts::CertificateUse;
 pub use hosts::host_certificates;
 use reading::{CertificateBatch, read};
 use stored::{StoredCache, check_certificates};
@@ -90,10 +89,8 @@ impl CertificatePlace {
 pub struct CertificatePlaces {
     /// In the order of the configuration.
     certificates: Vec<CertificatePlace>,
-    /// For each of these certificates the hosts whose sites name it.
-    chosen_for: Vec<Arc<[Box<str>]>>,
-    /// The name of each of these certificates.
-    names: Vec<Option<Arc<str>>>,
+    /// One for each of these certificates.
+    uses: Vec<CertificateUse>,
     /// The hosts with a self-signed certificate as long as there is no other.
     self_signed: Option<BTreeSet<Arc<str>>>,
     challenges: Vec<Challenge>,
@@ -126,12 +123,7 @@ impl CertificatePlaces {
                 .iter()
                 .map(|certificate| CertificatePlace::of(certificate))
                 .collect(),
-            chosen_for: chosen_hosts(config),
-            names: config
-                .certificates
-                .iter()
-                .map(|it| it.name.clone())
-                .collect(),
+            uses: CertificateUse::all(config),
             self_signed: config.hosts_over_tls(),
             challenges: acme::challenges_of(config),
             directory: config.tls.certificate_directory.clone(),
@@ -652,19 +644,8 @@ impl Memory {
             }
             CertificatePlace::Stored(stored) => self.stored.source_of(stored),
         });
-        let chosen_for = places
-            .chosen_for
-            .iter()
-            .cloned()
-            .chain(repeat(Arc::default()));
-        let configured = configured
-            .zip(chosen_for)
-            .zip(places.names.iter().cloned().chain(repeat(None)))
-            .map(|((source, hosts), name)| CertificateSource {
-                name,
-                hosts,
-                ..source
-            });
+        let mut uses = places.uses.iter().cloned();
+        let configured = configured.map(|source| uses.next().unwrap_or_default().apply(source));
         let found = inside.iter().map(|paths| CertificateSource {
             origin: CertificateOrigin::Found,
             ..self.source_at(paths)

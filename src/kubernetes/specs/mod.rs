@@ -32,7 +32,7 @@ pub(crate) use specs;
 pub(crate) type LabelMap = BTreeMap<String, String>;
 
 /// A resource with the fields of its kind.
-pub(crate) struct Resource<T> {
+pub(crate) struct ApiResource<T> {
     pub(crate) id: ResourceId,
     pub(crate) metadata: ResourceMetadata,
     pub(crate) spec: T,
@@ -75,9 +75,9 @@ specs! {
     }
 }
 
-impl<T: for<'de> Deserialize<'de>> Resource<T> {
+impl<T: for<'de> Deserialize<'de>> ApiResource<T> {
     /// Reads a resource from the text that [`crate::known`] keeps of it.
-    pub(crate) fn read(id: &ResourceId, text: &str) -> serde_json::Result<Resource<T>> {
+    pub(crate) fn read(id: &ResourceId, text: &str) -> serde_json::Result<ApiResource<T>> {
         #[derive(Deserialize)]
         struct WrittenResource<T> {
             metadata: ResourceMetadata,
@@ -85,11 +85,11 @@ impl<T: for<'de> Deserialize<'de>> Resource<T> {
         }
         let WrittenResource { metadata, spec } = serde_json::from_str(text)?;
         let id = id.clone();
-        Ok(Resource { id, metadata, spec })
+        Ok(ApiResource { id, metadata, spec })
     }
 }
 
-impl<T> Resource<T> {
+impl<T> ApiResource<T> {
     /// Returns a key that sorts the winner of a conflict first: the oldest, then by name.
     pub(crate) fn seniority(&self) -> (&str, &str, &str) {
         let created = &self.metadata.creation_timestamp;

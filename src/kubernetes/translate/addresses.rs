@@ -13,7 +13,7 @@ use weir_config::{KubernetesConfig, Network};
 use super::TranslationInputs;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::resources::Resources;
-use crate::specs::{GatewayAddress, GatewaySpec, Resource};
+use crate::specs::{ApiResource, GatewayAddress, GatewaySpec};
 use crate::status::Objection;
 
 /// Maximum number of addresses in a status.
@@ -56,7 +56,7 @@ impl AddressBook {
     }
 
     /// Reserves the address in the status of a Gateway for that Gateway.
-    pub(super) fn reserve(&mut self, gateway: &Resource<GatewaySpec>) {
+    pub(super) fn reserve(&mut self, gateway: &ApiResource<GatewaySpec>) {
         for address in gateway.spec.assigned.iter().filter_map(ip_of) {
             if self.is_free(address, &gateway.id) {
                 self.holders.insert(address, gateway.id.clone());

@@ -10,7 +10,7 @@ use weir_document::Section;
 
 use super::filters;
 use crate::objects::{object_name, section};
-use crate::specs::{CorsFilter, IngressSpec, Resource};
+use crate::specs::{ApiResource, CorsFilter, IngressSpec};
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
@@ -47,7 +47,7 @@ pub(super) struct IngressAnnotations {
 struct UnreadAnnotations<'a>(BTreeMap<&'a str, &'a str>);
 
 impl IngressAnnotations {
-    pub(super) fn of(ingress: &Resource<IngressSpec>) -> IngressAnnotations {
+    pub(super) fn of(ingress: &ApiResource<IngressSpec>) -> IngressAnnotations {
         let all = ingress.metadata.annotations.iter();
         let own = all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())));
         let mut unread = UnreadAnnotations(own.collect());
@@ -97,7 +97,7 @@ impl<'a> UnreadAnnotations<'a> {
         items.into_iter().map(str::to_owned).collect()
     }
 
-    fn route_keys(&mut self, ingress: &Resource<IngressSpec>) -> Section {
+    fn route_keys(&mut self, ingress: &ApiResource<IngressSpec>) -> Section {
         let older = self.take("whitelist-source-range").unwrap_or("");
         let pause = self.take("proxy-read-timeout");
         let pause = pause.map(|seconds| format!("{}s", seconds.trim_end_matches('s')));
@@ -145,7 +145,7 @@ impl<'a> UnreadAnnotations<'a> {
         })
     }
 
-    fn rate_limits(&mut self, ingress: &Resource<IngressSpec>) -> Value {
+    fn rate_limits(&mut self, ingress: &ApiResource<IngressSpec>) -> Value {
         let factor = self.take("limit-burst-multiplier");
         let factor: u32 = factor.and_then(|it| it.parse().ok()).unwrap_or(5);
         let exempt = self.take_list("limit-whitelist", "");

@@ -9,7 +9,7 @@ use super::TranslationInputs;
 use super::listeners::ListenerMode;
 use crate::kinds::ResourceId;
 use crate::objects::{EndpointSource, NeededObject, PlannedObject, object_name, section};
-use crate::specs::{PortSpec, Resource, ServiceSpec, ShardingSpec};
+use crate::specs::{ApiResource, PortSpec, ServiceSpec, ShardingSpec};
 use crate::status::Objection;
 
 /// Maximum weight of a group in a shard rule.
@@ -18,7 +18,7 @@ const WEIGHT_MAX: u64 = 65_535;
 /// A port of a Service that exists.
 #[derive(Clone, Copy)]
 pub(super) struct ServicePort<'t> {
-    pub(super) service: &'t Resource<ServiceSpec>,
+    pub(super) service: &'t ApiResource<ServiceSpec>,
     port: &'t PortSpec,
 }
 

@@ -12,7 +12,7 @@ use super::listeners::{GatewayListener, INSECURE_FALLBACK, validation_at};
 use super::sockets::PlannedSockets;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::NeededObject;
-use crate::specs::{ClassSpec, GatewaySpec, ListenerSetSpec, ListenerSpec, Resource};
+use crate::specs::{ApiResource, ClassSpec, GatewaySpec, ListenerSetSpec, ListenerSpec};
 use crate::status::{Objection, WantedStatuses, condition};
 
 /// The features of the Gateway API that weir has, sorted as the status of a class must have them.
@@ -41,7 +41,7 @@ pub(super) struct ListenerParents<'t> {
 pub(super) struct ListenerParent<'t> {
     pub(super) id: &'t ResourceId,
     generation: u64,
-    pub(super) gateway: &'t Resource<GatewaySpec>,
+    pub(super) gateway: &'t ApiResource<GatewaySpec>,
     /// The reason why the whole resource is not accepted.
     refusal: Option<Objection>,
     addresses: Result<GatewayAddresses, Objection>,
@@ -124,7 +124,7 @@ impl<'t> ListenerParent<'t> {
     fn child(
         &self,
         inputs: TranslationInputs<'t>,
-        set: &'t Resource<ListenerSetSpec>,
+        set: &'t ApiResource<ListenerSetSpec>,
         sockets: &mut PlannedSockets<'t>,
     ) -> ListenerParent<'t> {
         let allowed = &self.gateway.spec.allowed_listeners.namespaces;
@@ -254,14 +254,14 @@ impl<'t> ListenerParent<'t> {
     }
 }
 
-pub(super) fn is_own(inputs: TranslationInputs<'_>, class: &Resource<ClassSpec>) -> bool {
+pub(super) fn is_own(inputs: TranslationInputs<'_>, class: &ApiResource<ClassSpec>) -> bool {
     *class.spec.controller_name == *inputs.settings.controller_name
 }
 
 /// Returns the class of a Gateway, if it names this controller.
 fn class_of<'t>(
     inputs: TranslationInputs<'t>,
-    gateway: &Resource<GatewaySpec>,
+    gateway: &ApiResource<GatewaySpec>,
 ) -> Option<&'t ClassSpec> {
     let id = ResourceKind::GatewayClass.id("", &gateway.spec.gateway_class_name);
     let class = inputs.resources.classes.get(&id)?;
@@ -270,7 +270,7 @@ fn class_of<'t>(
 
 fn refusal_of(
     inputs: TranslationInputs<'_>,
-    gateway: &Resource<GatewaySpec>,
+    gateway: &ApiResource<GatewaySpec>,
     class: &ClassSpec,
 ) -> Option<Objection> {
     let mut types = (gateway.spec.addresses.iter()).filter_map(|it| it.r#type.as_deref());

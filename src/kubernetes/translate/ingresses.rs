@@ -18,9 +18,9 @@ use super::sockets::{PlannedSocket, PlannedSockets};
 use super::{TranslationInputs, filters};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{
-    NeededObject, PathCondition, RequestConditions, RouteEntry, object_name, section,
+    MatchEntry, NeededObject, PathCondition, RequestConditions, object_name, section,
 };
-use crate::specs::{IngressBackend, IngressPath, IngressSpec, ObjectReference, Resource};
+use crate::specs::{ApiResource, IngressBackend, IngressPath, IngressSpec, ObjectReference};
 use crate::status::WantedStatuses;
 
 /// The translation of an Ingress. It has no paths if weir does not serve it.
@@ -36,15 +36,15 @@ pub(super) struct IngressPlan {
 struct PlannedPath {
     /// Empty for all hosts.
     host: String,
-    entry: Arc<RouteEntry>,
+    entry: Arc<MatchEntry>,
     /// The entry that redirects the same requests to https.
-    redirect: Arc<RouteEntry>,
+    redirect: Arc<MatchEntry>,
 }
 
 /// Translates the paths of one Ingress.
 struct PathTranslator<'t> {
     inputs: TranslationInputs<'t>,
-    ingress: &'t Resource<IngressSpec>,
+    ingress: &'t ApiResource<IngressSpec>,
     annotations: IngressAnnotations,
     /// True if its requests get 500.
     is_closed: bool,
@@ -55,7 +55,7 @@ struct PathTranslator<'t> {
 impl IngressPlan {
     pub(super) fn of(
         inputs: TranslationInputs<'_>,
-        ingress: &Resource<IngressSpec>,
+        ingress: &ApiResource<IngressSpec>,
         warnings: &mut Vec<String>,
     ) -> IngressPlan {
         let id = &ingress.id;
@@ -138,7 +138,7 @@ impl PathTranslator<'_> {
         let entry = |mut settings: Section, needs| {
             settings.insert("name".into(), (*name).into());
             settings.extend(conditions.keys());
-            Arc::new(RouteEntry {
+            Arc::new(MatchEntry {
                 owner: id.clone(),
                 created: self.ingress.metadata.creation_timestamp.clone(),
                 conditions: conditions.clone(),
@@ -205,7 +205,7 @@ impl PathTranslator<'_> {
     }
 }
 
-fn has_own_class(inputs: TranslationInputs<'_>, ingress: &Resource<IngressSpec>) -> bool {
+fn has_own_class(inputs: TranslationInputs<'_>, ingress: &ApiResource<IngressSpec>) -> bool {
     const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
     let older = (ingress.metadata.annotations).get("kubernetes.io/ingress.class");
     let name = ingress.spec.ingress_class_name.as_ref().or(older);
@@ -275,7 +275,7 @@ fn join<'t>(
     socket: &mut PlannedSocket<'t>,
     mode: ListenerMode,
     host: &'t str,
-    entry: &'t Arc<RouteEntry>,
+    entry: &'t Arc<MatchEntry>,
 ) -> bool {
     let hostname = match socket.scopes.listener_for(host) {
         _ if socket.verifies_clients() => return false,
@@ -293,7 +293,7 @@ fn join<'t>(
 /// Returns the certificate of each host. It holds for the paths of all Ingresses with that host.
 fn certificates_of<'t>(
     inputs: TranslationInputs<'t>,
-    oldest_first: impl Iterator<Item = &'t Resource<IngressSpec>>,
+    oldest_first: impl Iterator<Item = &'t ApiResource<IngressSpec>>,
 ) -> BTreeMap<&'t str, &'t NeededObject> {
     let mut certificates = BTreeMap::new();
     for ingress in oldest_first {

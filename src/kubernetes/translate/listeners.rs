@@ -8,7 +8,7 @@ use super::TranslationInputs;
 use crate::kinds::{GATEWAY_GROUP, ResourceId, ResourceKind};
 use crate::objects::NeededObject;
 use crate::resources::has_kind;
-use crate::specs::{FrontendValidation, GatewaySpec, ListenerSpec, Resource};
+use crate::specs::{ApiResource, FrontendValidation, GatewaySpec, ListenerSpec};
 use crate::status::{Objection, condition};
 
 /// The mode of `validation` that admits clients without a valid certificate.
@@ -83,7 +83,7 @@ impl<'t> GatewayListener<'t> {
     /// Reads a listener of `parent`, which is `gateway` or one of its ListenerSets.
     pub(super) fn of(
         inputs: TranslationInputs<'t>,
-        gateway: &Resource<GatewaySpec>,
+        gateway: &ApiResource<GatewaySpec>,
         parent: &ResourceId,
         spec: &'t ListenerSpec,
     ) -> GatewayListener<'t> {

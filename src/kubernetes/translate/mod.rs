@@ -37,7 +37,7 @@ use crate::resources::Resources;
 use crate::status::WantedStatuses;
 
 #[derive(Default)]
-pub(crate) struct Translation {
+pub(crate) struct ClusterPlan {
     pub(crate) objects: PlannedObjects,
     pub(crate) statuses: WantedStatuses,
     /// New problems of resources whose status cannot show them.
@@ -172,7 +172,7 @@ impl Translator {
         }
     }
 
-    pub(crate) fn translate(&mut self) -> Translation {
+    pub(crate) fn translate(&mut self) -> ClusterPlan {
         self.is_outdated = false;
         self.follow_zone();
         let resources = &self.resources;
@@ -182,7 +182,7 @@ impl Translator {
             policies: self.policies.get_or_insert_with(|| Policies::of(resources)),
             rejections: &self.rejections,
         };
-        let mut translation = Translation::default();
+        let mut translation = ClusterPlan::default();
         let mut book = AddressBook::new(inputs);
         let mut sockets = PlannedSockets::new(inputs);
         let mut parents = ListenerParents::of(inputs, &mut book, &mut sockets);

@@ -15,7 +15,7 @@ use crate::kinds::{GATEWAY_GROUP, ResourceId, ResourceKind};
 use crate::objects::{object_name, section};
 use crate::resources::{ResourceMap, Resources};
 use crate::specs::{
-    BackendTlsPolicySpec, ObjectReference, Resource, ShardingSpec, TrafficPolicySpec,
+    ApiResource, BackendTlsPolicySpec, ObjectReference, ShardingSpec, TrafficPolicySpec,
 };
 use crate::status::{Objection, WantedStatuses, condition};
 
@@ -136,7 +136,7 @@ impl Policies {
 }
 
 impl TrafficTuning {
-    fn of(policy: &Resource<TrafficPolicySpec>) -> TrafficTuning {
+    fn of(policy: &ApiResource<TrafficPolicySpec>) -> TrafficTuning {
         let (id, spec) = (&policy.id, &policy.spec);
         let (balancing, limits) = (&spec.balancing, &spec.limits);
         let rate_limits = spec.rate_limits.iter().enumerate().map(|(number, limit)| {
@@ -199,7 +199,7 @@ impl TrafficTuning {
 
 fn backend_tls(
     resources: &Resources,
-    policy: &Resource<BackendTlsPolicySpec>,
+    policy: &ApiResource<BackendTlsPolicySpec>,
 ) -> Result<Section, Objection> {
     let validation = &policy.spec.validation;
     let ca = resources.authorities(&policy.id, &validation.ca_certificate_refs, "InvalidKind")?;
@@ -216,7 +216,7 @@ fn backend_tls(
     })))
 }
 
-fn oldest_first<T>(policies: &ResourceMap<T>) -> Vec<&Resource<T>> {
+fn oldest_first<T>(policies: &ResourceMap<T>) -> Vec<&ApiResource<T>> {
     let mut sorted: Vec<_> = policies.values().collect();
     sorted.sort_by_key(|policy| policy.seniority());
     sorted

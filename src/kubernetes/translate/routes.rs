@@ -13,8 +13,8 @@ use super::sites::wider_hosts;
 use super::sockets::PlannedSockets;
 use super::{TranslationInputs, filters};
 use crate::kinds::{ResourceId, ResourceKind};
-use crate::objects::RouteEntry;
-use crate::specs::{ObjectReference, Resource, RouteSpec};
+use crate::objects::MatchEntry;
+use crate::specs::{ApiResource, ObjectReference, RouteSpec};
 use crate::status::{Objection, condition};
 
 /// The translation of a route.
@@ -34,13 +34,13 @@ struct RouteAttachment {
     /// The position of the listener in its parent.
     listener: usize,
     hosts: BTreeSet<String>,
-    entries: Vec<Arc<RouteEntry>>,
+    entries: Vec<Arc<MatchEntry>>,
 }
 
 impl RoutePlan {
     pub(super) fn of<'t>(
         inputs: TranslationInputs<'t>,
-        route: &'t Resource<RouteSpec>,
+        route: &'t ApiResource<RouteSpec>,
         parents: &ListenerParents<'t>,
     ) -> RoutePlan {
         let mut plan = RoutePlan::default();
@@ -73,7 +73,7 @@ impl RoutePlan {
     fn follow_references(
         &mut self,
         inputs: TranslationInputs<'_>,
-        route: &Resource<RouteSpec>,
+        route: &ApiResource<RouteSpec>,
     ) -> Option<Objection> {
         let mut first = None;
         for rule in &route.spec.rules {
@@ -101,7 +101,7 @@ impl RoutePlan {
     fn join<'t>(
         &mut self,
         inputs: TranslationInputs<'t>,
-        route: &'t Resource<RouteSpec>,
+        route: &'t ApiResource<RouteSpec>,
         reference: &ObjectReference,
         parent: &ListenerParent<'t>,
     ) -> Result<(), Objection> {

@@ -11,10 +11,10 @@ use super::backends::{self, ServicePort, TrafficSource, WeightedGroup};
 use super::{TranslationInputs, filters};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{
-    NeededObject, PathCondition, RequestConditions, RouteEntry, object_name, section,
+    MatchEntry, NeededObject, PathCondition, RequestConditions, object_name, section,
 };
 use crate::specs::{
-    BackendReference, MatchSpec, MirrorFilter, ObjectReference, Resource, RouteSpec, RuleSpec,
+    ApiResource, BackendReference, MatchSpec, MirrorFilter, ObjectReference, RouteSpec, RuleSpec,
 };
 use crate::status::Objection;
 
@@ -28,14 +28,14 @@ const GRPC_PAUSE_MAX: &str = "1h";
 /// Translates the rules of a route for one listener.
 pub(super) struct RuleTranslator<'t> {
     pub(super) inputs: TranslationInputs<'t>,
-    pub(super) route: &'t Resource<RouteSpec>,
+    pub(super) route: &'t ApiResource<RouteSpec>,
     pub(super) source: TrafficSource<'t>,
     /// The port of the listener.
     pub(super) port: u16,
 }
 
 impl<'t> RuleTranslator<'t> {
-    pub(super) fn entries(&self) -> Vec<Arc<RouteEntry>> {
+    pub(super) fn entries(&self) -> Vec<Arc<MatchEntry>> {
         let mut entries = Vec::new();
         let any = [MatchSpec::default()];
         for (number, rule) in self.route.spec.rules.iter().enumerate() {
@@ -54,7 +54,7 @@ impl<'t> RuleTranslator<'t> {
                     settings.insert("name".into(), (*name).into());
                     settings.extend(conditions.keys());
                 }
-                entries.push(Arc::new(RouteEntry {
+                entries.push(Arc::new(MatchEntry {
                     owner: id.clone(),
                     created: self.route.metadata.creation_timestamp.clone(),
                     conditions,

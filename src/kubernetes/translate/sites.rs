@@ -16,7 +16,7 @@ use weir_document::{ObjectPath, Section};
 use super::listeners::ListenerMode;
 use crate::kinds::ResourceId;
 use crate::objects::{
-    NeededObject, PathCondition, PlannedObject, PlannedObjects, RequestConditions, RouteEntry,
+    MatchEntry, NeededObject, PathCondition, PlannedObject, PlannedObjects, RequestConditions,
     object_name, section,
 };
 
@@ -32,7 +32,7 @@ pub(super) struct HostScopes<'t>(BTreeMap<&'t str, HostScope<'t>>);
 pub(super) struct HostScope<'t> {
     mode: ListenerMode,
     owner: Option<&'t ResourceId>,
-    hosts: BTreeMap<&'t str, Vec<&'t Arc<RouteEntry>>>,
+    hosts: BTreeMap<&'t str, Vec<&'t Arc<MatchEntry>>>,
 }
 
 impl<'t> HostScope<'t> {
@@ -42,7 +42,7 @@ impl<'t> HostScope<'t> {
     }
 
     /// Returns the entries for a host in their order, and counts those of wider hosts in `copied`.
-    fn entries_for(&self, host: &str, copied: &mut usize) -> Vec<&'t Arc<RouteEntry>> {
+    fn entries_for(&self, host: &str, copied: &mut usize) -> Vec<&'t Arc<MatchEntry>> {
         let mut entries = self.hosts.get(host).cloned().unwrap_or_default();
         let wider = wider_hosts(host).filter(|wider| wider != host);
         for more in wider.filter_map(|wider| self.hosts.get(&*wider)) {
@@ -56,7 +56,7 @@ impl<'t> HostScope<'t> {
         entries
     }
 
-    fn site(&self, entries: Vec<&Arc<RouteEntry>>, objects: &mut PlannedObjects) -> PlannedObject {
+    fn site(&self, entries: Vec<&Arc<MatchEntry>>, objects: &mut PlannedObjects) -> PlannedObject {
         let owner = entries.first().map(|entry| &entry.owner).or(self.owner);
         let mut site = PlannedObject::new(Value::Null, owner);
         if !self.mode.is_http() {
@@ -94,7 +94,7 @@ impl<'t> HostScopes<'t> {
         found.map(|(hostname, scope)| (*hostname, scope.mode))
     }
 
-    pub(super) fn attach(&mut self, hostname: &str, host: &'t str, entries: &'t [Arc<RouteEntry>]) {
+    pub(super) fn attach(&mut self, hostname: &str, host: &'t str, entries: &'t [Arc<MatchEntry>]) {
         if let Some(scope) = self.0.get_mut(hostname) {
             scope.hosts.entry(host).or_default().extend(entries);
         }
@@ -153,7 +153,7 @@ impl<'t> HostScopes<'t> {
 
 /// Returns the keys that lead relayed connections to the backends of an entry; without one, they
 /// are reset.
-fn destination(entry: Option<&Arc<RouteEntry>>, objects: &mut PlannedObjects) -> Section {
+fn destination(entry: Option<&Arc<MatchEntry>>, objects: &mut PlannedObjects) -> Section {
     let Some(entry) = entry else {
         let unresolved = NeededObject::unresolved();
         unresolved.add_to(objects);
@@ -172,7 +172,7 @@ pub(super) fn wider_hosts(host: &str) -> impl Iterator<Item = String> {
 }
 
 /// Returns a key that sorts entries by the precedence of the Gateway API.
-fn rank(entry: &RouteEntry) -> impl Ord {
+fn rank(entry: &MatchEntry) -> impl Ord {
     let conditions = &entry.conditions;
     let (class, length) = match &conditions.path {
         PathCondition::Exact(path) => (0, path.len()),
@@ -191,7 +191,7 @@ fn rank(entry: &RouteEntry) -> impl Ord {
 
 /// Returns the entries without those whose requests earlier ones take. The Gateway API permits
 /// them, and a site does not.
-fn reachable(entries: Vec<&Arc<RouteEntry>>) -> Vec<Arc<RouteEntry>> {
+fn reachable(entries: Vec<&Arc<MatchEntry>>) -> Vec<Arc<MatchEntry>> {
     if let [only] = entries[..] {
         return vec![Arc::clone(only)];
     }

@@ -12,7 +12,7 @@ use super::TranslationInputs;
 use super::listeners::{GatewayListener, ListenerMode};
 use super::sites::{HostScope, HostScopes};
 use crate::kinds::ResourceId;
-use crate::objects::{NeededObject, PlannedObject, PlannedObjects, RouteEntry, section};
+use crate::objects::{MatchEntry, NeededObject, PlannedObject, PlannedObjects, section};
 use crate::status::Objection;
 
 /// Maximum number of hosts in one item of `tls.certificates`.
@@ -104,7 +104,7 @@ impl<'t> PlannedSockets<'t> {
         socket: &str,
         hostname: &str,
         host: &'t str,
-        entries: &'t [Arc<RouteEntry>],
+        entries: &'t [Arc<MatchEntry>],
     ) {
         if let Some(socket) = self.all.get_mut(socket) {
             socket.scopes.attach(hostname, host, entries);

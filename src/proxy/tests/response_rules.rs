@@ -113,7 +113,7 @@ fn credentials_for_all_origins_are_allowed_to_the_origin_that_asks() {
     let response = ask(&mut world(cors, ""), "GET /", "Origin: https://a.test");
     let allowed = response.field("access-control-allow-origin");
     assert_eq!(allowed, Some("https://a.test"));
-    assert_eq!(response.field("vary"), Some("A, Origin"));
+    assert_eq!(response.field("vary"), Some("Origin"));
 }
 
 #[test]
