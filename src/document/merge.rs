@@ -32,12 +32,14 @@ const NEW: u32 = u32::MAX;
 
 pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
     let own: Vec<&str> = own_addresses(&file.process).collect();
+    let has_kubernetes = file.process.contains_key("kubernetes");
     let file = &file.document;
     if prune {
         let gone: Vec<_> = document
             .entries
             .iter()
             .filter(|(path, entry)| !file.entries.contains_key(*path) && !entry.is_automatic())
+            .filter(|(path, _)| !(has_kubernetes && path.is_from_kubernetes()))
             .map(|(path, _)| path.clone())
             .collect();
         for path in gone {

@@ -15,7 +15,6 @@ mod watch;
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::iter::repeat;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,7 +23,7 @@ use std::{fs, io};
 use arc_swap::ArcSwap;
 use cache::{Cache, KnownFile, Paths};
 pub use expiry::{days_left, expiry_warnings};
-use hosts::chosen_hosts;
+use hosts::CertificateUse;
 pub use hosts::host_certificates;
 use reading::{CertificateBatch, read};
 use stored::{StoredCache, check_certificates};
@@ -90,8 +89,8 @@ impl CertificatePlace {
 pub struct CertificatePlaces {
     /// In the order of the configuration.
     certificates: Vec<CertificatePlace>,
-    /// For each of these certificates the hosts whose sites name it.
-    chosen_for: Vec<Arc<[Box<str>]>>,
+    /// One for each of these certificates.
+    uses: Vec<CertificateUse>,
     /// The hosts with a self-signed certificate as long as there is no other.
     self_signed: Option<BTreeSet<Arc<str>>>,
     challenges: Vec<Challenge>,
@@ -110,10 +109,12 @@ impl CertificatePlaces {
             .iter()
             .flat_map(|group| group.all_tls())
             .map(|(_, tls)| tls);
-        let verified = groups.clone().filter(|tls| !tls.insecure_skip_verify);
+        let verified = groups
+            .clone()
+            .filter(|tls| !tls.insecure_skip_verify && tls.ca.is_none());
         let issuers = config
             .client_auths()
-            .map(|(_, auth)| Some(auth.ca_file.clone()));
+            .filter_map(|(_, auth)| auth.ca_file.clone().map(Some));
         let orders = config.certificates.iter().any(|it| !it.names.is_empty())
             || !config.automatic_hosts().is_empty();
         CertificatePlaces {
@@ -122,7 +123,7 @@ impl CertificatePlaces {
                 .iter()
                 .map(|certificate| CertificatePlace::of(certificate))
                 .collect(),
-            chosen_for: chosen_hosts(config),
+            uses: CertificateUse::all(config),
             self_signed: config.hosts_over_tls(),
             challenges: acme::challenges_of(config),
             directory: config.tls.certificate_directory.clone(),
@@ -610,6 +611,7 @@ impl Memory {
             same.for_each(|source| {
                 let (origin, hosts) = (source.origin, Arc::clone(&source.hosts));
                 *source = CertificateSource {
+                    name: source.name.take(),
                     origin,
                     hosts,
                     ..source_of(file)
@@ -642,14 +644,8 @@ impl Memory {
             }
             CertificatePlace::Stored(stored) => self.stored.source_of(stored),
         });
-        let chosen_for = places
-            .chosen_for
-            .iter()
-            .cloned()
-            .chain(repeat(Arc::default()));
-        let configured = configured
-            .zip(chosen_for)
-            .map(|(source, hosts)| CertificateSource { hosts, ..source });
+        let mut uses = places.uses.iter().cloned();
+        let configured = configured.map(|source| uses.next().unwrap_or_default().apply(source));
         let found = inside.iter().map(|paths| CertificateSource {
             origin: CertificateOrigin::Found,
             ..self.source_at(paths)
@@ -704,6 +700,7 @@ fn authorities_of(file: &Option<PathBuf>) -> PathBuf {
 fn source_of(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
     CertificateSource {
         place: Arc::clone(&file.place),
+        name: None,
         certificate: file.value.clone(),
         error: file.error.clone(),
         origin: CertificateOrigin::Configured,
