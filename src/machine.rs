@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::json;
 use weir_cli::{CheckMachine, Exit, output};
-use weir_runtime::probe;
+use weir_runtime::{probe, reuseport};
 
 mod findings;
 mod hardware;
@@ -31,6 +31,7 @@ pub fn check(args: &CheckMachine) -> Exit {
     let mut found = findings::all(&host, args);
     if args.root == Path::new("/") {
         found.extend(findings::io_uring(&probe::diagnose(&probe::facts())));
+        found.extend(reuseport::probe().err().map(|it| findings::steering(&it)));
     }
     found.sort_by_key(|finding| finding.level);
     text += &if args.json {

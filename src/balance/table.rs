@@ -150,6 +150,8 @@ pub struct Listener {
     pub tls_by_site: Option<TlsBySite>,
     /// The paths to which weir itself responds, if there are any.
     pub own_paths: Option<OwnPaths>,
+    /// The value of the Alt-Svc header of its responses.
+    pub alt_svc: Option<Box<str>>,
     /// The peers whose connections must begin with a PROXY header.
     pub proxy_protocol_from: NetworkSet,
     /// The proxies whose forwarding headers and request ids are kept and extended.

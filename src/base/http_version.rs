@@ -7,4 +7,6 @@ pub enum Version {
     Http11,
     /// A stream of HTTP/2. Its message is handled as HTTP/1.1.
     Http2,
+    /// A stream of HTTP/3. Its message is handled as HTTP/1.1.
+    Http3,
 }

@@ -7,6 +7,7 @@
 //! synchronise at the start of each step.
 
 mod events;
+mod http3;
 mod load;
 mod options;
 mod report;
@@ -70,6 +71,7 @@ pub fn run(bench: &Bench) -> Exit {
     let _ = raise_descriptors();
     let options = match &bench.kind {
         BenchKind::Serve(serve) => return end(serve_until_stopped(serve)),
+        BenchKind::Http3(http3) => return end(http3::generate(http3)),
         BenchKind::Http(http) => RunOptions::http(http),
         BenchKind::Tcp(tcp) => RunOptions::tcp(tcp),
     };

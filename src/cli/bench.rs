@@ -33,6 +33,8 @@ pub struct Bench {
 pub enum BenchKind {
     /// Send HTTP/1.1 requests
     Http(BenchHttp),
+    /// Send GET requests over HTTP/3, without verifying the certificate
+    Http3(BenchHttp3),
     /// Send messages over TCP and wait until the same number of bytes returns
     Tcp(BenchTcp),
     /// Respond to every request, or echo all bytes, and count them
@@ -60,6 +62,29 @@ pub struct BenchHttp {
     /// The load.
     #[command(flatten)]
     pub load: BenchLoad,
+}
+
+/// Arguments of `weir bench http3`.
+#[derive(Args, Clone, Debug)]
+pub struct BenchHttp3 {
+    /// Target, https://HOST[:PORT]/PATH
+    #[arg(value_name = "URL")]
+    pub url: String,
+    /// Number of connections
+    #[arg(short, long, default_value_t = 100, value_name = "NUMBER")]
+    pub connections: usize,
+    /// Number of concurrent requests on each connection; 0 leaves the connections idle
+    #[arg(short = 'm', long, default_value_t = 1, value_name = "NUMBER")]
+    pub streams: usize,
+    /// Duration in seconds, once all connections are open
+    #[arg(short, long, default_value_t = 10.0, value_name = "SECONDS")]
+    pub duration: f64,
+    /// Open a new connection for each request
+    #[arg(long)]
+    pub close: bool,
+    /// Print the results as JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// Arguments of `weir bench tcp`.

@@ -18,7 +18,7 @@ mod plan_explain;
 mod sim;
 pub mod stderr;
 
-pub use bench::{Bench, BenchHttp, BenchKind, BenchLoad, BenchServe, BenchTcp};
+pub use bench::{Bench, BenchHttp, BenchHttp3, BenchKind, BenchLoad, BenchServe, BenchTcp};
 pub use check_machine::CheckMachine;
 pub use ctl::{
     AdminAddress, BackendCommand, BackendName, CTL_EXIT_CODES, CertificateCommand, Changes, Ctl,

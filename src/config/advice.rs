@@ -1,4 +1,5 @@
-//! Advice for a valid configuration whose backends look like application servers.
+//! Advice for a valid configuration whose backends look like application servers, or that offers
+//! HTTP/3.
 //!
 //! It is a guess from ports, paths and limits. So it is no warning, which would be logged at every
 //! start: only `weir check` shows it, and only until the key in question is written.
@@ -12,7 +13,8 @@ use super::address::{BackendAddress, HostAddress};
 use super::backend::BackendConfig;
 use super::group::GroupConfig;
 use super::http2::GroupProtocol;
-use super::listener::Protocol;
+use super::http3::AltSvc;
+use super::listener::{ListenerConfig, Protocol};
 use super::route::RouteAction;
 
 /// A backend that takes no more requests at a time than this has few workers.
@@ -67,7 +69,26 @@ pub fn advice(config: &Config) -> Vec<String> {
         }
     }
     let hints = [hint(&php, FASTCGI), hint(&unbuffered, BUFFER)];
-    hints.into_iter().flatten().collect()
+    let for_http3 = config.listeners.iter().filter_map(|it| http3_hint(it));
+    hints.into_iter().flatten().chain(for_http3).collect()
+}
+
+/// Returns what else HTTP/3 needs, unless a listener has stopped announcing it by Alt-Svc.
+fn http3_hint(listener: &ListenerConfig) -> Option<String> {
+    let http3 = listener.http3.filter(|http3| http3.alt_svc == AltSvc::H3)?;
+    let own_port = listener.addresses.first()?.port();
+    let port = http3.advertised_port.unwrap_or(own_port.into());
+    let (name, parameter) = match port {
+        443 => ("www".to_owned(), String::new()),
+        _ => (format!("_{port}._https.www"), format!(" port={port}")),
+    };
+    let target = if port == 443 { "." } else { "www" };
+    Some(format!(
+        "listener {}: HTTP/3 needs UDP port {port} open in firewalls; with a DNS record such as \
+         `{name} 3600 IN HTTPS 1 {target} alpn=\"h3,h2\"{parameter}` browsers use it from their \
+         first request on",
+        listener.name
+    ))
 }
 
 fn hint(groups: &[&GroupConfig], text: &str) -> Option<String> {

@@ -84,6 +84,7 @@ site.request_buffering: proxy_request_buffering
 site.response_buffering: proxy_buffering
 site.timeouts.body: client_body_timeout
 site.tls.client_auth: ssl_verify_client, verify
+listener.http3: h3, quic
 listener.timeouts.head: client_header_timeout, timeout http-request
 listener.timeouts.idle: client, timeout
 listener.timeouts.idle: idle_timeout, keepalive_timeout, timeout client, timeout http-keep-alive
@@ -144,11 +145,6 @@ fn other_words() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Features that weir does not have, the words for them, and what to do instead.
 const UNSUPPORTED: &[(&str, &str, &str)] = &[
-    (
-        "HTTP/3",
-        "http3, quic",
-        "let clients use HTTP/2, which listeners with tls offer",
-    ),
     ("caching", "cache, proxy_cache", "let a CDN do it"),
     (
         "FastCGI",

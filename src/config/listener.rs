@@ -13,6 +13,7 @@ use super::chains::Chains;
 use super::declare::Section as _;
 use super::fields::{Bytes, HOUR, KIB, SECOND};
 use super::http2::Http2;
+use super::http3::{self, Http3};
 use super::macros::{choices, one_of, section};
 use super::problem::Reader;
 use super::references::{GroupRef, ListenerRef, ShardRef};
@@ -108,6 +109,7 @@ section! {
         limits: ListenerLimits;
         tls: Option<ListenerTls>;
         http2: Option<Http2>;
+        http3: Option<Http3>;
     }
     then check
 }
@@ -125,7 +127,7 @@ section! {
 
 choices! {
     pub enum Protocol {
-        /// HTTP/1.1 and HTTP/2; each request is routed on its own.
+        /// HTTP/1.1, HTTP/2 and HTTP/3; each request is routed on its own.
         Http = "http",
         /// Bytes are relayed unchanged to the group. Of the keys below, only those for connections
         /// apply: backlog to rate_limit, proxy_protocol_from, shard, tls, timeouts.idle,
@@ -266,6 +268,7 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
         reader.error(destination.place, what, fix);
     }
     tls::complete(listener);
+    http3::check(listener, keys, reader);
     let idle = keys
         .get("timeouts")
         .and_then(|timeouts| timeouts.get("idle"));

@@ -23,6 +23,7 @@ mod group;
 mod health;
 mod hints;
 mod http2;
+mod http3;
 mod index;
 mod key_lines;
 mod labels;
@@ -93,6 +94,7 @@ pub use group::{
 };
 pub use health::{BreakerConfig, Outlier, Retry, RetryOn};
 pub use http2::{GroupHttp2, GroupProtocol, Http2};
+pub use http3::{AltSvc, Http3};
 pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
 pub use labels::LabelIndex;
 pub use listener::{

@@ -8,6 +8,7 @@
 //! Options that accepted sockets inherit are set here once instead of once per connection. Errors
 //! name the listener, the address and, where it is known, the fix.
 
+pub(crate) mod quic_ports;
 mod unix_socket;
 
 use std::fmt;
@@ -144,6 +145,7 @@ pub fn open(
             listener: slot,
             address: bound,
             fd: Arc::new(fd),
+            quic: None,
         });
     }
 }

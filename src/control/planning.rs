@@ -32,6 +32,7 @@ use weir_runtime::yield_cpu::yield_to_workers;
 
 use crate::access_log::LogHandle;
 use crate::cluster::ClusterHandle;
+use crate::listen::quic_ports::QuicPorts;
 use crate::listen::{self, ListenError, ReplacementFile};
 use crate::log_labels::LogLabels;
 use crate::publisher::Publisher;
@@ -104,6 +105,7 @@ pub(crate) struct TablePlanner {
     handed: BTreeMap<Address, Vec<OwnedFd>>,
     /// Sockets that the workers accept on; those of one address are in the order of workers.
     sockets: Vec<(Address, Weak<OwnedFd>)>,
+    pub(crate) quic: QuicPorts,
     /// False once another process accepts new connections.
     listens: bool,
 }
@@ -130,6 +132,7 @@ impl TablePlanner {
             labels: LogLabels::default(),
             handed,
             sockets: Vec::new(),
+            quic: QuicPorts::default(),
             listens: true,
         }
     }
@@ -251,8 +254,10 @@ impl TablePlanner {
             .filter_map(Address::socket_addr)
             .map(|address| address.port())
             .collect();
-        let (sockets, files) = open_all(&table, open, publisher.workers(), handed, &own_ports)?;
+        let (mut sockets, files) = open_all(&table, open, publisher.workers(), handed, &own_ports)?;
+        let quic = self.listens.then(|| self.quic.open(&table, &mut sockets));
         Ok(PreparedTable {
+            quic: quic.transpose().map_err(PlanError::Listen)?,
             table,
             sockets,
             files,
@@ -319,6 +324,7 @@ impl TablePlanner {
             files,
             registry,
             refused,
+            quic,
         } = prepared;
         publisher.check_room().map_err(PlanError::Publish)?;
         let (epoch, published) = (table.epoch, Arc::downgrade(&table));
@@ -326,7 +332,7 @@ impl TablePlanner {
         if let Some(log) = log {
             self.labels.follow(&view.table, log);
         }
-        let open = sockets.iter().flatten();
+        let open = sockets.iter().flatten().filter(|it| it.quic.is_none());
         let open: Vec<_> = open
             .map(|socket| (socket.address.clone(), Arc::downgrade(&socket.fd)))
             .collect();
@@ -339,6 +345,9 @@ impl TablePlanner {
         self.tables.insert(epoch, published);
         self.sockets.retain(|(_, fd)| fd.strong_count() > 0);
         self.sockets.extend(open);
+        if let Some(quic) = quic {
+            self.quic = quic;
+        }
         self.view.store(Some(Arc::new(view)));
         self.registry = registry;
         yield_to_workers();
@@ -378,6 +387,8 @@ pub(crate) struct PreparedTable {
     files: Vec<ReplacementFile>,
     registry: Registry,
     refused: Vec<RefusedBackend>,
+    /// `None` if another process accepts new connections.
+    quic: Option<QuicPorts>,
 }
 
 /// Refuses listeners at the path of a unix socket of weir's own interfaces, or at a path that only

@@ -32,6 +32,7 @@ use crate::health::{HealthHandle, HeartbeatSocket};
 use crate::housekeeping::Housekeeping;
 use crate::monitor::Monitor;
 use crate::notify::Notifier;
+use crate::listen::quic_ports::QuicPorts;
 use crate::planning::TablePlanner;
 use crate::publisher::Publisher;
 use crate::setup::ControlSetup;
@@ -295,11 +296,7 @@ async fn planner_of(
     let own = sockets.iter().fold(config.own_interfaces(), |own, path| {
         own.with_socket("admin", Some(path))
     });
-    Ok(TablePlanner::new(
-        publisher.workers(),
-        seed,
-        own,
-        store,
-        listeners,
-    ))
+    let mut planner = TablePlanner::new(publisher.workers(), seed, own, store, listeners);
+    planner.quic = QuicPorts::inherit(&handed.state.quic, std::mem::take(&mut handed.quic));
+    Ok(planner)
 }

@@ -468,6 +468,7 @@ fn write_via(out: &mut Vec<u8>, received: Version, pseudonym: Option<&str>) {
         Version::Http10 => b"Via: 1.0 ",
         Version::Http11 => b"Via: 1.1 ",
         Version::Http2 => b"Via: 2 ",
+        Version::Http3 => b"Via: 3 ",
     };
     out.extend_from_slice(version);
     out.extend_from_slice(pseudonym.as_bytes());

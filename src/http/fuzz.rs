@@ -5,6 +5,7 @@
 //! the written response parses to the same meaning. Chunked: decoding agrees with the model.
 
 pub use super::h2::fuzz::fuzz_connection;
+pub use super::h3::fuzz::fuzz_http3;
 
 pub(crate) mod canon;
 pub(crate) mod drive;

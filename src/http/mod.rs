@@ -20,6 +20,7 @@ mod framing;
 pub mod fuzz;
 pub mod grpc;
 pub mod h2;
+pub mod h3;
 mod head;
 mod host;
 mod legacy;

@@ -166,9 +166,9 @@ impl<'s, 'b> RequestHead<'s, 'b> {
         }
     }
 
-    /// Marks the head as that of an HTTP/2 stream, which carries only one request.
-    pub fn set_http2(&mut self) {
-        self.version = Version::Http2;
+    /// Marks the head as that of a stream of HTTP/2 or HTTP/3, which carries only one request.
+    pub fn set_stream(&mut self, version: Version) {
+        self.version = version;
         self.keeps_alive = false;
     }
 

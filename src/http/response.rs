@@ -89,7 +89,7 @@ impl<'s, 'b> ResponseHead<'s, 'b> {
                 output: BodyFraming::Raw,
                 until_close: true,
             },
-            Version::Http11 | Version::Http2 => Delivery {
+            Version::Http11 | Version::Http2 | Version::Http3 => Delivery {
                 output: BodyFraming::Chunked,
                 until_close: false,
             },

@@ -23,6 +23,7 @@ use rtrb::RingBuffer;
 use weir_balance::attempt::HealthReport;
 use weir_balance::table::Table;
 use weir_base::address::Address;
+use weir_base::connection_id::SocketIdentity;
 use weir_base::epoch::Epoch;
 use weir_base::id::ListenerSlot;
 use weir_base::limits::{FROM_WORKER_MAX, TO_WORKER_MAX};
@@ -68,6 +69,19 @@ pub struct ListenSocket {
     /// The socket. The worker owns it; the control thread keeps a weak reference, to pass a
     /// duplicate to another process.
     pub fd: Arc<OwnedFd>,
+    /// Set if it is a UDP socket for HTTP/3.
+    pub quic: Option<QuicAssignment>,
+}
+
+/// The place of a UDP socket among those of its address.
+pub struct QuicAssignment {
+    pub identity: SocketIdentity,
+    /// The number with which this process has marked the socket as its own. Another number shows
+    /// that a newer process has taken it.
+    pub reader: u32,
+    /// All sockets of the address. They stay open together, because the kernel renumbers the others
+    /// when one is closed.
+    pub group: Arc<[Arc<OwnedFd>]>,
 }
 
 /// A message from a worker to the control thread.

@@ -107,6 +107,16 @@ pub(super) fn io_uring(lacks: &[MissingFeature]) -> Vec<MachineFinding> {
     findings.collect()
 }
 
+/// Returns the finding for a kernel that refuses the program for UDP sockets with this error.
+pub(super) fn steering(error: &std::io::Error) -> MachineFinding {
+    Level::Advice.finding(
+        format!("UDP sockets accept no BPF program (SO_ATTACH_REUSEPORT_CBPF): {error}"),
+        "without it an HTTP/3 connection ends when its client changes its address, and at an \
+         upgrade",
+        "if you use HTTP/3, permit this socket option in the sandbox or seccomp profile",
+    )
+}
+
 fn kernel(host: &HostFiles) -> Option<MachineFinding> {
     let release = host.sysctl("kernel.osrelease")?;
     let running = version(&release)?;

@@ -5,7 +5,7 @@ use super::host_files::HostFiles;
 
 const SETTINGS: &str = include_str!("../../tuning/60-weir.conf");
 
-const REASONS: [(&str, &str); 12] = [
+const REASONS: [(&str, &str); 14] = [
     (
         "fs.nr_open",
         "it limits the descriptors of a process, and a connection needs two",
@@ -21,6 +21,15 @@ const REASONS: [(&str, &str); 12] = [
     (
         "net.core.somaxconn",
         "it caps the accept queue of each listener; a full queue delays clients by a second",
+    ),
+    (
+        "net.core.rmem_max",
+        "with HTTP/3, one UDP socket receives for all clients of a worker, and drops what does not \
+         fit",
+    ),
+    (
+        "net.core.wmem_max",
+        "with HTTP/3, one UDP socket sends to all clients of a worker",
     ),
     (
         "net.ipv4.tcp_max_syn_backlog",
@@ -82,7 +91,9 @@ fn is_as_good(key: &str, value: &str, wanted: &str) -> bool {
         (
             "fs.file-max"
             | "fs.nr_open"
+            | "net.core.rmem_max"
             | "net.core.somaxconn"
+            | "net.core.wmem_max"
             | "net.ipv4.tcp_max_syn_backlog"
             // Minimum, initial and maximum size: the last one matters.
             | "net.ipv4.tcp_rmem"

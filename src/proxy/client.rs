@@ -48,7 +48,7 @@ pub(super) struct Client {
     pub(super) requests: u32,
     /// True if it was accepted during overload: its first request is answered with 503.
     pub(super) refused: bool,
-    /// True if its connection is an HTTP/2 stream, which carries only one request.
+    /// True if its connection is a stream of HTTP/2 or HTTP/3, which carries only one request.
     pub(super) is_stream: bool,
     /// True if the last response was sent, and the worker only waits for the client to close.
     pub(super) lingering: bool,
@@ -89,7 +89,7 @@ impl Client {
         }
     }
 
-    /// Creates the client of an HTTP/2 stream.
+    /// Creates the client of a stream.
     pub(super) fn of_stream(listener: ListenerSlot, refused: bool) -> Client {
         Client {
             is_stream: true,

@@ -102,7 +102,7 @@ pub(super) fn check<D: Driver>(
 }
 
 /// Returns the permit that the connection of a client needs, if any.
-fn permit_of(
+pub(super) fn permit_of(
     listener: &Listener,
     client: IpAddr,
     now_micros: u64,

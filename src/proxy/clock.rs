@@ -73,6 +73,11 @@ impl Clock {
         self.now.tick = self.now.micros / (TICK_MILLIS * 1000);
     }
 
+    /// Returns the time of the present iteration.
+    pub(super) fn instant(&self) -> Instant {
+        self.started + Duration::from_micros(self.now.micros)
+    }
+
     /// Returns the duration of the present iteration so far, if it is measured.
     #[inline]
     pub(super) fn duration(&self, calls: &impl SystemCalls) -> Option<IterationSample> {

@@ -6,6 +6,7 @@ use weir_link::connection_dump::{ConnectionDump, ConnectionInfo};
 use weir_runtime::driver::Driver;
 
 use crate::client::ClientState;
+use crate::connections::quic::QuicRole;
 use crate::connections::{Connections, Role};
 use crate::mirror::NO_LISTENER;
 use crate::relay::Relays;
@@ -57,6 +58,14 @@ fn describe<D: Driver>(
                 info.role = "upstream";
                 info.backend = Some(backend.slot);
             }
+            match carrier.stream_count() {
+                0 => "idle",
+                _ => "streams",
+            }
+        }
+        Role::Quic(QuicRole::Socket(_)) => return None,
+        Role::Quic(QuicRole::Carrier(carrier)) => {
+            info.listener = Some(carrier.listener);
             match carrier.stream_count() {
                 0 => "idle",
                 _ => "streams",

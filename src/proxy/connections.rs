@@ -21,6 +21,8 @@ mod conn;
 mod deadlines;
 mod handshakes;
 pub(super) mod peer;
+pub(super) mod quic;
+pub(super) mod quic_sockets;
 mod send_queue;
 pub(super) mod streams;
 pub(super) mod tls;
@@ -35,6 +37,7 @@ use closing::{after_failure, cancel_all, free_when_idle};
 use conn::{ALL, Conn, ConnState, NEVER, SendingHalf, Transport};
 pub(super) use conn::{Next, OperationEnd, Role};
 use deadlines::Deadlines;
+use quic_sockets::QuicSockets;
 use rustix::io::Errno;
 pub(super) use send_queue::SendQueue;
 use streams::ReadyStreams;
@@ -68,6 +71,7 @@ pub(super) struct Connections<D> {
     ready: Vec<Key>,
     tls: TlsQueues,
     streams: ReadyStreams,
+    pub(super) quic: QuicSockets,
     /// The space for buffered bodies.
     pub(super) store: BufferStore,
     pub(super) stats: Arc<WorkerStats>,
@@ -84,6 +88,7 @@ impl<D: Driver> Connections<D> {
             ready: Vec::new(),
             tls: TlsQueues::default(),
             streams: ReadyStreams::default(),
+            quic: QuicSockets::default(),
             store,
             stats,
         }

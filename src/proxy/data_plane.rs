@@ -12,19 +12,20 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Driver, Event, Readiness};
 
 use crate::client::await_request;
+use crate::connections::quic::{self, QuicRole};
 use crate::connections::tls::{self, InputEnd, Progress};
-use crate::connections::{Next, OperationEnd, Role, TransferEnd, carrier, streams};
+use crate::connections::{Next, OperationEnd, Role, TransferEnd, carrier, quic_sockets, streams};
 use crate::dispatch::keep_copy;
 use crate::failures::{handshake_failed, note_unannounced_end};
 use crate::named_handshake::continue_handshake;
 use crate::parts::Parts;
 use crate::relay::Relays;
 use crate::requests::Http;
-use crate::{authentication, buffering, exchange_events, proxy_header};
+use crate::{authentication, buffering, exchange_events, http3, proxy_header};
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
 /// slow one can exceed it.
-const HANDSHAKES_TIME: Duration = Duration::from_micros(250);
+pub(super) const HANDSHAKES_TIME: Duration = Duration::from_micros(250);
 
 /// Why the handshake of a client has failed, if TLS does not tell.
 const CLOSED: &str = "the client has closed the connection";
@@ -39,7 +40,10 @@ pub(super) struct DataPlane<D> {
 
 impl<D: Driver> DataPlane<D> {
     /// Returns how long the worker may sleep without being late for anything, at most `most`.
-    pub(super) fn time_to_next_task(&mut self, most: Duration) -> Duration {
+    pub(super) fn time_to_next_task(&mut self, mut most: Duration) -> Duration {
+        if unlikely(!self.parts.conns.quic.open.is_empty()) {
+            most = quic_sockets::time_to_next_task(&mut self.parts.conns, most);
+        }
         let parts = &self.parts;
         let is_idle = !parts.authentications.has_results()
             && !parts.compressor.has_work()
@@ -130,9 +134,10 @@ impl<D: Driver> DataPlane<D> {
                 Some(Role::Upstream(_)) => parts.upstreams.close_now(&mut parts.conns, key),
                 Some(Role::Carrier(_)) => parts.close_client(key, None),
                 Some(Role::ProxyHeader(_)) => proxy_header::close(parts, key, None),
-                None => {}
+                Some(Role::Quic(_)) | None => {}
             }
         }
+        http3::close_all(&mut self.parts);
     }
 
     #[inline(always)]
@@ -201,7 +206,7 @@ impl<D: Driver> DataPlane<D> {
             }
             Some(Role::Relay(_)) => self.relays.bytes(parts, key, segment),
             Some(Role::ProxyHeader(_)) => self.proxy_header_bytes(key, segment),
-            None => parts.conns.give_back(segment),
+            Some(Role::Quic(_)) | None => parts.conns.give_back(segment),
         }
     }
 
@@ -269,7 +274,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => await_request(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.secured(&mut self.parts, key),
-            Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_)) | None => {}
+            Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
         self.parts.conns.send_next(key);
     }
@@ -388,7 +393,7 @@ impl<D: Driver> DataPlane<D> {
                 exchange_events::upstream_connected(&mut self.http, &mut self.parts, key)
             }
             Some(Role::Relay(_)) => self.relays.connected(&mut self.parts, key),
-            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_)) | None => {}
+            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
     }
 
@@ -408,7 +413,7 @@ impl<D: Driver> DataPlane<D> {
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
             }
-            None => {}
+            Some(Role::Quic(_)) | None => {}
         }
     }
 
@@ -428,7 +433,7 @@ impl<D: Driver> DataPlane<D> {
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
             }
-            None => {}
+            Some(Role::Quic(_)) | None => {}
         }
     }
 
@@ -452,7 +457,7 @@ impl<D: Driver> DataPlane<D> {
                 exchange_events::upstream_flushed(&mut self.http, &mut self.parts, key)
             }
             Some(Role::Relay(_)) => self.relays.flushed(&mut self.parts, key),
-            Some(Role::ProxyHeader(_)) | None => {}
+            Some(Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
     }
 
@@ -464,7 +469,7 @@ impl<D: Driver> DataPlane<D> {
                 exchange_events::upstream_lost(&mut self.http, &mut self.parts, key, error)
             }
             Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.parts, key, error),
-            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_)) | None => {}
+            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
     }
 
@@ -487,12 +492,20 @@ impl<D: Driver> DataPlane<D> {
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientTimeout));
             }
+            Some(Role::Quic(_)) => {
+                if quic::due(&mut self.parts.conns, key) {
+                    self.parts.close_client(key, None);
+                }
+            }
             None => {}
         }
     }
 
     /// Handles the end of a wait for readiness.
     fn ready(&mut self, key: Key, readiness: Readiness) {
+        if let Some(&Role::Quic(QuicRole::Socket(socket))) = self.parts.conns.role(key) {
+            return quic_sockets::ready(&mut self.parts.conns, socket, readiness);
+        }
         let next = self.parts.conns.ready(key, readiness);
         match (next, readiness) {
             // `key` is the target. The connections of a pair are each other's targets, so this
@@ -527,7 +540,7 @@ impl<D: Driver> DataPlane<D> {
                     let relay = side.relay;
                     self.relays.capacity_freed(&mut self.parts, relay, &call);
                 }
-                Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_)) | None => {}
+                Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
             }
         }
     }
@@ -537,7 +550,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(source)? {
             Role::Relay(_) => self.relays.transfer_target(&self.parts, source),
             Role::Client(_) | Role::Upstream(_) => self.http.transfer_target(&self.parts, source),
-            Role::Carrier(_) | Role::ProxyHeader(_) => None,
+            Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
         }
     }
 

@@ -9,6 +9,7 @@ use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
+use crate::connections::quic::QuicRole;
 use crate::connections::{Connections, Role, streams};
 use crate::listeners::{Listeners, PinnedTable};
 use crate::parts::Parts;
@@ -56,6 +57,7 @@ impl IdleConnection {
                     (IdleKind::Client, deadline.saturating_sub(idle))
                 }
             },
+            Role::Quic(QuicRole::Carrier(carrier)) => (IdleKind::Client, carrier.idle_since),
             Role::Relay(side) if side.is_client => {
                 let relay = relays.at(side.relay)?;
                 if matches!(relay.origin, Origin::Tunnel(_) | Origin::Queued(_)) {

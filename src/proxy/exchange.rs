@@ -545,7 +545,7 @@ impl Exchange {
         let credentials = head.field("authorization");
         self.authenticates = credentials.is_some_and(private::is_of_connection);
         self.bytes_received = head.head_len() as u64;
-        if unlikely(self.version == Version::Http2) {
+        if unlikely(matches!(self.version, Version::Http2 | Version::Http3)) {
             self.grpc = GrpcCall::of(head, self.times.started);
         }
     }

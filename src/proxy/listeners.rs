@@ -82,7 +82,9 @@ pub(super) enum DrainStep {
     Wait,
     /// The grace period of idle clients is over: close them.
     CloseIdle,
-    /// Everything has ended, or the deadline has passed.
+    /// All connections have ended.
+    Done,
+    /// The deadline has passed.
     Stop,
 }
 
@@ -522,8 +524,10 @@ impl Listeners {
         }
         let is_late = tick >= draining.deadline_tick;
         let is_accepting = self.sockets.iter().any(|socket| socket.accepting);
-        if is_late || self.connection_count() == 0 && !is_accepting && !detached.has_abandoned() {
+        if is_late {
             DrainStep::Stop
+        } else if self.connection_count() == 0 && !is_accepting && !detached.has_abandoned() {
+            DrainStep::Done
         } else {
             DrainStep::Wait
         }

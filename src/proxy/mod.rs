@@ -30,6 +30,7 @@ mod exchange;
 mod exchange_events;
 mod failures;
 mod grpc;
+mod http3;
 mod incoming_request;
 mod journal;
 mod listeners;

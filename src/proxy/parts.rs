@@ -14,6 +14,7 @@ use weir_runtime::driver::Driver;
 use crate::authentication::Authentications;
 use crate::compression::Compressor;
 use crate::connections::carrier::{self, CarrierStep};
+use crate::connections::quic::{self, QuicRole};
 use crate::connections::{Connections, Role, tls};
 use crate::exchange::Exchange;
 use crate::failures::{handshake_failed, is_of_backend};
@@ -153,6 +154,11 @@ impl<D: Driver> Parts<D> {
                 Some(listener) => listener,
                 None => return self.close_carrier(key, Errno::CONNRESET),
             },
+            Some(Role::Quic(QuicRole::Carrier(carrier))) => {
+                let listener = carrier.listener;
+                quic::close(&mut self.conns, key);
+                listener
+            }
             _ => return,
         };
         carrier::fail_streams(&mut self.conns, key, Errno::CONNRESET);

@@ -417,19 +417,19 @@ fn head_limits(limits: &ListenerLimits) -> HeadLimits {
     }
 }
 
-/// Parses the head of a request over HTTP/1.1, or over a stream of HTTP/2.
+/// Parses the head of a request over HTTP/1.1, or over a `stream` of this version.
 #[inline(always)]
 pub(super) fn parse_head<'s, 'b>(
     bytes: &'b [u8],
     limits: &ListenerLimits,
-    is_stream: bool,
+    stream: Option<http::Version>,
     storage: &'s mut FieldStorage<'b>,
 ) -> Parsed<RequestHead<'s, 'b>> {
     let mut parsed = http::parse_request(bytes, &head_limits(limits), storage);
-    if unlikely(is_stream)
+    if let Some(version) = unlikely(stream)
         && let Ok(head) = &mut parsed
     {
-        head.set_http2();
+        head.set_stream(version);
     }
     parsed
 }

@@ -29,8 +29,8 @@ use crate::client::{
     keep_partial, keep_rest, request_progress, resume_client, take_body,
 };
 use crate::connection_age::retire_if_old;
-use crate::connections::Role;
 use crate::connections::peer::{Arrival, admit};
+use crate::connections::{Role, streams};
 use crate::detached::{DetachedCounts, abandon, outlives_client};
 use crate::dispatch::Dispatcher;
 use crate::exchange::{DispatchReason, Event, Exchange, ExchangeId, Exchanges, Persistence, Phase};
@@ -230,9 +230,9 @@ impl Http {
         let Some(listener) = table.listener(slot) else {
             return HeadOutcome::Answered(bytes.len());
         };
-        let is_stream = client.is_stream;
+        let stream = unlikely(client.is_stream).then(|| streams::version(&parts.conns, key));
         let mut storage = FieldStorage::new();
-        match &parse_head(bytes, &listener.config.limits, is_stream, &mut storage) {
+        match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
             Err(NoHead::Partial) => HeadOutcome::Partial,
             Err(NoHead::Refused(refusal)) => HeadOutcome::Refused(*refusal),
             Ok(head) => {

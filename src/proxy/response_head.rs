@@ -41,6 +41,7 @@ const INTERIMS_MAX: u32 = 100_000;
 const EPOCH: &[u8] = b"X-Weir-Epoch";
 const BACKEND: &[u8] = b"X-Weir-Backend";
 const SET_COOKIE: &[u8] = b"Set-Cookie";
+const ALT_SVC: &[u8] = b"Alt-Svc";
 
 /// Number of bytes reserved for the fields that weir adds to a head.
 const ADDED_BYTES: usize = 256;
@@ -197,6 +198,9 @@ fn write_head(
     let mut digits = [0; 16];
     let id = wants_id.then(|| id_of(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, !head.is_interim());
+    if let Some(marks) = &mut marks {
+        marks.alt_svc.take_if(|_| head.is_interim() || head.field("alt-svc").is_some());
+    }
     let mut room = None;
     let edits = ResponseEdits {
         method: exchange.method,
@@ -367,10 +371,11 @@ struct DecisionHeaders<'a> {
     /// Epoch and backend, if they are shown.
     shown: Option<(Epoch, Option<&'a str>)>,
     cookie: Option<&'a [u8]>,
+    alt_svc: Option<&'a str>,
 }
 
 /// Maximum number of headers in [`DecisionHeaders`].
-const FIELDS: usize = 3;
+const FIELDS: usize = 4;
 
 /// The space in which [`DecisionHeaders::fields`] builds the headers.
 type HeaderSpace<'a> = [OwnField<'a>; FIELDS];
@@ -390,10 +395,12 @@ impl<'a> DecisionHeaders<'a> {
             )
         });
         let cookie = is_final.then(|| cookie_of(exchange)).flatten();
-        (is_wanted || cookie.is_some()).then_some(DecisionHeaders {
+        let alt_svc = listener.and_then(|listener| listener.alt_svc.as_deref());
+        (is_wanted || cookie.is_some() || alt_svc.is_some()).then_some(DecisionHeaders {
             epoch: [0; TEXT_BYTES_MAX],
             shown,
             cookie,
+            alt_svc,
         })
     }
 
@@ -409,6 +416,12 @@ impl<'a> DecisionHeaders<'a> {
             put(OwnField {
                 replaces: false,
                 ..own(SET_COOKIE, value)
+            });
+        }
+        if let Some(value) = self.alt_svc {
+            put(OwnField {
+                replaces: false,
+                ..own(ALT_SVC, value.as_bytes())
             });
         }
         if let Some((epoch, backend)) = self.shown {

@@ -528,7 +528,7 @@ impl Http {
                 let left = exchange.response.remaining().unwrap_or(u64::MAX);
                 Some((exchange.client, left))
             }
-            Role::Relay(_) | Role::Carrier(_) | Role::ProxyHeader(_) => None,
+            Role::Relay(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
         }
     }
 

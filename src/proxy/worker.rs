@@ -24,6 +24,7 @@ use crate::connection_dump::list_connections;
 use crate::connections::{Connections, streams};
 use crate::data_plane::DataPlane;
 use crate::eviction::relieve_pressure;
+use crate::http3;
 use crate::journal::Journal;
 use crate::listeners::{DrainStep, Listeners};
 use crate::old_tables::OldTables;
@@ -111,11 +112,13 @@ impl<D: Driver> Worker<D> {
         }
         let before = self.link.current().map(|table| &***table);
         upstreams::apply_table(&mut parts.upstreams, before, &table, &mut parts.conns);
+        let (udp, sockets) = sockets.into_iter().partition(|it| it.quic.is_some());
         let driver = &mut parts.conns.driver;
         for slot in parts.listeners.apply_table(&table, sockets, driver) {
             self.data_plane.stop_accepting(Some(slot));
             self.data_plane.close_idle_clients(Some(slot));
         }
+        http3::apply_table(&mut self.data_plane.parts, &table, udp);
         if let Some(before) = self.link.current() {
             self.data_plane
                 .relays
@@ -172,6 +175,7 @@ impl<D: Driver> Worker<D> {
         parts.listeners.drain(limits, parts.conns.clock.now.tick);
         if is_first {
             self.data_plane.stop_accepting(None);
+            http3::drain(&mut self.data_plane.parts);
         }
     }
 
@@ -183,7 +187,8 @@ impl<D: Driver> Worker<D> {
             match self.data_plane.parts.listeners.drain_step(tick, detached) {
                 DrainStep::Wait => return,
                 DrainStep::CloseIdle => self.data_plane.close_idle_clients(None),
-                DrainStep::Stop => return self.stop(),
+                DrainStep::Done if http3::has_handshakes(&mut self.data_plane.parts) => return,
+                DrainStep::Done | DrainStep::Stop => return self.stop(),
             }
         }
     }
@@ -224,6 +229,7 @@ impl<D: Driver> Worker<D> {
         }
         let parts = &mut self.data_plane.parts;
         parts.listeners.drop_removed();
+        http3::clean_up(parts);
         if let Some(table) = self.link.current().filter(|_| self.link.has_old_tables()) {
             let (http, relays) = (&mut self.data_plane.http, &mut self.data_plane.relays);
             self.old_tables.leave(table, parts, http, relays);
@@ -276,6 +282,9 @@ impl<D: Driver> EventLoop for Worker<D> {
             // Streams bring content, and send it.
             compression::take_turns(&mut self.data_plane.http, &mut self.data_plane.parts);
             self.data_plane.serve_streams();
+        }
+        if unlikely(!self.data_plane.parts.conns.quic.open.is_empty()) {
+            http3::serve(&mut self.data_plane);
         }
         let parts = &self.data_plane.parts;
         if let Some(sample) = parts.conns.clock.duration(&parts.conns.driver) {

@@ -12,9 +12,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::io::Errno;
 use weir_base::address::UnixPath;
+use weir_base::datagram::OutgoingDatagrams;
 use weir_base::slab::Key;
 
 use crate::buffers::{BufPool, Segment};
+use crate::datagrams::{self, DatagramBatch, DatagramSocket};
 use crate::net;
 
 /// The interface of the kernel that a driver uses.
@@ -344,5 +346,46 @@ pub trait SystemCalls {
         count: usize,
     ) -> Result<usize, Errno> {
         net::splice(from, to, count)
+    }
+
+    /// Calls [`DatagramSocket::new`].
+    ///
+    /// # Errors
+    /// Those of that function.
+    fn prepare_datagrams(&self, fd: BorrowedFd<'_>) -> io::Result<DatagramSocket> {
+        DatagramSocket::new(fd)
+    }
+
+    /// Calls [`DatagramBatch::receive`].
+    fn receive_datagrams(
+        &self,
+        fd: BorrowedFd<'_>,
+        socket: &DatagramSocket,
+        batch: &mut DatagramBatch,
+    ) {
+        batch.receive(fd, socket);
+    }
+
+    /// Calls [`DatagramSocket::send`].
+    ///
+    /// # Errors
+    /// Those of that function.
+    fn send_datagrams(
+        &self,
+        fd: BorrowedFd<'_>,
+        socket: &DatagramSocket,
+        datagrams: &OutgoingDatagrams,
+    ) -> Result<(), Errno> {
+        socket.send(fd, datagrams)
+    }
+
+    /// Calls [`datagrams::dropped`].
+    fn dropped_datagrams(&self, fd: BorrowedFd<'_>) -> Option<u32> {
+        datagrams::dropped(fd)
+    }
+
+    /// Calls [`datagrams::reader`].
+    fn datagram_reader(&self, fd: BorrowedFd<'_>) -> Option<u32> {
+        datagrams::reader(fd)
     }
 }

@@ -125,7 +125,11 @@ impl EpollDriver {
     /// Registers the descriptor `number`.
     fn register(&mut self, number: RawFd, owner: Owner) -> Result<Descriptor, Errno> {
         let fd = Descriptor::Borrowed(number);
-        epoll::add(&self.epoll, &fd, owner.data(), interest(owner))?;
+        match epoll::add(&self.epoll, &fd, owner.data(), interest(owner)) {
+            // A closed descriptor stays in the set while its socket has others, as with QUIC.
+            Err(Errno::EXIST) => epoll::modify(&self.epoll, &fd, owner.data(), interest(owner))?,
+            added => added?,
+        }
         let index = usize::try_from(number).map_err(|_| Errno::BADF)?;
         *at_index(&mut self.owners, index) = Some(owner);
         Ok(fd)

@@ -7,6 +7,7 @@ pub mod buffers;
 pub mod clock;
 pub mod control_cpu;
 pub mod cpus;
+pub mod datagrams;
 pub mod driver;
 pub mod epoll;
 mod epoll_socket;
@@ -25,6 +26,7 @@ mod probe_ring;
 mod queues;
 mod receive_limit;
 pub mod resource_usage;
+pub mod reuseport;
 pub mod ring;
 mod sends;
 #[cfg(test)]

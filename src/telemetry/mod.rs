@@ -7,6 +7,7 @@ pub mod counter;
 pub mod exposition;
 pub mod health;
 pub mod histogram;
+pub mod http3;
 pub mod overload;
 pub mod quantiles;
 mod route_status;

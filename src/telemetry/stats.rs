@@ -17,6 +17,7 @@ use crate::batch_histogram::BatchHistogram;
 use crate::counter::{Counter, Gauge};
 pub use crate::health::HealthStats;
 use crate::histogram::LatencyHistogram;
+use crate::http3::Http3Stats;
 use crate::overload::OverloadStats;
 use crate::route_status::RouteCounts;
 
@@ -240,6 +241,7 @@ pub struct WorkerStats {
     pub not_ready: Gauge,
     pub overload: OverloadStats,
     pub http2: Http2Stats,
+    pub http3: Http3Stats,
     pub mirror: MirrorStats,
     pub buffering: BufferingStats,
     pub compression: CompressionStats,

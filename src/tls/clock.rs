@@ -13,12 +13,13 @@ thread_local! {
 }
 
 /// Sets the time since 1970 for the calls into rustls that follow on this thread.
-pub(crate) fn set(now: Duration) {
+pub fn set(now: Duration) {
     NOW.set(now);
 }
 
 /// Returns the time that was set.
-pub(crate) fn now() -> Duration {
+#[must_use]
+pub fn now() -> Duration {
     NOW.get()
 }
 

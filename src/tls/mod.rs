@@ -22,6 +22,7 @@ pub use certificate::{Certificate, KeyKind};
 pub use certificates::{CertificateOrigin, CertificateSet, CertificateSource};
 pub use client::{ClientTls, VerifiedName};
 pub use client_certificate::{ClientCertificate, hex};
+pub use clock::{now as call_time, set as set_call_time};
 pub use files::{SharedTls, TlsFiles};
 pub use self_signed::{SelfSigned, self_signed};
 pub use server::ServerTls;

@@ -12,7 +12,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{
     ALL_VERSIONS, Error, NamedGroup, ProtocolVersion, ServerConfig, SupportedProtocolVersion,
-    version,
+    quic, version,
 };
 use sha2::{Digest as _, Sha256};
 use weir_base::ticks::Timeout;
@@ -148,6 +148,19 @@ impl ServerTls {
     /// If clients cannot be authenticated.
     pub fn accept(&self) -> Result<Session, TlsError> {
         Session::server(self.config.clone().ok_or(TlsError::NoAuthorities)?)
+    }
+
+    /// Begins the handshake of a client of HTTP/3, with our encoded transport parameters. The time
+    /// for each of its steps comes from [`set_call_time`](crate::set_call_time).
+    ///
+    /// # Errors
+    /// If clients cannot be authenticated.
+    pub fn accept_quic(&self, parameters: Vec<u8>) -> Result<quic::ServerConnection, TlsError> {
+        let shared = self.config.as_deref().ok_or(TlsError::NoAuthorities)?;
+        let mut config = shared.clone();
+        config.alpn_protocols = vec![b"h3".to_vec()];
+        quic::ServerConnection::new(Arc::new(config), quic::Version::V1, parameters)
+            .map_err(TlsError::Protocol)
     }
 }
 

@@ -19,7 +19,7 @@ use source::{
 
 /// Each top-level module with its layer and the modules of the same layer that it may import. All
 /// other imports must be from lower layers.
-const LAYERS: [(&str, u32, &[&str]); 30] = [
+const LAYERS: [(&str, u32, &[&str]); 31] = [
     ("workspace-hack", 0, &[]),
     ("base", 0, &[]),
     ("state", 0, &[]),
@@ -33,6 +33,7 @@ const LAYERS: [(&str, u32, &[&str]); 30] = [
     ("telemetry", 1, &[]),
     ("tls", 1, &["config"]),
     ("planner", 2, &[]),
+    ("quic", 2, &[]),
     ("document", 3, &[]),
     ("runtime", 3, &[]),
     ("tracker", 3, &[]),

@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Child;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -28,6 +29,10 @@ use crate::upgrade::{
 
 /// Maximum number of queued steps.
 const STEPS_MAX: usize = 8;
+
+/// Time after which the main process steers the packets of HTTP/3 to itself again. A process whose
+/// takeover has failed may have steered them away at any moment before it ended.
+const STEERING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of a handover or takeover.
 pub(crate) struct UpgradeState {
@@ -58,6 +63,8 @@ pub(crate) struct UpgradeState {
     has_passed_drain: bool,
     /// When this process stops its health checks, after another one has taken over.
     rest_at: Option<Instant>,
+    /// When the packets of HTTP/3 are next steered to this process.
+    steer_at: Instant,
     /// Why this process must end: the takeover failed, and the previous process continues.
     pub(super) kept: Option<String>,
 }
@@ -95,6 +102,7 @@ impl UpgradeState {
             before: (before.pid, before.content_hash),
             has_passed_drain: false,
             rest_at: None,
+            steer_at: Instant::now(),
             kept: None,
         }
     }
@@ -235,6 +243,7 @@ impl Supervisor {
             UpgradeStep::PredecessorServes(epoch) => self.predecessor_serves(epoch),
             UpgradeStep::PredecessorEnded => {
                 self.upgrade.predecessor = None;
+                self.upgrade.steer_at = Instant::now();
                 self.tables.borrow_mut().publisher.set_predecessor(None);
             }
             UpgradeStep::SuccessorEnded => {
@@ -266,6 +275,9 @@ impl Supervisor {
 
     /// Exchanges the handoff, configurations and confirmations with the other processes.
     pub(super) fn follow_upgrades(&mut self, progress: &PublishProgress) {
+        if !self.is_busy() && Instant::now() >= self.upgrade.steer_at {
+            self.steer_packets(self.upgrade.predecessor.is_some());
+        }
         // A process that cannot serve a configuration has this long to end.
         let within = self.shutdown().drain_timeout + 2 * GRACE;
         if let Some(predecessor) = self.upgrade.predecessor() {
@@ -293,6 +305,12 @@ impl Supervisor {
         if let Some(why) = failure {
             self.cannot_follow(&why);
         }
+    }
+
+    /// Leads new clients of HTTP/3 to this process.
+    fn steer_packets(&mut self, has_predecessor: bool) {
+        self.tables.borrow().planner.quic.steer(has_predecessor);
+        self.upgrade.steer_at = Instant::now() + STEERING_INTERVAL;
     }
 
     fn predecessor_serves(&mut self, epoch: Epoch) {
@@ -328,6 +346,7 @@ impl Supervisor {
         tables.health.set_handed_over(true);
         Ok(Handoff {
             listeners: tables.planner.duplicates()?,
+            quic: tables.planner.quic.duplicates()?,
             admin: admin.tcp,
             admin_unix: admin.unix,
             gossip: gossip.map(|socket| socket.duplicate()).transpose()?,
@@ -340,6 +359,7 @@ impl Supervisor {
                 origin: tables.health.origin(),
                 known: tables.health.known(),
                 states: snapshot.document.states_since(&snapshot.file),
+                quic: tables.planner.quic.layouts(),
             },
         })
     }
@@ -380,6 +400,8 @@ impl Supervisor {
             self.notifier.main_pid(std::process::id());
         }
         if self.ending.is_none() {
+            // The other process may still finish connections.
+            self.steer_packets(true);
             self.upgrade_failed(why);
         }
     }
@@ -395,6 +417,7 @@ impl Supervisor {
         let Some(claim) = self.upgrade.claim.take() else {
             return;
         };
+        self.steer_packets(true);
         let limits = self.tables.borrow().limits.clone();
         match conclude(claim, limits, self.upgrade.sender.clone()) {
             Ok(outbox) => {

@@ -50,6 +50,8 @@ use weir_base::address::Address;
 pub struct InheritedState {
     /// Listening sockets by address, in the order of workers.
     pub listeners: BTreeMap<Address, Vec<OwnedFd>>,
+    /// The UDP sockets of listeners by address, in the kernel's order.
+    pub quic: BTreeMap<SocketAddr, Vec<OwnedFd>>,
     /// Sockets of the admin interface.
     pub admin: Vec<(SocketAddr, OwnedFd)>,
     /// The unix socket of the admin interface.

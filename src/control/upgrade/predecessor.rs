@@ -59,6 +59,8 @@ pub enum UpgradeStep {
 pub struct Handoff {
     /// Listening sockets in the order of workers.
     pub listeners: Vec<(Address, OwnedFd)>,
+    /// The UDP sockets of listeners, those of one address in the kernel's order.
+    pub quic: Vec<(SocketAddr, OwnedFd)>,
     /// Sockets of the admin interface.
     pub admin: Vec<(SocketAddr, OwnedFd)>,
     /// The unix socket of the admin interface.
@@ -223,7 +225,8 @@ fn say_all(channel: &UpgradeChannel, give: Handoff) -> io::Result<()> {
         .into_iter()
         .map(|(at, fd)| (SocketId::Listener(at), fd));
     let rest = [unix, gossip, heartbeat, socket].into_iter().flatten();
-    let sockets: Vec<(SocketId, OwnedFd)> = listeners.chain(admin).chain(rest).collect();
+    let quic = give.quic.into_iter().map(|(at, fd)| (SocketId::Quic(at), fd));
+    let sockets: Vec<_> = listeners.chain(quic).chain(admin).chain(rest).collect();
     for some in sockets.chunks(DESCRIPTORS_MAX) {
         let places = some.iter().map(|(place, _)| place.clone()).collect();
         let fds: Vec<BorrowedFd<'_>> = some.iter().map(|(_, fd)| fd.as_fd()).collect();

@@ -14,6 +14,7 @@ use weir_document::{BackendStates, Section};
 
 use crate::cluster::HandedLimits;
 use crate::health::BackendSnapshot;
+use crate::listen::quic_ports::PortLayout;
 use crate::signals::ControlSignal;
 
 /// The version of the protocol, which rises when a message changes its meaning. The old process
@@ -88,6 +89,8 @@ pub(super) enum SocketId {
     Heartbeat(SocketAddr),
     /// A listener's socket; those of one address are in the order of workers.
     Listener(Address),
+    /// A listener's UDP socket; those of one address are in the kernel's order.
+    Quic(SocketAddr),
 }
 
 /// The state that is handed over in addition to sockets.
@@ -109,6 +112,9 @@ pub struct HandedState {
     /// configuration ignores them.
     #[serde(default)]
     pub states: BackendStates,
+    /// The UDP ports of listeners.
+    #[serde(default)]
+    pub quic: Vec<PortLayout>,
 }
 
 /// Serializes an epoch as its number.

@@ -158,6 +158,7 @@ impl InheritedState {
             SocketId::Gossip(at) => self.gossip = Some((at, fd)),
             SocketId::Heartbeat(at) => self.heartbeat = Some((at, fd)),
             SocketId::Listener(at) => self.listeners.entry(at).or_default().push(fd),
+            SocketId::Quic(at) => self.quic.entry(at).or_default().push(fd),
         }
     }
 }

@@ -18,10 +18,10 @@
 use super::frame::ErrorCode;
 
 /// Number of points that a connection begins with. It never has more.
-pub(super) const POINTS_MAX: u32 = 200;
+pub(crate) const POINTS_MAX: u32 = 200;
 
 /// Number of points that it has after it was asked to end.
-pub(super) const LAST_POINTS: u32 = 1000;
+pub(crate) const LAST_POINTS: u32 = 1000;
 
 /// Microseconds in which a connection earns a point.
 const EARN_MICROS: u64 = 100_000;
@@ -45,7 +45,7 @@ const SETTINGS_EXPECTED: u8 = 2;
 
 /// An event that costs points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cost {
+pub(crate) enum Cost {
     /// A frame without use: PING, SETTINGS, empty or tiny DATA, or a frame for a closed stream.
     Frame,
     /// The peer resets a stream that it has only just opened.
@@ -69,7 +69,7 @@ pub struct AbuseCounts {
 
 /// The points of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AbuseBudget {
+pub(crate) struct AbuseBudget {
     points: u32,
     points_max: u32,
     /// Number of DATA frames with hardly any content that have arrived at `tiny_micros`, less the
@@ -83,11 +83,11 @@ pub(super) struct AbuseBudget {
     /// The time up to which earned points have been added.
     earned_micros: u64,
     /// Events since the last call of `Connection::take_abuse`.
-    pub(super) counts: AbuseCounts,
+    pub(crate) counts: AbuseCounts,
 }
 
 impl AbuseBudget {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             points: POINTS_MAX,
             points_max: POINTS_MAX,
@@ -102,7 +102,7 @@ impl AbuseBudget {
 
     /// Reports whether the points were used up, so that the connection must end.
     #[inline]
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.points_max != POINTS_MAX
     }
 
@@ -110,7 +110,7 @@ impl AbuseBudget {
     ///
     /// # Errors
     /// If the last points are used up.
-    pub(super) fn charge(&mut self, cost: Cost, now_micros: u64) -> Result<(), ErrorCode> {
+    pub(crate) fn charge(&mut self, cost: Cost, now_micros: u64) -> Result<(), ErrorCode> {
         let earned = now_micros.saturating_sub(self.earned_micros) / EARN_MICROS;
         if earned > 0 {
             // The rest of an interval counts for the next charge.
@@ -139,7 +139,7 @@ impl AbuseBudget {
     }
 
     /// Charges for a reset by the peer of a stream that was opened at `opened_micros`.
-    pub(super) fn charge_reset(
+    pub(crate) fn charge_reset(
         &mut self,
         opened_micros: u64,
         now_micros: u64,
@@ -153,7 +153,7 @@ impl AbuseBudget {
     /// Charges for a DATA frame with hardly any content, if many arrive at the same time. Each
     /// frame with more content pays for another one ([`AbuseBudget::data_received`]).
     #[cold]
-    pub(super) fn charge_tiny(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
+    pub(crate) fn charge_tiny(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
         if now_micros != self.tiny_micros {
             (self.tiny, self.tiny_micros) = (0, now_micros);
         }
@@ -165,13 +165,13 @@ impl AbuseBudget {
     }
 
     #[inline]
-    pub(super) fn data_received(&mut self) {
+    pub(crate) fn data_received(&mut self) {
         self.tiny = self.tiny.saturating_sub(1);
     }
 
     /// Charges for a PING, WINDOW_UPDATE or PRIORITY frame, one of an unknown kind, or one for a
     /// closed stream, unless it is free.
-    pub(super) fn charge_reaction(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
+    pub(crate) fn charge_reaction(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
         match self.free.checked_sub(1) {
             Some(left) => self.free = left,
             None => self.charge(Cost::Frame, now_micros)?,
@@ -180,7 +180,7 @@ impl AbuseBudget {
     }
 
     /// Charges for a SETTINGS frame, except for those that every peer sends.
-    pub(super) fn charge_settings(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
+    pub(crate) fn charge_settings(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
         match self.free_settings.checked_sub(1) {
             Some(left) => self.free_settings = left,
             None => self.charge(Cost::Frame, now_micros)?,
@@ -190,14 +190,14 @@ impl AbuseBudget {
 
     /// Makes some frames free, after we have opened a stream or sent this much data.
     #[inline]
-    pub(super) fn allow_reactions(&mut self, bytes: usize) {
+    pub(crate) fn allow_reactions(&mut self, bytes: usize) {
         let free = FREE_PER_FRAME + (bytes / BYTES_PER_FREE) as u32;
         self.free = (self.free + free).min(FREE_MAX);
     }
 
     /// Records a request that was answered in full.
     #[inline]
-    pub(super) fn answered(&mut self) {
+    pub(crate) fn answered(&mut self) {
         self.points = (self.points + 1).min(self.points_max);
     }
 }

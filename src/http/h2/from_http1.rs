@@ -21,21 +21,32 @@ const NEVER_INDEXED: u8 = 0x10;
 
 /// Properties of a message that its head determines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Encoded {
+pub(crate) struct Encoded {
     /// The framing of the body that follows in HTTP/1.1.
-    pub(super) framing: Framing,
+    pub(crate) framing: Framing,
     /// True for a 1xx response, after which the final one follows.
-    pub(super) is_interim: bool,
+    pub(crate) is_interim: bool,
     /// True for a HEAD request.
-    pub(super) is_head: bool,
+    pub(crate) is_head: bool,
 }
 
 /// Appends the header block of a response; `to_head` if the request was HEAD.
-pub(super) fn encode_response(head: &[u8], to_head: bool, out: &mut Vec<u8>) -> Encoded {
+pub(crate) fn encode_response(head: &[u8], to_head: bool, out: &mut Vec<u8>) -> Encoded {
     let (line, fields) = split_line(head);
     let status = line.get(9..12).unwrap_or(b"500");
     write_pseudo(out, STATUS, status);
     let (length, is_chunked) = encode_fields(fields, out);
+    describe_response(status, to_head, length, is_chunked)
+}
+
+/// Returns the properties of a response with this status and these fields for its framing.
+#[inline]
+pub(crate) fn describe_response(
+    status: &[u8],
+    to_head: bool,
+    length: Option<u64>,
+    is_chunked: bool,
+) -> Encoded {
     let has_no_body = to_head || matches!(status, [b'1', ..] | b"204" | b"304");
     let framing = match length {
         _ if has_no_body => Framing::Empty,
@@ -51,7 +62,7 @@ pub(super) fn encode_response(head: &[u8], to_head: bool, out: &mut Vec<u8>) -> 
 }
 
 /// Appends the header block of a request.
-pub(super) fn encode_request(head: &[u8], scheme: &str, out: &mut Vec<u8>) -> Encoded {
+pub(crate) fn encode_request(head: &[u8], scheme: &str, out: &mut Vec<u8>) -> Encoded {
     let (line, fields) = split_line(head);
     let mut parts = line.split(|byte| *byte == b' ');
     let method = parts.next().unwrap_or_default();
@@ -78,7 +89,17 @@ pub(super) fn encode_request(head: &[u8], scheme: &str, out: &mut Vec<u8>) -> En
 
 /// Appends all fields that HTTP/2 permits. Returns the Content-Length, and whether the body is
 /// chunked.
-pub(super) fn encode_fields(fields: &[u8], out: &mut Vec<u8>) -> (Option<u64>, bool) {
+pub(crate) fn encode_fields(fields: &[u8], out: &mut Vec<u8>) -> (Option<u64>, bool) {
+    permitted_fields(fields, |name, value| write_field(out, name, value))
+}
+
+/// Passes the fields that HTTP/2 and HTTP/3 permit to `field`. Returns the Content-Length, and
+/// whether the body is chunked.
+#[inline]
+pub(crate) fn permitted_fields(
+    fields: &[u8],
+    mut field: impl FnMut(&[u8], &[u8]),
+) -> (Option<u64>, bool) {
     let (mut length, mut is_chunked) = (None, false);
     for (name, value) in field_lines(fields) {
         match classify(name) {
@@ -92,7 +113,7 @@ pub(super) fn encode_fields(fields: &[u8], out: &mut Vec<u8>) -> (Option<u64>, b
             FieldKind::ContentLength => length = number(value, 19),
             _ => {}
         }
-        write_field(out, name, value);
+        field(name, value);
     }
     (length, is_chunked)
 }
@@ -107,7 +128,7 @@ fn field_lines(mut fields: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-fn split_line(text: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_line(text: &[u8]) -> (&[u8], &[u8]) {
     match memchr::memchr(b'\r', text) {
         Some(end) => (&text[..end], text.get(end + 2..).unwrap_or_default()),
         None => (text, b""),
@@ -147,14 +168,14 @@ fn write_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 }
 
 #[inline]
-fn write_string(out: &mut Vec<u8>, text: &[u8]) {
+pub(crate) fn write_string(out: &mut Vec<u8>, text: &[u8]) {
     write_integer(out, 0, 7, text.len());
     out.extend_from_slice(text);
 }
 
 /// Appends an integer with a prefix of `bits` bits in the byte `first` (RFC 7541 section 5.1).
 #[inline]
-fn write_integer(out: &mut Vec<u8>, first: u8, bits: u32, number: usize) {
+pub(crate) fn write_integer(out: &mut Vec<u8>, first: u8, bits: u32, number: usize) {
     let all = (1 << bits) - 1;
     if number < all {
         return out.push(first | number as u8);

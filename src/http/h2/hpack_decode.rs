@@ -11,7 +11,7 @@ const INTEGER_BYTES_MAX: u32 = 4;
 
 /// A header block that is not valid HPACK.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct CompressionError;
+pub(crate) struct CompressionError;
 
 type Decoded<T> = Result<T, CompressionError>;
 
@@ -81,7 +81,7 @@ impl Decoder {
 
 /// Reads an integer that begins in the low `prefix` bits of the first byte (RFC 7541 section 5.1).
 #[inline]
-fn integer(block: &mut &[u8], prefix: u32) -> Decoded<usize> {
+pub(crate) fn integer(block: &mut &[u8], prefix: u32) -> Decoded<usize> {
     let (first, mut rest) = block.split_first().ok_or(CompressionError)?;
     let all = (1 << prefix) - 1;
     let mut number = usize::from(*first) & all;

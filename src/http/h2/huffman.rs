@@ -73,10 +73,10 @@ const fn tables() -> DecodingTables {
 
 /// A string that is not valid Huffman code.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Invalid;
+pub(crate) struct Invalid;
 
 /// Decodes `text` and appends the result to `out`.
-pub(super) fn decode(text: &[u8], out: &mut Vec<u8>) -> Result<(), Invalid> {
+pub(crate) fn decode(text: &[u8], out: &mut Vec<u8>) -> Result<(), Invalid> {
     // The shortest code has 5 bits.
     out.reserve(text.len() * 8 / 5);
     // The next bits of the text, aligned to the left, and their number.
@@ -128,7 +128,7 @@ fn long_code(bits: u64) -> Option<(u8, u8)> {
 
 /// Encodes `text`, for tests: weir sends strings as they are.
 #[cfg(any(test, feature = "fuzz"))]
-pub(super) fn encode(text: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn encode(text: &[u8], out: &mut Vec<u8>) {
     let (mut bits, mut count) = (0_u64, 0);
     for byte in text {
         let length = usize::from(LENGTHS[usize::from(*byte)]);

@@ -7,24 +7,24 @@
 //!
 //! Decisions and limits are in the README beside `http`.
 
-mod abuse_budget;
+pub(crate) mod abuse_budget;
 mod connection;
 mod dynamic_table;
 mod event;
 mod flow_control;
 mod frame;
 mod frame_reader;
-mod from_http1;
+pub(crate) mod from_http1;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod headers;
-mod hpack_decode;
-mod huffman;
-mod sending;
+pub(crate) mod hpack_decode;
+pub(crate) mod huffman;
+pub(crate) mod sending;
 mod settings;
-mod static_table;
+pub(crate) mod static_table;
 mod stream;
-mod to_http1;
+pub(crate) mod to_http1;
 
 pub use abuse_budget::AbuseCounts;
 pub use connection::{Connection, PREFACE};

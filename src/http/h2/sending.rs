@@ -16,7 +16,7 @@ use crate::body::{Body, BodyFraming, BodyLimits};
 use crate::framing::Framing;
 
 /// No message that we send reaches these limits, because it was checked before.
-const NO_LIMITS: BodyLimits = BodyLimits {
+pub(crate) const NO_LIMITS: BodyLimits = BodyLimits {
     body_bytes: u64::MAX,
     trailer_bytes: 64 * 1024,
 };

@@ -82,7 +82,7 @@ const fn indexes() -> [u8; 256] {
 }
 
 /// Hashes a name, ignoring case. The factors were chosen so that no two names collide.
-const fn hash(name: &[u8]) -> usize {
+pub(crate) const fn hash(name: &[u8]) -> usize {
     let length = name.len();
     if length == 0 {
         return 0;

@@ -16,7 +16,7 @@ use crate::response::has_no_body;
 
 /// The part of a message that violates RFC 9113 section 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Malformed {
+pub(crate) enum Malformed {
     /// The pseudo fields, or what they say together with other fields.
     Start,
     /// The name of a field, or a field that HTTP/2 does not permit.
@@ -28,7 +28,7 @@ type Checked<T> = Result<T, Malformed>;
 
 /// The part of a message that the fields belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Section {
+pub(crate) enum Section {
     Request,
     /// A response; `to_head` if the request was HEAD.
     Response {
@@ -42,7 +42,7 @@ pub(super) enum Section {
 
 /// The body that follows a head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Incoming {
+pub(crate) enum Incoming {
     /// The head is still to come.
     Head,
     /// There is no body, but the peer has not ended the stream yet. Until it does, the empty line
@@ -60,7 +60,7 @@ pub(super) enum Incoming {
 
 impl Incoming {
     /// Whether DATA of this length may come next, by the declared length of the body.
-    pub(super) fn admits(self, length: u64, is_end: bool) -> bool {
+    pub(crate) fn admits(self, length: u64, is_end: bool) -> bool {
         match self {
             Incoming::Length(left) if is_end => length == left,
             Incoming::Length(left) => length <= left,
@@ -73,19 +73,26 @@ impl Incoming {
 
 /// A head that was written to `Room::text`.
 #[derive(Debug)]
-pub(super) struct TranslatedHead {
+pub(crate) struct TranslatedHead {
     /// The position at which it begins.
-    pub(super) start: usize,
-    pub(super) body: Incoming,
+    pub(crate) start: usize,
+    pub(crate) body: Incoming,
     /// True for a HEAD request.
-    pub(super) is_head: bool,
+    pub(crate) is_head: bool,
     /// True for a malformed request, which will be rejected.
-    pub(super) is_malformed: bool,
+    pub(crate) is_malformed: bool,
+}
+
+impl Room {
+    /// Returns the text of the head that was written last.
+    pub(crate) fn text_of(&self, head: &TranslatedHead) -> &[u8] {
+        &self.text[head.start..]
+    }
 }
 
 impl TranslatedHead {
     /// Creates the head of a message that begins at `start`.
-    pub(super) fn new(start: usize, body: Incoming, is_head: bool) -> Self {
+    pub(crate) fn new(start: usize, body: Incoming, is_head: bool) -> Self {
         Self {
             start,
             body,
@@ -105,7 +112,7 @@ struct PseudoFields {
 }
 
 /// Collects the fields of one section.
-pub(super) struct HeadWriter<'r> {
+pub(crate) struct HeadWriter<'r> {
     section: Section,
     text: &'r mut Vec<u8>,
     /// The pieces of Cookie, which HTTP/1.1 needs in one field (RFC 9113 section 8.2.3).
@@ -123,7 +130,7 @@ pub(super) struct HeadWriter<'r> {
 
 impl<'r> HeadWriter<'r> {
     /// Begins a section. Also returns the memory for decoded strings.
-    pub(super) fn new(
+    pub(crate) fn new(
         section: Section,
         bytes_max: usize,
         room: &'r mut Room,
@@ -147,7 +154,7 @@ impl<'r> HeadWriter<'r> {
     /// Adds a field. An error is reported by [`HeadWriter::finish`], because the rest of the header
     /// block must be decoded all the same.
     #[inline]
-    pub(super) fn field(&mut self, name: &[u8], value: &[u8]) {
+    pub(crate) fn field(&mut self, name: &[u8], value: &[u8]) {
         if self.result.is_err() || self.is_full {
             return;
         }
@@ -160,6 +167,11 @@ impl<'r> HeadWriter<'r> {
             Some(b':') => self.pseudo_field(name, value),
             _ => self.ordinary_field(name, value),
         };
+    }
+
+    /// Treats the section as too large, because only its beginning was decoded.
+    pub(crate) fn cut_off(&mut self) {
+        self.is_full = true;
     }
 
     fn pseudo_field(&mut self, name: &[u8], value: &[u8]) -> Checked<()> {
@@ -298,7 +310,7 @@ impl<'r> HeadWriter<'r> {
 
     /// Ends the section; `is_end` is true if nothing follows it on its stream. Only the head of a
     /// request is never an error.
-    pub(super) fn finish(mut self, is_end: bool) -> Checked<TranslatedHead> {
+    pub(crate) fn finish(mut self, is_end: bool) -> Checked<TranslatedHead> {
         match self.complete(is_end) {
             Err(malformed) if self.section == Section::Request => {
                 Ok(self.reject(malformed, is_end))

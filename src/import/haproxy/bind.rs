@@ -51,7 +51,7 @@ pub(super) fn read(
         for text in line.word(at).split(',').filter(|it| !it.is_empty()) {
             if text.starts_with("quic") {
                 file.report
-                    .different(line.id, "weir has no HTTP/3; clients use HTTP/2");
+                    .different(line.id, "for HTTP/3, add http3 = {} to the listener with TLS");
                 continue;
             }
             let found = addresses(text, line.has("v6only")).unwrap_or_else(|| {

@@ -288,7 +288,7 @@ impl<'a> NginxImport<'a> {
     ) {
         let (from, report) = (listen.id, scope.report);
         if listen.has("quic") {
-            return report.different(from, "weir has no HTTP/3; clients use HTTP/2");
+            return report.different(from, "for HTTP/3, add http3 = {} to the listener with TLS");
         }
         let written = if listen.name() == "server" {
             "80"

@@ -104,7 +104,7 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
     (
         "http3* quic_*",
         Different,
-        "weir has no HTTP/3; clients use HTTP/2",
+        "for HTTP/3, add http3 = {} to the listener with TLS",
     ),
     (
         "absolute_redirect port_in_redirect server_name_in_redirect",

@@ -306,6 +306,9 @@ fn listener_at(
         https_redirects: (listener.tls.is_none() && served.count.with_redirect > 0)
             .then(|| HttpsRedirects::new(&shared.files)),
         own_paths: OwnPaths::of(listener, &shared.files.challenges),
+        alt_svc: listener
+            .http3
+            .and_then(|http3| http3.alt_svc_value(address.port())),
         proxy_protocol_from: NetworkSet::new(&listener.proxy_protocol_from),
         trusted_proxies: NetworkSet::new(&listener.trusted_proxies),
         stats: state.stats,

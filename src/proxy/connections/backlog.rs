@@ -14,6 +14,7 @@ use weir_runtime::driver::Driver;
 
 use super::Connections;
 use super::conn::{Next, Role, SendingHalf, Transport};
+use super::quic::QuicRole;
 use super::streams::carrier_key;
 use super::transfer::Splice;
 use crate::buffering::body::{BodyBuffer, Growth};
@@ -33,10 +34,11 @@ pub(crate) fn holds_up<D>(conns: &Connections<D>, target: Key, source: Key) -> b
     !source.state.is_over() && (is_in_pipe || !source.wants_input && !target.is_flushed())
 }
 
-/// Returns the number of streams on the HTTP/2 connection of a client; 1 for HTTP/1.
+/// Returns the number of streams on the connection of a client; 1 for HTTP/1.
 pub(crate) fn sharers<D: Driver>(conns: &Connections<D>, key: Key) -> u64 {
     match carrier_key(conns, key).and_then(|carrier| conns.find_role(carrier)) {
         Some(Role::Carrier(carrier)) => carrier.stream_count().max(1) as u64,
+        Some(Role::Quic(QuicRole::Carrier(carrier))) => carrier.stream_count().max(1) as u64,
         _ => 1,
     }
 }

@@ -23,8 +23,9 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::stats::{BackendStats, Http2Stats, PerWorker};
 
 use super::conn::{Role, Transport};
+use super::quic::QuicRole;
 use super::streams::{self, NOT_HTTP2};
-use super::{Connections, HELD_MAX};
+use super::{Connections, HELD_MAX, quic};
 use crate::client::LINGER;
 use crate::upstreams::HeldPermits;
 
@@ -584,6 +585,8 @@ pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
         carrier.is_leaving = true;
         carrier.announce_end();
         start(conns, key);
+    } else {
+        quic::leave(conns, key);
     }
 }
 
@@ -660,6 +663,9 @@ pub(crate) fn fail_streams<D: Driver>(conns: &mut Connections<D>, key: Key, erro
 pub(super) fn held_max<D>(conns: &Connections<D>, carrier: Key) -> usize {
     match conns.conns.find(carrier).map(|conn| &conn.role) {
         Some(Role::Carrier(carrier)) => carrier.held_max(),
+        Some(Role::Quic(QuicRole::Carrier(carrier))) => {
+            HELD_MAX.min(SHARED_MAX / carrier.stream_count().max(1))
+        }
         _ => HELD_MAX,
     }
 }

@@ -9,6 +9,7 @@ use weir_runtime::driver::{Driver, Readiness};
 
 use super::carrier::Carrier;
 use super::peer::Peer;
+use super::quic::QuicRole;
 use super::send_queue::SendQueue;
 use super::streams::StreamTransport;
 use super::tls::TlsSocket;
@@ -87,6 +88,8 @@ pub(crate) enum Role {
     Client(Client),
     /// No role yet, because the PROXY header is incomplete.
     ProxyHeader(Box<AwaitedHeader>),
+    /// HTTP/3: a UDP socket, or a connection whose streams have the role `Client`.
+    Quic(QuicRole),
     /// One side of a plain byte relay: a TCP listener, or an upgraded connection.
     Relay(RelaySide),
     /// HTTP/1.1 to a backend, in use or pooled.

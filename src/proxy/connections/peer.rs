@@ -21,7 +21,7 @@ pub(crate) struct Peer {
     /// The address that it connected to, if a PROXY header names one.
     pub(super) destination: Option<SocketAddr>,
     /// Counts the connection for its client, if the connections per client are limited.
-    permit: Option<ClientPermit>,
+    pub(super) permit: Option<ClientPermit>,
     /// When its first request began, if the age of the connection is limited.
     first_request_micros: Option<NonZeroU64>,
 }

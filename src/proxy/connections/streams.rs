@@ -1,8 +1,8 @@
-//! Connections over streams of an HTTP/2 connection.
+//! Connections over streams of an HTTP/2 or HTTP/3 connection.
 //!
 //! A stream is a connection without a socket: it has a place in the slab and a role, and receives
-//! and sends HTTP/1.1. Its *carrier* (`carrier.rs`) sends and receives the frames. So the code that
-//! uses connections treats clients and backends with HTTP/2 like those with HTTP/1.1.
+//! and sends HTTP/1.1. Its *carrier* (`carrier.rs`, `quic.rs`) sends and receives the frames. So
+//! the code that uses connections treats all clients and backends like those with HTTP/1.1.
 //!
 //! Streams cause the same kind of events as sockets. A worker handles them after the events of the
 //! driver.
@@ -16,14 +16,15 @@ use std::collections::VecDeque;
 use rustix::io::Errno;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
+use weir_http::Version;
 use weir_http::h2::{Room, StreamId, WindowPool};
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Driver, Event};
 
-use super::Connections;
 use super::carrier::{CarrierClient, CarrierPeer, carrier_of, leave, queue, start, watch};
 use super::conn::{Conn, ConnState, PendingOps, Role, Transport};
 use super::send_queue::SendQueue;
+use super::{Connections, quic};
 use crate::client::Client;
 use crate::upstreams::Upstream;
 
@@ -81,6 +82,8 @@ pub(super) struct StreamTransport {
     pub(super) carrier: Key,
     /// Its number; `None` until the head of a request to a backend is complete.
     pub(super) id: Option<StreamId>,
+    /// Its number instead, if it is a stream of HTTP/3.
+    pub(super) quic_number: Option<u64>,
     /// The incomplete head of a request to a backend.
     pub(super) head: Vec<u8>,
     /// Received bytes that the role has not taken.
@@ -120,9 +123,18 @@ enum Pending {
 
 impl StreamTransport {
     fn over(carrier: Key, id: Option<StreamId>) -> Transport {
+        StreamTransport::numbered(carrier, id, None)
+    }
+
+    pub(super) fn over_quic(carrier: Key, number: u64) -> Transport {
+        StreamTransport::numbered(carrier, None, Some(number))
+    }
+
+    fn numbered(carrier: Key, id: Option<StreamId>, quic_number: Option<u64>) -> Transport {
         Transport::Stream(Box::new(StreamTransport {
             carrier,
             id,
+            quic_number,
             head: Vec::new(),
             received: SendQueue::default(),
             sending: None,
@@ -175,6 +187,12 @@ pub(super) fn deliver<D: Driver>(
             open_request(conns, carrier_key, id, client)
         }
     };
+    append(conns, key, bytes, is_end);
+}
+
+/// Adds received bytes to a stream, and passes them to its role if that wants them.
+#[inline]
+pub(super) fn append<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &[u8], is_end: bool) {
     let Some(conn) = conns.conns.find_mut(key) else {
         return;
     };
@@ -251,6 +269,14 @@ pub(crate) fn carrier_key<D>(conns: &Connections<D>, key: Key) -> Option<Key> {
     }
 }
 
+/// Returns the version of HTTP of a client's stream.
+pub(crate) fn version<D>(conns: &Connections<D>, key: Key) -> Version {
+    match conns.conns.at(key).map(|conn| &conn.transport) {
+        Some(Transport::Stream(stream)) if stream.quic_number.is_some() => Version::Http3,
+        _ => Version::Http2,
+    }
+}
+
 /// Passes received bytes to the role of a stream as soon as there are any. If it has taken them
 /// all, the other end may send more.
 pub(super) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key) {
@@ -285,6 +311,8 @@ pub(super) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key) {
         if !carrier.out.is_empty() {
             queue(conns, carrier_key);
         }
+    } else {
+        quic::pull(conns, key);
     }
 }
 
@@ -302,6 +330,8 @@ pub(super) fn send<D: Driver>(conns: &mut Connections<D>, key: Key, segment: Seg
     if let Some(carrier) = carrier_of(conns, carrier_key) {
         carrier.ready.push_back(key);
         queue(conns, carrier_key);
+    } else {
+        quic::push(conns, key);
     }
 }
 
@@ -318,7 +348,7 @@ pub(super) fn input_ended<D>(conns: &mut Connections<D>, keys: &[Key]) {
 
 /// Reports that a stream has failed. What a backend has sent before is handled first, and a
 /// complete response is not affected.
-pub(super) fn fail<D>(conns: &mut Connections<D>, key: Key, error: Errno) {
+pub(crate) fn fail<D>(conns: &mut Connections<D>, key: Key, error: Errno) {
     let Some(conn) = conns
         .conns
         .find_mut(key)
@@ -456,6 +486,9 @@ pub(super) fn closed<D: Driver>(conns: &mut Connections<D>, key: Key, mut stream
     stream.give_back(conns.driver.buffers());
     let tick = conns.clock.now.tick;
     let Some(carrier) = carrier_of(conns, stream.carrier) else {
+        if let Some(number) = stream.quic_number {
+            quic::stream_closed(conns, stream.carrier, number);
+        }
         return;
     };
     match stream.id {

@@ -17,15 +17,16 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_base::ticks::Timeout;
 use weir_base::tls_suite::TlsSuite;
+use weir_quic::QuicClient;
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Completion, Driver};
 use weir_tls::{ClientCertificate, Output, ServerTls, Session};
 
-use super::Connections;
 use super::closing::free_when_idle;
 use super::conn::{Role, Transport};
 use super::handshakes::Handshakes;
 use super::send_queue::SendQueue;
+use super::{Connections, quic};
 
 mod failure;
 mod hello;
@@ -275,7 +276,8 @@ pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key
 #[inline]
 pub(crate) fn suite<D>(conns: &Connections<D>, key: Key) -> Option<TlsSuite> {
     match &conns.conns.at(key)?.transport {
-        Transport::Socket(_) | Transport::Sink => None,
+        Transport::Socket(_) => None,
+        Transport::Sink => quic_client(conns, key)?.suite,
         Transport::Stream(stream) => suite(conns, stream.carrier),
         Transport::Tls(tls) => match &tls.state {
             State::Open(session) => session.suite(),
@@ -289,7 +291,8 @@ pub(crate) fn server_name<D>(conns: &Connections<D>, key: Key) -> Option<&str> {
     match &conns.conns.at(key)?.transport {
         Transport::Tls(tls) => tls.server_name(),
         Transport::Stream(stream) => server_name(conns, stream.carrier),
-        Transport::Socket(_) | Transport::Sink => None,
+        Transport::Sink => quic_client(conns, key)?.server_name.as_deref(),
+        Transport::Socket(_) => None,
     }
 }
 
@@ -308,12 +311,16 @@ pub(crate) fn certificate_of<D>(
     conns: &Connections<D>,
     key: Key,
 ) -> Option<&Arc<ClientCertificate>> {
-    socket_of(conns, key)?.certificate.as_ref()
+    match socket_of(conns, key) {
+        Some(tls) => tls.certificate.as_ref(),
+        None => quic_client(conns, key)?.certificate.as_ref(),
+    }
 }
 
 /// Whether the handshake verified the client in the way that these settings require.
 pub(crate) fn is_verified_by<D>(conns: &Connections<D>, key: Key, settings: &ServerTls) -> bool {
-    socket_of(conns, key).is_some_and(|tls| tls.verification == settings.verification)
+    let over_tcp = socket_of(conns, key).map(|tls| tls.verification);
+    over_tcp.or_else(|| Some(quic_client(conns, key)?.verification)) == Some(settings.verification)
 }
 
 /// Queues a client whose certificate must be verified again.
@@ -350,6 +357,13 @@ fn socket_of<D>(conns: &Connections<D>, key: Key) -> Option<&TlsSocket> {
         Transport::Stream(stream) => socket_of(conns, stream.carrier),
         Transport::Socket(_) | Transport::Sink => None,
     }
+}
+
+/// Returns the client of an HTTP/3 connection, or of one of its streams.
+#[cold]
+fn quic_client<D>(conns: &Connections<D>, key: Key) -> Option<&QuicClient> {
+    let key = super::streams::carrier_key(conns, key).unwrap_or(key);
+    Some(&quic::carrier(conns, key)?.client)
 }
 
 /// Counts a new handshake. If there are too many, aborts the oldest by letting its deadline expire.

@@ -147,6 +147,7 @@ impl World {
                 listener: open.slot,
                 address: open.address.clone(),
                 fd: Arc::new(fd),
+                quic: None,
             }
         };
         let workers = 0..self.workers.len();

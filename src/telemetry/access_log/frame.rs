@@ -32,6 +32,8 @@ const FLAG_STICKY: u8 = 4;
 const FLAG_NAMED: u8 = 8;
 const FLAG_MOVED: u8 = 16;
 const FLAG_HTTP2: u8 = 32;
+/// The two flags of the other versions together.
+const FLAGS_HTTP3: u8 = FLAG_HTTP10 | FLAG_HTTP2;
 const READS_LINE: u8 = 1;
 const READS_SPANS: u8 = 2;
 
@@ -184,6 +186,7 @@ fn flag(holds: bool, flag: u8) -> u8 {
 fn flags_of(record: &AccessRecord) -> u8 {
     flag(record.version == Version::Http10, FLAG_HTTP10)
         | flag(record.version == Version::Http2, FLAG_HTTP2)
+        | flag(record.version == Version::Http3, FLAGS_HTTP3)
         | flag(record.stickiness.looked, FLAG_STICKY)
         | flag(record.stickiness.named, FLAG_NAMED)
         | flag(record.stickiness.moved, FLAG_MOVED)
@@ -208,6 +211,7 @@ fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordTexts<'_>)> {
         backend: (backend != NO_BACKEND).then_some(BackendSlot(backend)),
         status: u16::from_le_bytes(array(h, 12)),
         version: match h[16] {
+            flags if flags & FLAGS_HTTP3 == FLAGS_HTTP3 => Version::Http3,
             flags if flags & FLAG_HTTP10 != 0 => Version::Http10,
             flags if flags & FLAG_HTTP2 != 0 => Version::Http2,
             _ => Version::Http11,

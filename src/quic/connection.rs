@@ -1,0 +1,499 @@
+//! One QUIC connection with HTTP/3: its streams, its GOAWAY, and the address of its client.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quinn_proto::{
+    Connection, ConnectionError, ConnectionHandle, Dir, Event, ReadError, Side, StreamEvent,
+    StreamId, Transmit,
+};
+use weir_base::slab::Key;
+use weir_http::h2::{AbuseCounts, Room};
+use weir_http::h3::{Http3Code, Http3Error, Http3Session, RequestContext, UnidirectionalReader};
+use weir_telemetry::stats::WorkerStats;
+
+use crate::event::{QuicClient, QuicEvent, ReadProgress, WriteProgress};
+use crate::request_stream::{RequestStream, varint};
+
+/// Time after a first GOAWAY in which requests are still accepted, because they may have been on
+/// their way.
+const GO_AWAY_GRACE: Duration = Duration::from_secs(2);
+
+/// Time between two PING frames while requests are open. Otherwise the idle timeout of QUIC, of
+/// which the client may choose a shorter one, would end a request that waits for its backend.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum time for which a closed connection repeats its CONNECTION_CLOSE. It no longer counts for
+/// any limit, and QUIC's own time depends on what the client claims. After it, a stateless reset
+/// does the same.
+const CLOSING_MAX: Duration = Duration::from_millis(250);
+
+/// What the connections of an endpoint share.
+pub(crate) struct EndpointContext {
+    pub(crate) now: Instant,
+    /// The same time, in microseconds since the endpoint was made.
+    pub(crate) micros: u64,
+    pub(crate) events: VecDeque<QuicEvent>,
+    pub(crate) room: Room,
+    pub(crate) stats: Arc<WorkerStats>,
+    /// Number of connections whose handshake is in progress.
+    pub(crate) unfinished: usize,
+}
+
+/// The phase of a connection. At the time that it names, the connection is dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConnectionPhase {
+    Handshake(Instant),
+    Open,
+    Closed(Instant),
+}
+
+/// The GOAWAY that a client was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum GoAwayState {
+    NotSent,
+    /// Requests are accepted until this time.
+    Announced(Instant),
+    /// Further requests are rejected.
+    Final,
+}
+
+/// The reasons for which a connection is in the queues of its endpoint.
+#[derive(Default)]
+pub(crate) struct QueueMarks {
+    pub(crate) may_have_events: bool,
+    pub(crate) may_send: bool,
+    /// The time of its entry among the timers.
+    pub(crate) timer: Option<Instant>,
+}
+
+pub(crate) struct Http3Connection {
+    key: Key,
+    pub(crate) handle: ConnectionHandle,
+    pub(crate) quic: Connection,
+    pub(crate) marks: QueueMarks,
+    phase: ConnectionPhase,
+    session: Http3Session,
+    /// The last address at which the client has proved to receive packets.
+    address: SocketAddr,
+    /// Our control stream, and the bytes that it has not taken.
+    control: Option<StreamId>,
+    control_bytes: Vec<u8>,
+    unidirectional: Vec<(StreamId, UnidirectionalReader)>,
+    /// The requests that the worker has not closed, by the index of their stream.
+    requests: BTreeMap<u64, Box<RequestStream>>,
+    /// Requests that wait for a window, the longest waiting first.
+    blocked: VecDeque<u64>,
+    /// The index of the next request stream.
+    next_request: u64,
+    go_away: GoAwayState,
+    ping_at: Instant,
+    /// Numbers of lost packets and of PATH_RESPONSE frames that were seen.
+    lost: u64,
+    path_responses: u64,
+}
+
+fn request_id(index: u64) -> StreamId {
+    StreamId::new(Side::Client, Dir::Bi, index)
+}
+
+impl Http3Connection {
+    /// Creates a connection whose handshake must be complete at `deadline`.
+    pub(crate) fn new(
+        key: Key,
+        handle: ConnectionHandle,
+        quic: Connection,
+        head_bytes: usize,
+        deadline: Instant,
+    ) -> Http3Connection {
+        let mut control_bytes = Vec::new();
+        Http3Connection {
+            key,
+            handle,
+            address: quic.remote_address(),
+            quic,
+            marks: QueueMarks::default(),
+            phase: ConnectionPhase::Handshake(deadline),
+            session: Http3Session::new(head_bytes, &mut control_bytes),
+            control: None,
+            control_bytes,
+            unidirectional: Vec::new(),
+            requests: BTreeMap::new(),
+            blocked: VecDeque::new(),
+            next_request: 0,
+            go_away: GoAwayState::NotSent,
+            ping_at: deadline,
+            lost: 0,
+            path_responses: 0,
+        }
+    }
+
+    /// Handles the events of quinn-proto.
+    pub(crate) fn poll(&mut self, context: &mut EndpointContext) {
+        let mut has_room = false;
+        while let Some(event) = self.quic.poll() {
+            let result = match event {
+                Event::ConnectionLost { reason } => {
+                    tracing::debug!(%reason, "QUIC connection ended");
+                    let is_violation = matches!(reason, ConnectionError::TransportError(_));
+                    if is_violation && self.phase == ConnectionPhase::Open {
+                        context.stats.http3.protocol_errors.inc();
+                    }
+                    self.end(context);
+                    Ok(())
+                }
+                _ if self.quic.is_closed() => Ok(()),
+                Event::Connected => self.begin(context),
+                Event::Stream(StreamEvent::Writable { .. }) => {
+                    has_room = true;
+                    Ok(())
+                }
+                Event::Stream(event) => self.stream_event(event, context),
+                _ => Ok(()),
+            };
+            self.settle(result, context);
+        }
+        if has_room {
+            // quinn-proto wakes the stream first that was blocked last, which can starve others.
+            self.write_control();
+            let blocked = self.blocked.iter();
+            let events = blocked.map(|index| QuicEvent::Writable(self.key, *index));
+            context.events.extend(events);
+        }
+    }
+
+    /// Appends the next bytes of a request to `out`.
+    pub(crate) fn read(
+        &mut self,
+        index: u64,
+        out: &mut Vec<u8>,
+        context: &mut EndpointContext,
+    ) -> ReadProgress {
+        let request = self.requests.get_mut(&index);
+        let Some(request) = request.filter(|it| it.error.is_none() && !self.quic.is_closed()) else {
+            return ReadProgress::Failed;
+        };
+        let mut input = RequestContext {
+            session: &mut self.session,
+            room: &mut context.room,
+            now_micros: context.micros,
+            out,
+        };
+        let read = request.read(self.quic.recv_stream(request_id(index)), &mut input);
+        let result = match read {
+            Ok(ReadProgress::Failed) => self.cancel(index, context),
+            Ok(_) => Ok(()),
+            Err(Http3Error::Stream(code)) => {
+                request.error = Some(code);
+                self.session.stream_error(context.micros)
+            }
+            Err(Http3Error::Connection(code)) => Err(code),
+        };
+        self.settle(result, context);
+        read.unwrap_or(ReadProgress::Failed)
+    }
+
+    pub(crate) fn write(&mut self, index: u64, bytes: &[u8]) -> WriteProgress {
+        let request = self.requests.get_mut(&index);
+        let Some(request) = request.filter(|request| request.error.is_none()) else {
+            return WriteProgress::default();
+        };
+        let progress = request.write(self.quic.send_stream(request_id(index)), bytes);
+        if progress.has_moved {
+            self.blocked.retain(|blocked| *blocked != index);
+        }
+        if progress.used < bytes.len() && !self.blocked.contains(&index) {
+            self.blocked.push_back(index);
+        }
+        progress
+    }
+
+    /// Ends a request; its stream is reset unless it has the whole response. Only then does the
+    /// client get the place of the stream back, so resets make no room for more work.
+    pub(crate) fn close_request(&mut self, index: u64, context: &mut EndpointContext) {
+        let Some(request) = self.requests.remove(&index) else {
+            return;
+        };
+        self.blocked.retain(|blocked| *blocked != index);
+        let (id, code) = (request_id(index), request.closing_code());
+        let _ = self.quic.recv_stream(id).stop(varint(code));
+        let mut stream = self.quic.send_stream(id);
+        if !request.is_answered() || stream.stopped().is_ok_and(|code| code.is_some()) {
+            let _ = stream.reset(varint(code));
+        }
+        if request.is_malformed() {
+            let charged = self.session.stream_error(context.micros);
+            self.settle(charged, context);
+        } else if request.is_answered() {
+            self.session.answered();
+        }
+    }
+
+    /// Asks the client to send no more requests.
+    pub(crate) fn leave(&mut self, now: Instant) {
+        if self.go_away == GoAwayState::NotSent {
+            self.go_away = GoAwayState::Announced(now + GO_AWAY_GRACE);
+            Http3Session::write_go_away(Http3Session::LAST_STREAM, &mut self.control_bytes);
+            self.write_control();
+        }
+    }
+
+    /// Whether the client has acknowledged all responses.
+    pub(crate) fn is_flushed(&mut self) -> bool {
+        self.quic.streams().send_streams() <= usize::from(self.control.is_some())
+    }
+
+    pub(crate) fn close(&mut self, code: Http3Code, context: &mut EndpointContext) {
+        self.quic.close(context.now, varint(code), Bytes::new());
+        self.end(context);
+    }
+
+    /// Returns when [`Http3Connection::handle_timeout`] must be called.
+    pub(crate) fn next_timeout(&mut self) -> Option<Instant> {
+        let own = match (self.phase, self.go_away) {
+            (ConnectionPhase::Handshake(at) | ConnectionPhase::Closed(at), _) => Some(at),
+            (_, GoAwayState::Announced(at)) => Some(at),
+            _ => (!self.requests.is_empty()).then_some(self.ping_at),
+        };
+        own.into_iter().chain(self.quic.poll_timeout()).min()
+    }
+
+    /// Does what is due; returns false if the connection must be dropped.
+    pub(crate) fn handle_timeout(&mut self, context: &mut EndpointContext) -> bool {
+        let now = context.now;
+        self.quic.handle_timeout(now);
+        self.count_lost(context);
+        if matches!(self.go_away, GoAwayState::Announced(at) if at <= now) {
+            self.reject_further_requests();
+        }
+        if self.ping_at <= now && !self.requests.is_empty() {
+            self.ping_at = now + PING_INTERVAL;
+            self.quic.ping();
+        }
+        match self.phase {
+            ConnectionPhase::Handshake(at) | ConnectionPhase::Closed(at) => now < at,
+            ConnectionPhase::Open => true,
+        }
+    }
+
+    /// Appends the next datagrams to `out`, at most `segments_max`.
+    pub(crate) fn transmit(
+        &mut self,
+        segments_max: usize,
+        out: &mut Vec<u8>,
+        context: &mut EndpointContext,
+    ) -> Option<Transmit> {
+        let remote = self.quic.remote_address();
+        if remote == self.address || self.phase != ConnectionPhase::Open {
+            return self.quic.poll_transmit(context.now, segments_max, out);
+        }
+        // The client seems to have moved, but the address may be forged. quinn-proto does not
+        // report when it has validated the address. Until then it puts a PATH_CHALLENGE into every
+        // packet, so a PING without one is the proof.
+        let before = self.quic.stats();
+        let responses = before.frame_rx.path_response;
+        if std::mem::replace(&mut self.path_responses, responses) != responses {
+            self.quic.ping();
+        }
+        let transmit = self.quic.poll_transmit(context.now, segments_max, out)?;
+        let sent = self.quic.stats().frame_tx;
+        if transmit.destination == remote
+            && sent.ping > before.frame_tx.ping
+            && sent.path_challenge == before.frame_tx.path_challenge
+        {
+            self.address = remote;
+            context.stats.http3.address_changes.inc();
+            context.events.push_back(QuicEvent::Moved(self.key, remote));
+        }
+        Some(transmit)
+    }
+
+    /// Records the end of the connection, unless that was done.
+    pub(crate) fn end(&mut self, context: &mut EndpointContext) {
+        match self.phase {
+            ConnectionPhase::Handshake(_) => {
+                context.unfinished -= 1;
+                context.stats.http3.handshakes_failed.inc();
+            }
+            ConnectionPhase::Open => context.events.push_back(QuicEvent::Closed(self.key)),
+            ConnectionPhase::Closed(_) => return,
+        }
+        self.phase = ConnectionPhase::Closed(context.now + CLOSING_MAX);
+        self.requests.clear();
+        self.blocked.clear();
+        self.count_lost(context);
+    }
+
+    /// Begins HTTP/3 after the handshake.
+    fn begin(&mut self, context: &mut EndpointContext) -> Result<(), Http3Code> {
+        let client = self.quic.crypto_session().handshake_data();
+        let client = client.and_then(|client| client.downcast::<QuicClient>().ok());
+        let mut client = client.ok_or(Http3Code::InternalError)?;
+        let control = self.quic.streams().open(Dir::Uni);
+        let control = control.ok_or(Http3Code::GeneralProtocolError)?;
+        let _ = self.quic.send_stream(control).set_priority(1);
+        self.control = Some(control);
+        self.write_control();
+        (client.address, client.local) = (self.address, self.quic.local_ip());
+        self.phase = ConnectionPhase::Open;
+        context.unfinished -= 1;
+        let event = QuicEvent::Connected(self.key, client);
+        context.events.push_back(event);
+        Ok(())
+    }
+
+    fn stream_event(
+        &mut self,
+        event: StreamEvent,
+        context: &mut EndpointContext,
+    ) -> Result<(), Http3Code> {
+        match event {
+            StreamEvent::Opened { dir: Dir::Bi } => {
+                while let Some(id) = self.quic.streams().accept(Dir::Bi) {
+                    self.open_request(id, context)?;
+                }
+            }
+            StreamEvent::Opened { dir: Dir::Uni } => {
+                while let Some(id) = self.quic.streams().accept(Dir::Uni) {
+                    self.unidirectional
+                        .push((id, UnidirectionalReader::default()));
+                    self.read_unidirectional(id, context.micros)?;
+                }
+            }
+            StreamEvent::Readable { id } if id.dir() == Dir::Uni => {
+                self.read_unidirectional(id, context.micros)?;
+            }
+            StreamEvent::Readable { id } => match self.quic.recv_stream(id).received_reset() {
+                Ok(Some(_)) => self.cancel(id.index(), context)?,
+                _ => context
+                    .events
+                    .push_back(QuicEvent::Readable(self.key, id.index())),
+            },
+            StreamEvent::Stopped { id, .. } if id.dir() == Dir::Uni => {
+                return Err(Http3Code::ClosedCriticalStream);
+            }
+            StreamEvent::Stopped { id, .. } if self.requests.contains_key(&id.index()) => {
+                self.cancel(id.index(), context)?;
+            }
+            // The response was complete, but is not needed any more.
+            StreamEvent::Stopped { id, error_code } => {
+                let _ = self.quic.send_stream(id).reset(error_code);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn open_request(
+        &mut self,
+        id: StreamId,
+        context: &mut EndpointContext,
+    ) -> Result<(), Http3Code> {
+        if self.go_away == GoAwayState::Final {
+            let code = varint(Http3Code::RequestRejected);
+            let _ = self.quic.recv_stream(id).stop(code);
+            let _ = self.quic.send_stream(id).reset(code);
+            return self.session.rejected(context.micros);
+        }
+        if self.requests.is_empty() {
+            self.ping_at = context.now + PING_INTERVAL;
+        }
+        self.session.opened();
+        self.next_request = id.index() + 1;
+        let request = Box::new(RequestStream::new(context.micros));
+        self.requests.insert(id.index(), request);
+        let event = QuicEvent::Opened(self.key, id.index());
+        context.events.push_back(event);
+        Ok(())
+    }
+
+    /// Handles a request that its client has cancelled.
+    fn cancel(&mut self, index: u64, context: &mut EndpointContext) -> Result<(), Http3Code> {
+        let request = self.requests.get_mut(&index);
+        let Some(request) = request.filter(|request| request.error.is_none()) else {
+            return Ok(());
+        };
+        request.error = Some(Http3Code::RequestCancelled);
+        let event = QuicEvent::Cancelled(self.key, index);
+        context.events.push_back(event);
+        self.session
+            .cancelled(request.opened_micros, context.micros)
+    }
+
+    fn read_unidirectional(&mut self, id: StreamId, now_micros: u64) -> Result<(), Http3Code> {
+        let Some(at) = self.unidirectional.iter().position(|it| it.0 == id) else {
+            return Ok(());
+        };
+        let reader = &mut self.unidirectional[at].1;
+        let mut stream = self.quic.recv_stream(id);
+        if let Ok(mut chunks) = stream.read(true) {
+            loop {
+                let read = match chunks.next(usize::MAX) {
+                    Ok(Some(chunk)) => reader.read(&chunk.bytes, &mut self.session, now_micros),
+                    Err(ReadError::Blocked) => return Ok(()),
+                    Ok(None) | Err(ReadError::Reset(_)) if reader.is_critical() => {
+                        return Err(Http3Code::ClosedCriticalStream);
+                    }
+                    Ok(None) | Err(ReadError::Reset(_)) => break,
+                };
+                match read {
+                    Ok(()) => {}
+                    Err(Http3Error::Connection(code)) => return Err(code),
+                    Err(Http3Error::Stream(_)) => break,
+                }
+            }
+        }
+        let _ = stream.stop(varint(Http3Code::StreamCreationError));
+        self.unidirectional.swap_remove(at);
+        self.session.ignored(now_micros)
+    }
+
+    /// Counts what was charged to the abuse budget, and ends the connection if it must end.
+    fn settle(&mut self, result: Result<(), Http3Code>, context: &mut EndpointContext) {
+        let stats = &context.stats.http3;
+        let abuse = self.session.take_abuse();
+        if abuse != AbuseCounts::default() {
+            stats.useless_frames.add(abuse.useless_frames.into());
+            stats.cancelled_streams.add(abuse.cancelled_streams.into());
+            stats.refused_streams.add(abuse.refused_streams.into());
+            stats.stream_errors.add(abuse.stream_errors.into());
+        }
+        if abuse.exceeded > 0 {
+            stats.exceeded_limits.inc();
+            self.reject_further_requests();
+            context.events.push_back(QuicEvent::Exceeded(self.key));
+        }
+        if let Err(code) = result {
+            tracing::debug!(?code, "HTTP/3 connection failed");
+            if code != Http3Code::ExcessiveLoad {
+                stats.protocol_errors.inc();
+            }
+            self.close(code, context);
+        }
+    }
+
+    /// Tells the client which of its requests are not processed, so that it can repeat them.
+    fn reject_further_requests(&mut self) {
+        if std::mem::replace(&mut self.go_away, GoAwayState::Final) != GoAwayState::Final {
+            Http3Session::write_go_away(4 * self.next_request, &mut self.control_bytes);
+            self.write_control();
+        }
+    }
+
+    fn write_control(&mut self) {
+        while let Some(control) = self.control.filter(|_| !self.control_bytes.is_empty())
+            && let Ok(count) = self.quic.send_stream(control).write(&self.control_bytes)
+        {
+            self.control_bytes.drain(..count);
+        }
+    }
+
+    fn count_lost(&mut self, context: &EndpointContext) {
+        let lost = self.quic.stats().path.lost_packets;
+        let before = std::mem::replace(&mut self.lost, lost);
+        context.stats.http3.lost.add(lost.saturating_sub(before));
+    }
+}

@@ -1,0 +1,450 @@
+//! The QUIC connections of one socket: which packet belongs to which, who is admitted, and what is
+//! due when.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use quinn_proto::{
+    DatagramEvent, EcnCodepoint, Endpoint, EndpointEvent, Incoming, ServerConfig, Transmit,
+};
+use weir_balance::table::Listener;
+use weir_base::connection_id::{SocketIdentity, destination_id};
+use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
+use weir_base::slab::{Key, Slab};
+use weir_http::h2::Room;
+use weir_http::h3::Http3Code;
+use weir_telemetry::stats::WorkerStats;
+
+use crate::backlog::HandshakeBacklog;
+use crate::connection::{EndpointContext, Http3Connection};
+use crate::event::{QuicEvent, ReadProgress, WriteProgress};
+use crate::handshake::HandshakeDesk;
+use crate::settings::{TokenClock, endpoint_config, transport_config};
+
+/// Number of unfinished handshakes from which a new client must prove its address by a Retry.
+const RETRY_FROM: usize = 256;
+
+/// Maximum number of unfinished handshakes.
+const UNFINISHED_MAX: usize = 4096;
+
+/// Maximum number of waiting replies that belong to no connection.
+const REPLIES_MAX: usize = 256;
+
+/// Minimum length of a datagram that opens a connection (RFC 9000 section 14.1).
+const FIRST_DATAGRAM_BYTES: usize = 1200;
+
+/// The server's end of QUIC on one socket.
+///
+/// In each iteration the worker sets the time, passes in datagrams, takes the events, and then
+/// sends what [`QuicEndpoint::transmit`] returns. Calls for a connection that has ended do nothing.
+pub struct QuicEndpoint {
+    quic: Endpoint,
+    config: ServerConfig,
+    desk: Arc<HandshakeDesk>,
+    identity: SocketIdentity,
+    started: Instant,
+    context: EndpointContext,
+    connections: Slab<Box<Http3Connection>>,
+    /// The connections by the numbers that quinn-proto has given them.
+    by_handle: Vec<Option<Key>>,
+    /// Connections that may have events, and those that may have something to send.
+    polled: VecDeque<Key>,
+    sending: VecDeque<Key>,
+    timers: BTreeSet<(Instant, Key)>,
+    backlog: HandshakeBacklog,
+    replies: VecDeque<OutgoingDatagrams>,
+}
+
+impl QuicEndpoint {
+    #[must_use]
+    pub fn new(
+        listener: &Arc<Listener>,
+        identity: SocketIdentity,
+        stats: Arc<WorkerStats>,
+        now: Instant,
+    ) -> QuicEndpoint {
+        let desk = Arc::new(HandshakeDesk::new(Arc::clone(listener)));
+        // The key for tokens is that of this socket alone: the answer to a Retry carries our id.
+        let mut config = ServerConfig::with_crypto(desk.clone());
+        config.time_source(Arc::new(TokenClock));
+        let mut endpoint = QuicEndpoint {
+            quic: Endpoint::new(Arc::new(endpoint_config(identity)), None, true, None),
+            config,
+            desk,
+            identity,
+            started: now,
+            context: EndpointContext {
+                now,
+                micros: 0,
+                events: VecDeque::new(),
+                room: Room::default(),
+                stats,
+                unfinished: 0,
+            },
+            connections: Slab::default(),
+            by_handle: Vec::new(),
+            polled: VecDeque::new(),
+            sending: VecDeque::new(),
+            timers: BTreeSet::new(),
+            backlog: HandshakeBacklog::default(),
+            replies: VecDeque::new(),
+        };
+        endpoint.configure(listener);
+        endpoint
+    }
+
+    /// Uses these settings for new connections.
+    pub fn configure(&mut self, listener: &Arc<Listener>) {
+        self.desk.state().listener = Arc::clone(listener);
+        self.config.transport = Arc::new(transport_config(&listener.config));
+        let config = Arc::new(self.config.clone());
+        self.quic.set_server_config(Some(config));
+    }
+
+    /// Sets the time for the calls that follow, and does what is due. `unix_time` is the time since
+    /// 1970.
+    pub fn advance(&mut self, now: Instant, unix_time: Duration) {
+        weir_tls::set_call_time(unix_time);
+        self.context.now = now;
+        self.context.micros = now.duration_since(self.started).as_micros() as u64;
+        while let Some(&(_, key)) = self.timers.first().filter(|(at, _)| *at <= now) {
+            self.timers.pop_first();
+            let Some(connection) = self.connections.find_mut(key) else {
+                continue;
+            };
+            connection.marks.timer = None;
+            if connection.handle_timeout(&mut self.context) {
+                self.touch(key);
+            } else {
+                self.quic
+                    .handle_event(connection.handle, EndpointEvent::drained());
+                self.remove(key);
+            }
+        }
+    }
+
+    /// Handles a datagram. That of a new client only waits for [`QuicEndpoint::admit_next`].
+    pub fn receive(&mut self, path: DatagramPath, bytes: &[u8]) {
+        self.context.stats.http3.received.inc();
+        let identity = &self.identity;
+        let number = destination_id(bytes).map(|id| identity.secret.decode(id));
+        let is_ours = number == Some(identity.number);
+        let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
+        // quinn-proto answers an unknown id with a stateless reset, which the client believes. So
+        // it must not see the packets of another socket whose reader may be alive.
+        let is_orphan = identity.is_steered && number.is_some_and(|it| it < identity.sockets);
+        if is_ours || is_orphan && !has_long_header {
+            let Some(incoming) = self.handle(path, bytes.into()) else {
+                return;
+            };
+            self.quic.ignore(incoming);
+        }
+        let stats = &self.context.stats.http3;
+        if !has_long_header || bytes.len() < FIRST_DATAGRAM_BYTES {
+            stats.dropped_as_foreign.inc();
+        } else if !self.backlog.push(path, bytes, is_ours) {
+            stats.dropped_by_backlog.inc();
+        }
+    }
+
+    /// Handles the next waiting datagram of a new client, which can take as long as a TLS
+    /// handshake. `is_admitted` decides whether a client may connect. Returns false if none waits.
+    pub fn admit_next(&mut self, is_admitted: impl FnOnce(SocketAddr) -> bool) -> bool {
+        let Some((path, bytes)) = self.backlog.pop() else {
+            return false;
+        };
+        let Some(incoming) = self.handle(path, bytes) else {
+            return true;
+        };
+        let (stats, mut reply) = (&self.context.stats.http3, Vec::new());
+        let transmit = if self.context.unfinished >= UNFINISHED_MAX {
+            stats.dropped_by_backlog.inc();
+            self.quic.ignore(incoming);
+            None
+        } else if !is_admitted(path.remote) {
+            stats.handshakes_refused.inc();
+            Some(self.quic.refuse(incoming, &mut reply))
+        } else if self.is_flooded() && incoming.may_retry() {
+            stats.retries.inc();
+            self.quic.retry(incoming, &mut reply).ok()
+        } else {
+            self.accept(incoming, &mut reply)
+        };
+        if let Some(transmit) = transmit {
+            self.reply(&transmit, reply);
+        }
+        true
+    }
+
+    /// Whether so many handshakes are unfinished that their addresses may be forged.
+    #[must_use]
+    pub fn is_flooded(&self) -> bool {
+        self.context.unfinished >= RETRY_FROM
+    }
+
+    /// Returns the number of datagrams that wait for [`QuicEndpoint::admit_next`].
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        self.backlog.len()
+    }
+
+    /// Returns the number of handshakes in progress.
+    #[must_use]
+    pub fn unfinished(&self) -> usize {
+        self.context.unfinished
+    }
+
+    /// Whether it has no connection, and nothing to send.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.connections.is_empty() && self.replies.is_empty()
+    }
+
+    pub fn next_event(&mut self) -> Option<QuicEvent> {
+        loop {
+            if let Some(event) = self.context.events.pop_front() {
+                return Some(event);
+            }
+            let key = self.polled.pop_front()?;
+            self.poll(key);
+        }
+    }
+
+    /// Appends about one block of a request to `out`, as HTTP/1.1.
+    pub fn read(&mut self, key: Key, stream: u64, out: &mut Vec<u8>) -> ReadProgress {
+        self.touch(key);
+        let connection = self.connections.find_mut(key);
+        connection.map_or(ReadProgress::Failed, |it| {
+            it.read(stream, out, &mut self.context)
+        })
+    }
+
+    /// Offers the next bytes of an HTTP/1.1 response to a stream.
+    pub fn write(&mut self, key: Key, stream: u64, bytes: &[u8]) -> WriteProgress {
+        self.touch(key);
+        let connection = self.connections.find_mut(key);
+        connection.map_or_else(WriteProgress::default, |it| it.write(stream, bytes))
+    }
+
+    /// Ends a stream, by a reset unless it has taken the whole response.
+    pub fn close_stream(&mut self, key: Key, stream: u64) {
+        self.touch(key);
+        if let Some(connection) = self.connections.find_mut(key) {
+            connection.close_request(stream, &mut self.context);
+        }
+    }
+
+    /// Asks a client to send no more requests. Those that come within two seconds are still served.
+    pub fn leave(&mut self, key: Key) {
+        self.touch(key);
+        if let Some(connection) = self.connections.find_mut(key) {
+            connection.leave(self.context.now);
+        }
+    }
+
+    /// Whether a client has acknowledged all responses.
+    pub fn is_flushed(&mut self, key: Key) -> bool {
+        let connection = self.connections.find_mut(key);
+        connection.is_none_or(|connection| connection.is_flushed())
+    }
+
+    /// Closes a connection at once.
+    pub fn close(&mut self, key: Key, code: Http3Code) {
+        self.touch(key);
+        if let Some(connection) = self.connections.find_mut(key) {
+            connection.close(code, &mut self.context);
+        }
+    }
+
+    /// Replaces `out` by the next datagrams to send, at most `segments_max`; returns false if there
+    /// are none. Connections take turns.
+    pub fn transmit(&mut self, segments_max: usize, out: &mut OutgoingDatagrams) -> bool {
+        if let Some(reply) = self.replies.pop_front() {
+            out.bytes.clone_from(&reply.bytes);
+            (out.path, out.length) = (reply.path, reply.length);
+            return true;
+        }
+        while let Some(key) = self.sending.pop_front() {
+            let Some(connection) = self.connections.find_mut(key) else {
+                continue;
+            };
+            out.bytes.clear();
+            let transmit = connection.transmit(segments_max, &mut out.bytes, &mut self.context);
+            if let Some(transmit) = transmit {
+                describe(&transmit, out);
+                self.sending.push_back(key);
+                return true;
+            }
+            connection.marks.may_send = false;
+            self.set_timer(key);
+        }
+        false
+    }
+
+    /// Whether [`QuicEndpoint::transmit`] may have more to send.
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        !self.sending.is_empty() || !self.replies.is_empty()
+    }
+
+    /// Returns when the worker must call the endpoint again, even if no datagram arrives.
+    /// `can_send` is false while the socket is full.
+    #[must_use]
+    pub fn next_task(&self, can_send: bool) -> Option<Instant> {
+        let has_events = !self.polled.is_empty() || !self.context.events.is_empty();
+        if self.has_output() && can_send || has_events || self.backlog() > 0 {
+            return Some(self.context.now);
+        }
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Passes a datagram to quinn-proto; returns the client if it is a new one.
+    fn handle(&mut self, path: DatagramPath, bytes: BytesMut) -> Option<Incoming> {
+        let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
+        let (now, ecn) = (self.context.now, EcnCodepoint::from_bits(path.ecn));
+        let mut reply = Vec::new();
+        let event = self
+            .quic
+            .handle(now, path.remote, path.local, ecn, bytes, &mut reply);
+        match event? {
+            DatagramEvent::NewConnection(incoming) => return Some(incoming),
+            DatagramEvent::Response(transmit) => self.reply(&transmit, reply),
+            DatagramEvent::ConnectionEvent(handle, event) => {
+                let key = (*self.by_handle.get(handle.0)?)?;
+                self.connections.find_mut(key)?.quic.handle_event(event);
+                self.touch(key);
+                if has_long_header {
+                    self.report_failure(path.remote);
+                }
+            }
+        }
+        None
+    }
+
+    /// Begins a handshake; returns the reply if it fails at once.
+    fn accept(&mut self, incoming: Incoming, reply: &mut Vec<u8>) -> Option<Transmit> {
+        let (client, now) = (incoming.remote_address(), self.context.now);
+        self.desk.state().failure = None;
+        let accepted = self.quic.accept(incoming, now, reply, None);
+        self.report_failure(client);
+        let (handle, quic) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                self.context.stats.http3.handshakes_failed.inc();
+                return error.response;
+            }
+        };
+        let listener = Arc::clone(&self.desk.state().listener);
+        let head_bytes = listener.config.limits.head_bytes.size();
+        let timeout = listener.tls.as_ref().map(|tls| tls.handshake_timeout);
+        let deadline = now + timeout.map_or(Duration::ZERO, |timeout| timeout.duration());
+        let key = self.connections.insert_with(|key| {
+            Box::new(Http3Connection::new(key, handle, quic, head_bytes, deadline))
+        });
+        if self.by_handle.len() <= handle.0 {
+            self.by_handle.resize(handle.0 + 1, None);
+        }
+        self.by_handle[handle.0] = Some(key);
+        self.context.unfinished += 1;
+        self.touch(key);
+        None
+    }
+
+    /// Reports the handshake that the last datagram has made fail, if there is one.
+    fn report_failure(&mut self, client: SocketAddr) {
+        if let Some((reason, name)) = self.desk.state().failure.take() {
+            self.context.events.push_back(QuicEvent::HandshakeFailed {
+                client,
+                reason,
+                name,
+            });
+        }
+    }
+
+    fn reply(&mut self, transmit: &Transmit, bytes: Vec<u8>) {
+        if self.replies.len() < REPLIES_MAX {
+            let mut reply = OutgoingDatagrams {
+                bytes,
+                ..OutgoingDatagrams::default()
+            };
+            describe(transmit, &mut reply);
+            self.replies.push_back(reply);
+        }
+    }
+
+    /// Queues a connection on which something has happened.
+    fn touch(&mut self, key: Key) {
+        let Some(connection) = self.connections.find_mut(key) else {
+            return;
+        };
+        if !std::mem::replace(&mut connection.marks.may_have_events, true) {
+            self.polled.push_back(key);
+        }
+        if !std::mem::replace(&mut connection.marks.may_send, true) {
+            self.sending.push_back(key);
+        }
+    }
+
+    fn poll(&mut self, key: Key) {
+        // Events can cause output. While the mark is set, this does not queue another poll.
+        self.touch(key);
+        let Some(connection) = self.connections.find_mut(key) else {
+            return;
+        };
+        connection.marks.may_have_events = false;
+        connection.poll(&mut self.context);
+        while let Some(event) = connection.quic.poll_endpoint_events() {
+            let is_drained = event.is_drained();
+            if let Some(answer) = self.quic.handle_event(connection.handle, event) {
+                connection.quic.handle_event(answer);
+            }
+            if is_drained {
+                return self.remove(key);
+            }
+        }
+        self.set_timer(key);
+    }
+
+    /// Makes sure that a connection is woken in time. Its timeout mostly moves to a later time, and
+    /// an entry that fires early does no harm.
+    fn set_timer(&mut self, key: Key) {
+        let Some(connection) = self.connections.find_mut(key) else {
+            return;
+        };
+        let Some(at) = connection.next_timeout() else {
+            return;
+        };
+        if connection.marks.timer.is_none_or(|before| at < before) {
+            if let Some(before) = connection.marks.timer.replace(at) {
+                self.timers.remove(&(before, key));
+            }
+            self.timers.insert((at, key));
+        }
+    }
+
+    /// Drops a connection that quinn-proto has forgotten.
+    fn remove(&mut self, key: Key) {
+        let Some(mut connection) = self.connections.remove(key) else {
+            return;
+        };
+        connection.end(&mut self.context);
+        self.by_handle[connection.handle.0] = None;
+        if let Some(at) = connection.marks.timer {
+            self.timers.remove(&(at, key));
+        }
+    }
+}
+
+/// Sets the destination and the length of datagrams whose bytes are in `out` already.
+pub(crate) fn describe(transmit: &Transmit, out: &mut OutgoingDatagrams) {
+    out.path = DatagramPath {
+        remote: transmit.destination,
+        local: transmit.src_ip,
+        ecn: transmit.ecn.map_or(0, |ecn| ecn as u8),
+    };
+    out.bytes.truncate(transmit.size);
+    out.length = transmit.segment_size.unwrap_or(transmit.size);
+}

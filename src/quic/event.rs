@@ -1,0 +1,67 @@
+//! What an endpoint reports to its worker.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weir_base::slab::Key;
+use weir_base::tls_suite::TlsSuite;
+use weir_tls::ClientCertificate;
+
+/// An event of an endpoint. A [`Key`] names a connection, a number one of its request streams.
+#[derive(Debug)]
+pub enum QuicEvent {
+    /// A handshake is complete. This is the first event of a connection.
+    Connected(Key, Box<QuicClient>),
+    /// TLS has refused a client, for this reason; `name` is the one that it asked for.
+    HandshakeFailed {
+        client: SocketAddr,
+        reason: &'static str,
+        name: Box<str>,
+    },
+    /// The client has proved that it receives packets at another address.
+    Moved(Key, SocketAddr),
+    /// The client has opened a stream, which the worker must close.
+    Opened(Key, u64),
+    Readable(Key, u64),
+    Writable(Key, u64),
+    /// The client has cancelled a request.
+    Cancelled(Key, u64),
+    /// The client has used up its abuse budget, and was told to send no more requests.
+    Exceeded(Key),
+    /// The connection has ended, and all its streams with it.
+    Closed(Key),
+}
+
+/// What the handshake has shown about a client.
+#[derive(Debug)]
+pub struct QuicClient {
+    pub address: SocketAddr,
+    /// The address that it has sent its packets to, without the port.
+    pub local: Option<std::net::IpAddr>,
+    /// The name that it asked for.
+    pub server_name: Option<Box<str>>,
+    pub suite: Option<TlsSuite>,
+    pub certificate: Option<Arc<ClientCertificate>>,
+    /// The `ServerTls::verification` of its handshake.
+    pub verification: Option<[u8; 32]>,
+}
+
+/// The state of a request after a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadProgress {
+    /// More may follow.
+    Open,
+    Complete,
+    /// The client has cancelled it, or violated the protocol. Nothing that was just read is valid.
+    Failed,
+}
+
+/// The result of a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriteProgress {
+    /// Number of bytes that were taken. The others must be offered again after
+    /// [`QuicEvent::Writable`].
+    pub used: usize,
+    /// True if the stream has advanced, which it can do without using bytes.
+    pub has_moved: bool,
+}

@@ -1,0 +1,268 @@
+//! The TLS handshake of a QUIC connection, between quinn-proto and rustls.
+//!
+//! quinn-proto has such an adapter, but it needs the TLS settings before the client has named its
+//! site, and shows neither the cipher suite nor why a handshake has failed.
+
+use std::any::Any;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+
+use quinn_proto::crypto::rustls::QuicServerConfig;
+use quinn_proto::crypto::{
+    self, ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig as _,
+    UnsupportedVersion,
+};
+use quinn_proto::transport_parameters::TransportParameters;
+use quinn_proto::{ConnectionId, Side, TransportError, TransportErrorCode};
+use rustls::AlertDescription;
+use rustls::quic::{KeyChange, Secrets, ServerConnection};
+use weir_balance::handshake::SiteHandshake;
+use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
+use weir_balance::table::Listener;
+use weir_base::tls_suite::TlsSuite;
+use weir_tls::{ClientCertificate, HANDSHAKE_BYTES_MAX, TlsError};
+
+use crate::event::QuicClient;
+
+const UNREADABLE: &str = "the first message of the client is invalid or longer than 16 KiB";
+const PASSED_THROUGH: &str = "the TLS of this site is passed through, which needs TCP";
+
+/// Provides what QUIC derives from constants: the keys of the first packets, and the tag of a
+/// Retry. It never begins a handshake.
+static CONSTANT_KEYS: LazyLock<QuicServerConfig> = LazyLock::new(|| {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(rustls::server::ResolvesServerCertUsingSni::new()));
+    config.try_into().expect("the provider has AES-128-GCM")
+});
+
+/// What an endpoint shares with its handshakes. Only one thread uses it, but quinn-proto requires
+/// that others could.
+pub(crate) struct HandshakeDesk(Mutex<DeskState>);
+
+pub(crate) struct DeskState {
+    pub(crate) listener: Arc<Listener>,
+    /// Why the last handshake has failed, and the name that its client asked for.
+    pub(crate) failure: Option<(&'static str, Box<str>)>,
+}
+
+impl HandshakeDesk {
+    pub(crate) fn new(listener: Arc<Listener>) -> HandshakeDesk {
+        let failure = None;
+        HandshakeDesk(Mutex::new(DeskState { listener, failure }))
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, DeskState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records why a handshake fails, and returns the error for its client.
+    fn fail(&self, alert: AlertDescription, reason: &'static str, name: &str) -> TransportError {
+        self.state().failure = Some((reason, name.into()));
+        TransportError {
+            code: TransportErrorCode::crypto(alert.into()),
+            frame: None,
+            reason: String::new(),
+        }
+    }
+}
+
+impl crypto::ServerConfig for HandshakeDesk {
+    fn initial_keys(&self, version: u32, id: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
+        CONSTANT_KEYS.initial_keys(version, id)
+    }
+
+    fn retry_tag(&self, version: u32, id: &ConnectionId, packet: &[u8]) -> [u8; 16] {
+        CONSTANT_KEYS.retry_tag(version, id, packet)
+    }
+
+    fn start_session(
+        self: Arc<Self>,
+        _version: u32,
+        parameters: &TransportParameters,
+    ) -> Box<dyn crypto::Session> {
+        let mut encoded = Vec::new();
+        parameters.write(&mut encoded);
+        Box::new(QuicHandshake {
+            desk: self,
+            parameters: encoded,
+            hello: Vec::new(),
+            received: 0,
+            tls: None,
+            verification: None,
+            secrets: None,
+        })
+    }
+}
+
+struct QuicHandshake {
+    desk: Arc<HandshakeDesk>,
+    /// Our transport parameters, until TLS begins.
+    parameters: Vec<u8>,
+    /// The first message of the client, until it is complete.
+    hello: Vec<u8>,
+    /// Number of bytes of all its messages.
+    received: usize,
+    tls: Option<ServerConnection>,
+    verification: Option<[u8; 32]>,
+    /// The source of the keys after the next key update.
+    secrets: Option<Secrets>,
+}
+
+impl QuicHandshake {
+    /// Begins TLS with the settings for the name in a complete first message.
+    fn begin(&mut self, hello: &[u8]) -> Result<(), TransportError> {
+        let listener = Arc::clone(&self.desk.state().listener);
+        let refuse = |reason, name: &[u8]| {
+            let name = String::from_utf8_lossy(name);
+            self.desk
+                .fail(AlertDescription::HandshakeFailure, reason, &name)
+        };
+        let mut name = Vec::new();
+        if listener.tls_by_site.is_some() {
+            let [high, low] = (hello.len() as u16).to_be_bytes();
+            match read_client_hello(&[&[22, 3, 1, high, low], hello].concat()) {
+                ClientHello::Found(found) => name = found,
+                ClientHello::Absent => {}
+                // If TLS accepted the message, its client would evade the settings of the site.
+                ClientHello::NeedMore | ClientHello::NotTls => return Err(refuse(UNREADABLE, b"")),
+            }
+        }
+        let settings = match listener.handshake_for(&name) {
+            SiteHandshake::Passthrough => None,
+            handshake => listener.tls_of(handshake),
+        };
+        let settings = settings.ok_or_else(|| refuse(PASSED_THROUGH, &name))?;
+        let tls = settings.accept_quic(std::mem::take(&mut self.parameters));
+        self.tls = Some(tls.map_err(|error| refuse(error.client_problem(), &name))?);
+        self.verification = settings.verification;
+        Ok(())
+    }
+
+    fn process(&mut self, bytes: &[u8]) -> Result<(), TransportError> {
+        let Some(tls) = &mut self.tls else {
+            return Ok(());
+        };
+        tls.read_hs(bytes).map_err(|error| {
+            let alert = tls.alert().unwrap_or(AlertDescription::DecodeError);
+            let reason = TlsError::Protocol(error).client_problem();
+            self.desk
+                .fail(alert, reason, tls.server_name().unwrap_or_default())
+        })
+    }
+}
+
+impl crypto::Session for QuicHandshake {
+    fn initial_keys(&self, id: &ConnectionId, _side: Side) -> Keys {
+        let keys = CONSTANT_KEYS.initial_keys(1, id);
+        keys.expect("version 1 is supported")
+    }
+
+    /// Returns a [`QuicClient`], whose addresses the caller fills in.
+    fn handshake_data(&self) -> Option<Box<dyn Any>> {
+        let tls = self.tls.as_ref()?;
+        let suite = tls.negotiated_cipher_suite();
+        let certificate = tls.peer_certificates().and_then(<[_]>::first);
+        Some(Box::new(QuicClient {
+            address: ([0, 0, 0, 0], 0).into(),
+            local: None,
+            server_name: tls.server_name().map(Box::from),
+            suite: suite.and_then(|suite| TlsSuite::of(suite.suite().into())),
+            certificate: certificate.map(|it| Arc::new(ClientCertificate::new(it))),
+            verification: self.verification,
+        }))
+    }
+
+    fn peer_identity(&self) -> Option<Box<dyn Any>> {
+        None
+    }
+
+    fn early_crypto(&self) -> Option<(Box<dyn HeaderKey>, Box<dyn PacketKey>)> {
+        None
+    }
+
+    fn early_data_accepted(&self) -> Option<bool> {
+        None
+    }
+
+    fn is_handshaking(&self) -> bool {
+        self.tls.as_ref().is_none_or(|tls| tls.is_handshaking())
+    }
+
+    fn read_handshake(&mut self, bytes: &[u8]) -> Result<bool, TransportError> {
+        self.received += bytes.len();
+        let is_hello_too_long = self.tls.is_none() && self.received > HELLO_BYTES_MAX;
+        if is_hello_too_long || self.received > HANDSHAKE_BYTES_MAX {
+            let reason = TlsError::HandshakeTooLong.client_problem();
+            return Err(self.desk.fail(AlertDescription::DecodeError, reason, ""));
+        }
+        if self.tls.is_some() {
+            return self.process(bytes).map(|()| false);
+        }
+        self.hello.extend_from_slice(bytes);
+        let [_, a, b, c, body @ ..] = &self.hello[..] else {
+            return Ok(false);
+        };
+        if body.len() < u32::from_be_bytes([0, *a, *b, *c]) as usize {
+            return Ok(false);
+        }
+        let hello = std::mem::take(&mut self.hello);
+        self.begin(&hello)?;
+        self.process(&hello).map(|()| true)
+    }
+
+    fn transport_parameters(&self) -> Result<Option<TransportParameters>, TransportError> {
+        let tls = self.tls.as_ref();
+        let Some(mut encoded) = tls.and_then(|tls| tls.quic_transport_parameters()) else {
+            return Ok(None);
+        };
+        Ok(Some(TransportParameters::read(Side::Server, &mut encoded)?))
+    }
+
+    fn write_handshake(&mut self, out: &mut Vec<u8>) -> Option<Keys> {
+        let rustls::quic::Keys { local, remote } = match self.tls.as_mut()?.write_hs(out)? {
+            KeyChange::Handshake { keys } => keys,
+            KeyChange::OneRtt { keys, next } => {
+                self.secrets = Some(next);
+                keys
+            }
+        };
+        Some(Keys {
+            header: KeyPair {
+                local: Box::new(local.header),
+                remote: Box::new(remote.header),
+            },
+            packet: packet_keys(local.packet, remote.packet),
+        })
+    }
+
+    fn next_1rtt_keys(&mut self) -> Option<KeyPair<Box<dyn PacketKey>>> {
+        let next = self.secrets.as_mut()?.next_packet_keys();
+        Some(packet_keys(next.local, next.remote))
+    }
+
+    fn is_valid_retry(&self, _id: &ConnectionId, _header: &[u8], _payload: &[u8]) -> bool {
+        false
+    }
+
+    fn export_keying_material(
+        &self,
+        _output: &mut [u8],
+        _label: &[u8],
+        _context: &[u8],
+    ) -> Result<(), ExportKeyingMaterialError> {
+        Err(ExportKeyingMaterialError)
+    }
+}
+
+fn packet_keys(
+    local: Box<dyn rustls::quic::PacketKey>,
+    remote: Box<dyn rustls::quic::PacketKey>,
+) -> KeyPair<Box<dyn PacketKey>> {
+    KeyPair {
+        local: Box::new(local),
+        remote: Box::new(remote),
+    }
+}
