@@ -368,7 +368,8 @@ fn start_log(log: &weir_config::Log) {
     let refused = matches!(parsed, Some(Err(_)));
     let filter = match parsed {
         Some(Ok(filter)) => filter,
-        Some(Err(_)) | None => EnvFilter::new(log.level.name()),
+        // quinn-proto warns of what any client can cause at will.
+        Some(Err(_)) | None => EnvFilter::new(format!("{},quinn_proto=off", log.level.name())),
     };
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)

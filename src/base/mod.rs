@@ -3,8 +3,8 @@
 
 pub mod address;
 pub mod cold;
-pub mod counted_request;
 pub mod connection_id;
+pub mod counted_request;
 pub mod datagram;
 pub mod date;
 pub mod decision;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::fd::AsFd;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -74,10 +75,16 @@ pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
     load.counts.setup_nanos = nanos(started.elapsed());
     let running = Instant::now();
     load.is_running = true;
-    while running.elapsed().as_secs_f64() < args.duration {
+    let input = args
+        .until_eof
+        .then(|| std::thread::spawn(|| io::copy(&mut io::stdin(), &mut io::sink())));
+    while running.elapsed().as_secs_f64() < args.duration
+        && !input.as_ref().is_some_and(JoinHandle::is_finished)
+    {
         load.turn(&mut connections)?;
     }
     load.is_running = false;
+    let seconds = running.elapsed().as_secs_f64();
     load.counts.counted = load.counts.answered;
     let open = |all: &[BenchConnection]| all.iter().map(|it| it.requests.len()).sum::<usize>();
     let ended = Instant::now();
@@ -94,7 +101,7 @@ pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
         connections: args.connections,
         threads: 1,
         rate: None,
-        seconds: args.duration,
+        seconds,
         counts: load.counts,
     };
     if args.json {
@@ -106,7 +113,8 @@ pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
 
 impl Http3Load<'_> {
     fn new(args: &BenchHttp3) -> io::Result<Http3Load<'_>> {
-        let invalid = || io::Error::other(format!("{:?} is not https://HOST[:PORT]/PATH", args.url));
+        let invalid =
+            || io::Error::other(format!("{:?} is not https://HOST[:PORT]/PATH", args.url));
         let rest = args.url.strip_prefix("https://").ok_or_else(invalid)?;
         let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));
         let with_port = authority.rsplit_once(':').filter(|it| !it.1.contains(']'));
@@ -250,7 +258,10 @@ impl Http3Load<'_> {
 
     fn send(&mut self, connection: &mut BenchConnection, now: Instant) {
         let (features, outgoing) = (&connection.features, &mut self.outgoing);
-        while connection.client.transmit(now, features.segments_max(), outgoing) {
+        while connection
+            .client
+            .transmit(now, features.segments_max(), outgoing)
+        {
             self.counts.bytes.0 += outgoing.bytes.len() as u64;
             // QUIC sends again what the kernel has not taken.
             let _ = features.send(connection.socket.as_fd(), outgoing);

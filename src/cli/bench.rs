@@ -79,6 +79,9 @@ pub struct BenchHttp3 {
     /// Duration in seconds, once all connections are open
     #[arg(short, long, default_value_t = 10.0, value_name = "SECONDS")]
     pub duration: f64,
+    /// End earlier, as soon as standard input ends
+    #[arg(long)]
+    pub until_eof: bool,
     /// Open a new connection for each request
     #[arg(long)]
     pub close: bool,

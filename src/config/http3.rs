@@ -59,7 +59,10 @@ pub(super) fn check(listener: &ListenerConfig, keys: &Value<'_>, reader: &mut Re
     let Some(written) = keys.get("http3").filter(|_| listener.http3.is_some()) else {
         return;
     };
-    let has_unix_socket = listener.addresses.iter().any(|it| it.socket_addr().is_none());
+    let has_unix_socket = listener
+        .addresses
+        .iter()
+        .any(|it| it.socket_addr().is_none());
     let (what, fix) = if listener.protocol == Protocol::Tcp {
         (
             "does not apply to a tcp listener",

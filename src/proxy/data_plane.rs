@@ -274,7 +274,8 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => await_request(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.secured(&mut self.parts, key),
-            Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
+            Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            | None => {}
         }
         self.parts.conns.send_next(key);
     }
@@ -393,7 +394,8 @@ impl<D: Driver> DataPlane<D> {
                 exchange_events::upstream_connected(&mut self.http, &mut self.parts, key)
             }
             Some(Role::Relay(_)) => self.relays.connected(&mut self.parts, key),
-            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
+            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            | None => {}
         }
     }
 
@@ -469,7 +471,8 @@ impl<D: Driver> DataPlane<D> {
                 exchange_events::upstream_lost(&mut self.http, &mut self.parts, key, error)
             }
             Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.parts, key, error),
-            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
+            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            | None => {}
         }
     }
 
@@ -540,7 +543,10 @@ impl<D: Driver> DataPlane<D> {
                     let relay = side.relay;
                     self.relays.capacity_freed(&mut self.parts, relay, &call);
                 }
-                Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
+                Some(
+                    Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_),
+                )
+                | None => {}
             }
         }
     }

@@ -79,7 +79,8 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
         // The socket may still serve the connections of a listener that had this address.
         let known = sockets.keys().find(|key| {
             let socket = sockets.at(*key);
-            socket.is_some_and(|it| Arc::ptr_eq(&it.fd, &fd) && it.service != SocketService::Closing)
+            socket
+                .is_some_and(|it| Arc::ptr_eq(&it.fd, &fd) && it.service != SocketService::Closing)
         });
         if let Some(socket) = known.and_then(|key| sockets.at_mut(key)) {
             (socket.listener, socket.service) = (Some(listener.slot), SocketService::Accepting);
@@ -111,11 +112,13 @@ pub(super) fn drain<D: Driver>(parts: &mut Parts<D>) {
 pub(super) fn has_handshakes<D: Driver>(parts: &mut Parts<D>) -> bool {
     let quic = &mut parts.conns.quic;
     quic.open.iter().any(|key| {
-        quic.sockets.at_mut(*key).is_some_and(|socket| match socket.service {
-            SocketService::Closing => false,
-            SocketService::Finishing(1..) => true,
-            _ => socket.endpoint.run(|it| it.unfinished() > 0) == Some(true),
-        })
+        quic.sockets
+            .at_mut(*key)
+            .is_some_and(|socket| match socket.service {
+                SocketService::Closing => false,
+                SocketService::Finishing(1..) => true,
+                _ => socket.endpoint.run(|it| it.unfinished() > 0) == Some(true),
+            })
     })
 }
 
@@ -147,7 +150,10 @@ fn service_of<D>(parts: &Parts<D>, key: Key) -> SocketService {
 
 fn carriers_of<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
     let socket = parts.conns.quic.sockets.find(key).into_iter();
-    socket.flat_map(|it| it.carriers.values()).copied().collect()
+    socket
+        .flat_map(|it| it.carriers.values())
+        .copied()
+        .collect()
 }
 
 fn listener_of<D>(parts: &Parts<D>, key: Key) -> Option<ListenerSlot> {
@@ -311,7 +317,9 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
     let conns = &mut parts.conns;
     let (Some(listener), Some((permit, of_client))) = (listener, permits) else {
         conns.stats.http3.handshakes_refused.inc();
-        with_endpoint(conns, key, |it| it.close(connection, Http3Code::ExcessiveLoad));
+        with_endpoint(conns, key, |it| {
+            it.close(connection, Http3Code::ExcessiveLoad)
+        });
         return;
     };
     conns.stats.http3.handshakes_completed.inc();
@@ -338,7 +346,8 @@ fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
     for carrier in carriers {
         parts.close_client(carrier, None);
     }
-    let table = listener_of(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
+    let table =
+        listener_of(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
     let (stats, now) = (Arc::clone(&parts.conns.stats), parts.conns.clock.instant());
     match (table, parts.conns.quic.sockets.find_mut(key)) {
         (Some(listener), Some(socket)) if socket.service == SocketService::Accepting => {

@@ -14,8 +14,7 @@ use weir_runtime::driver::Driver;
 use crate::authentication::Authentications;
 use crate::compression::Compressor;
 use crate::connections::carrier::{self, CarrierStep};
-use crate::connections::quic::{self, QuicRole};
-use crate::connections::{Connections, Role, tls};
+use crate::connections::{Connections, Role, quic, tls};
 use crate::exchange::Exchange;
 use crate::failures::{handshake_failed, is_of_backend};
 use crate::journal::Journal;
@@ -154,10 +153,11 @@ impl<D: Driver> Parts<D> {
                 Some(listener) => listener,
                 None => return self.close_carrier(key, Errno::CONNRESET),
             },
-            Some(Role::Quic(QuicRole::Carrier(carrier))) => {
-                let listener = carrier.listener;
-                quic::close(&mut self.conns, key);
-                listener
+            Some(Role::Quic(_)) => {
+                if let Some(slot) = quic::close(&mut self.conns, key) {
+                    self.listeners.closed(slot, fault, &mut self.conns.driver);
+                }
+                return;
             }
             _ => return,
         };

@@ -199,7 +199,9 @@ fn write_head(
     let id = wants_id.then(|| id_of(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, !head.is_interim());
     if let Some(marks) = &mut marks {
-        marks.alt_svc.take_if(|_| head.is_interim() || head.field("alt-svc").is_some());
+        marks
+            .alt_svc
+            .take_if(|_| head.is_interim() || head.field("alt-svc").is_some());
     }
     let mut room = None;
     let edits = ResponseEdits {

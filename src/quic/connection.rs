@@ -173,7 +173,8 @@ impl Http3Connection {
         context: &mut EndpointContext,
     ) -> ReadProgress {
         let request = self.requests.get_mut(&index);
-        let Some(request) = request.filter(|it| it.error.is_none() && !self.quic.is_closed()) else {
+        let Some(request) = request.filter(|it| it.error.is_none() && !self.quic.is_closed())
+        else {
             return ReadProgress::Failed;
         };
         let mut input = RequestContext {
@@ -292,17 +293,18 @@ impl Http3Connection {
         }
         // The client seems to have moved, but the address may be forged. quinn-proto does not
         // report when it has validated the address. Until then it puts a PATH_CHALLENGE into every
-        // packet, so a PING without one is the proof.
+        // packet but the probes for the MTU. So any other PING without one is the proof.
         let before = self.quic.stats();
         let responses = before.frame_rx.path_response;
         if std::mem::replace(&mut self.path_responses, responses) != responses {
             self.quic.ping();
         }
         let transmit = self.quic.poll_transmit(context.now, segments_max, out)?;
-        let sent = self.quic.stats().frame_tx;
+        let after = self.quic.stats();
         if transmit.destination == remote
-            && sent.ping > before.frame_tx.ping
-            && sent.path_challenge == before.frame_tx.path_challenge
+            && after.frame_tx.ping > before.frame_tx.ping
+            && after.frame_tx.path_challenge == before.frame_tx.path_challenge
+            && after.path.sent_plpmtud_probes == before.path.sent_plpmtud_probes
         {
             self.address = remote;
             context.stats.http3.address_changes.inc();

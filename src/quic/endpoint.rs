@@ -24,7 +24,8 @@ use crate::event::{QuicEvent, ReadProgress, WriteProgress};
 use crate::handshake::HandshakeDesk;
 use crate::settings::{TokenClock, endpoint_config, transport_config};
 
-/// Number of unfinished handshakes from which a new client must prove its address by a Retry.
+/// Number of unfinished handshakes, or of waiting datagrams, from which a new client must prove its
+/// address by a Retry.
 const RETRY_FROM: usize = 256;
 
 /// Maximum number of unfinished handshakes.
@@ -179,10 +180,10 @@ impl QuicEndpoint {
         true
     }
 
-    /// Whether so many handshakes are unfinished that their addresses may be forged.
+    /// Whether so many handshakes are unfinished, or wait, that their addresses may be forged.
     #[must_use]
     pub fn is_flooded(&self) -> bool {
-        self.context.unfinished >= RETRY_FROM
+        self.context.unfinished.max(self.backlog()) >= RETRY_FROM
     }
 
     /// Returns the number of datagrams that wait for [`QuicEndpoint::admit_next`].
@@ -342,7 +343,9 @@ impl QuicEndpoint {
         let timeout = listener.tls.as_ref().map(|tls| tls.handshake_timeout);
         let deadline = now + timeout.map_or(Duration::ZERO, |timeout| timeout.duration());
         let key = self.connections.insert_with(|key| {
-            Box::new(Http3Connection::new(key, handle, quic, head_bytes, deadline))
+            Box::new(Http3Connection::new(
+                key, handle, quic, head_bytes, deadline,
+            ))
         });
         if self.by_handle.len() <= handle.0 {
             self.by_handle.resize(handle.0 + 1, None);

@@ -14,7 +14,7 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError, TransportErrorCode};
 use rustls::AlertDescription;
-use rustls::quic::{KeyChange, Secrets, ServerConnection};
+use rustls::quic::{KeyChange, Secrets, ServerConnection, Space};
 use weir_balance::handshake::SiteHandshake;
 use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::Listener;
@@ -24,7 +24,11 @@ use weir_tls::{ClientCertificate, HANDSHAKE_BYTES_MAX, TlsError};
 use crate::event::QuicClient;
 
 const UNREADABLE: &str = "the first message of the client is invalid or longer than 16 KiB";
+const NO_PARAMETERS: &str = "the client has sent no transport parameters for QUIC version 1";
 const PASSED_THROUGH: &str = "the TLS of this site is passed through, which needs TCP";
+
+/// The type of the extension with the transport parameters (RFC 9001 section 8.2).
+const TRANSPORT_PARAMETERS: [u8; 2] = [0, 0x39];
 
 /// Provides what QUIC derives from constants: the keys of the first packets, and the tag of a
 /// Retry. It never begins a handshake.
@@ -120,6 +124,12 @@ impl QuicHandshake {
             self.desk
                 .fail(AlertDescription::HandshakeFailure, reason, &name)
         };
+        // rustls would also accept the extension of QUIC's drafts in its place.
+        if has_extension(hello, TRANSPORT_PARAMETERS) == Some(false) {
+            return Err(self
+                .desk
+                .fail(AlertDescription::MissingExtension, NO_PARAMETERS, ""));
+        }
         let mut name = Vec::new();
         if listener.tls_by_site.is_some() {
             let [high, low] = (hello.len() as u16).to_be_bytes();
@@ -145,7 +155,13 @@ impl QuicHandshake {
         let Some(tls) = &mut self.tls else {
             return Ok(());
         };
-        tls.read_hs(bytes).map_err(|error| {
+        // quinn-proto passes on new bytes only from the packets that are due in each phase.
+        let space = match &self.secrets {
+            None => Space::Initial,
+            Some(_) if tls.is_handshaking() => Space::Handshake,
+            Some(_) => Space::ApplicationData,
+        };
+        tls.read_hs_in_space(bytes, space).map_err(|error| {
             let alert = tls.alert().unwrap_or(AlertDescription::DecodeError);
             let reason = TlsError::Protocol(error).client_problem();
             self.desk
@@ -255,6 +271,30 @@ impl crypto::Session for QuicHandshake {
     ) -> Result<(), ExportKeyingMaterialError> {
         Err(ExportKeyingMaterialError)
     }
+}
+
+/// Returns whether a ClientHello has an extension of this type; `None` if it is invalid.
+fn has_extension(hello: &[u8], wanted: [u8; 2]) -> Option<bool> {
+    // The header of the message, the version and the random number have fixed lengths.
+    let rest = &mut hello.get(4 + 2 + 32..)?;
+    // Skips the session id, the cipher suites and the compression methods.
+    for length_bytes in [1, 2, 1] {
+        take_vector(rest, length_bytes)?;
+    }
+    let mut extensions = take_vector(rest, 2)?;
+    while let Some(kind) = extensions.split_off(..2) {
+        if kind == wanted {
+            return Some(true);
+        }
+        take_vector(&mut extensions, 2)?;
+    }
+    Some(false)
+}
+
+/// Takes bytes that follow their length.
+fn take_vector<'b>(bytes: &mut &'b [u8], length_bytes: usize) -> Option<&'b [u8]> {
+    let length = bytes.split_off(..length_bytes)?.iter();
+    bytes.split_off(..length.fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
 }
 
 fn packet_keys(

@@ -38,7 +38,11 @@ pub(crate) fn endpoint_config(identity: SocketIdentity) -> EndpointConfig {
 pub(crate) fn transport_config(listener: &ListenerConfig) -> TransportConfig {
     let http3 = listener.http3.unwrap_or_default();
     let window = |bytes: Bytes| VarInt::from_u64(bytes.0).unwrap_or(VarInt::MAX);
-    let idle = listener.timeouts.idle.duration().saturating_add(IDLE_MARGIN);
+    let idle = listener
+        .timeouts
+        .idle
+        .duration()
+        .saturating_add(IDLE_MARGIN);
     let mut config = TransportConfig::default();
     config
         .max_concurrent_bidi_streams(http3.concurrent_streams_max.into())
@@ -77,7 +81,9 @@ struct ResetKey(PortSecret);
 impl HmacKey for ResetKey {
     fn sign(&self, id: &[u8], signature: &mut [u8]) {
         // Only half of the digest is ever sent, so a plain digest is enough, instead of an HMAC.
-        let digest = Sha256::new().chain_update(self.0.reset_key()).chain_update(id);
+        let digest = Sha256::new()
+            .chain_update(self.0.reset_key())
+            .chain_update(id);
         signature.copy_from_slice(&digest.finalize());
     }
 

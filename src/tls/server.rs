@@ -11,8 +11,8 @@ use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{
-    ALL_VERSIONS, Error, NamedGroup, ProtocolVersion, ServerConfig, SupportedProtocolVersion,
-    quic, version,
+    ALL_VERSIONS, Error, NamedGroup, ProtocolVersion, ServerConfig, SupportedProtocolVersion, quic,
+    version,
 };
 use sha2::{Digest as _, Sha256};
 use weir_base::ticks::Timeout;

@@ -6,6 +6,7 @@ mod backends;
 mod certificates;
 mod client_auth;
 mod http;
+mod http3;
 mod relay;
 mod sites;
 mod tools;

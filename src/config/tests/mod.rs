@@ -13,6 +13,7 @@ mod cluster;
 mod discovery;
 mod health;
 mod hostile;
+mod http3;
 mod https;
 mod load;
 mod logs;

@@ -141,7 +141,11 @@ impl QuicPorts {
                 errors.push(error);
             }
         }
-        if errors.is_empty() { Ok(next) } else { Err(errors) }
+        if errors.is_empty() {
+            Ok(next)
+        } else {
+            Err(errors)
+        }
     }
 
     /// Makes the kernel lead new clients to this process. The ids of other sets lead there, too,

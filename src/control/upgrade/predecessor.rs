@@ -225,7 +225,10 @@ fn say_all(channel: &UpgradeChannel, give: Handoff) -> io::Result<()> {
         .into_iter()
         .map(|(at, fd)| (SocketId::Listener(at), fd));
     let rest = [unix, gossip, heartbeat, socket].into_iter().flatten();
-    let quic = give.quic.into_iter().map(|(at, fd)| (SocketId::Quic(at), fd));
+    let quic = give
+        .quic
+        .into_iter()
+        .map(|(at, fd)| (SocketId::Quic(at), fd));
     let sockets: Vec<_> = listeners.chain(quic).chain(admin).chain(rest).collect();
     for some in sockets.chunks(DESCRIPTORS_MAX) {
         let places = some.iter().map(|(place, _)| place.clone()).collect();

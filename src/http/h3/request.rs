@@ -117,7 +117,9 @@ impl RequestReader {
         let is_chunked = body == Incoming::Chunked;
         if self.part == RequestPart::Trailers(body) && body != Incoming::Ignored {
             let trailers = self.translate(Section::Trailers { is_chunked }, true, context)?;
-            context.out.extend_from_slice(context.room.text_of(&trailers));
+            context
+                .out
+                .extend_from_slice(context.room.text_of(&trailers));
         } else if is_chunked {
             context.out.extend_from_slice(b"0\r\n\r\n");
         }
@@ -185,7 +187,8 @@ impl RequestReader {
             (HEADERS, RequestPart::Head | RequestPart::Trailers(_)) => {
                 let room = context.session.head_bytes - self.section.len();
                 self.is_cut |= bytes.len() > room;
-                self.section.extend_from_slice(&bytes[..bytes.len().min(room)]);
+                self.section
+                    .extend_from_slice(&bytes[..bytes.len().min(room)]);
             }
             _ => {}
         }

@@ -96,7 +96,10 @@ fn floods_of_useless_frames_end_the_connection() {
     let head = request_frame("POST", "h", "/", &[]);
     let endless = vec![0x21, 0xd0, 0, 0, 0, 0, 0, 0, 0];
     for flood in [[0x21, 0].repeat(1300), [0, 1, 0].repeat(1400), endless] {
-        assert_eq!(read_request(&[&head[..], &flood].concat(), 100).1, excessive);
+        assert_eq!(
+            read_request(&[&head[..], &flood].concat(), 100).1,
+            excessive
+        );
     }
     for (start, flood) in [
         (&[0, 4, 0][..], &[0x21, 0][..]),
@@ -104,8 +107,14 @@ fn floods_of_useless_frames_end_the_connection() {
         (&[2], &[0x20]),
         (&[3], &[0x7f, 0x80, 1]),
     ] {
-        assert_eq!(read_unidirectional(&[start, &flood.repeat(100)].concat(), 7), Ok(()));
-        assert_eq!(read_unidirectional(&[start, &flood.repeat(1300)].concat(), 7), excessive);
+        assert_eq!(
+            read_unidirectional(&[start, &flood.repeat(100)].concat(), 7),
+            Ok(())
+        );
+        assert_eq!(
+            read_unidirectional(&[start, &flood.repeat(1300)].concat(), 7),
+            excessive
+        );
     }
 }
 

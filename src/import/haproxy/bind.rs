@@ -50,8 +50,10 @@ pub(super) fn read(
         let names: Vec<String> = added.flatten().collect();
         for text in line.word(at).split(',').filter(|it| !it.is_empty()) {
             if text.starts_with("quic") {
-                file.report
-                    .different(line.id, "for HTTP/3, add http3 = {} to the listener with TLS");
+                file.report.different(
+                    line.id,
+                    "for HTTP/3, add http3 = {} to the listener with TLS",
+                );
                 continue;
             }
             let found = addresses(text, line.has("v6only")).unwrap_or_else(|| {

@@ -40,11 +40,20 @@ pub(crate) struct QuicCarrier {
     /// Number of requests after which the client is asked to use another connection.
     requests_max: u32,
     head: Timeout,
-    pub(crate) idle: Timeout,
-    /// True if its client was asked to send no more requests.
-    is_leaving: bool,
+    idle: Timeout,
+    phase: CarrierPhase,
     /// The tick at which its last stream was closed.
     pub(crate) idle_since: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CarrierPhase {
+    Open,
+    /// Its client was asked to send no more requests.
+    Leaving,
+    /// The QUIC connection has ended. The carrier stays until its last stream is closed, because
+    /// the log of a request needs the address and the TLS of its client.
+    Ended,
 }
 
 impl QuicCarrier {
@@ -91,7 +100,7 @@ pub(crate) fn add_carrier<D: Driver>(
         requests_max: config.limits.requests_max(),
         head: config.timeouts.head,
         idle: config.timeouts.idle,
-        is_leaving: false,
+        phase: CarrierPhase::Open,
         idle_since: 0,
     };
     let role = Role::Quic(QuicRole::Carrier(Box::new(carrier)));
@@ -167,7 +176,11 @@ pub(crate) fn pull<D: Driver>(conns: &mut Connections<D>, key: Key) {
 
 /// Offers a stream the bytes that its role is sending.
 pub(crate) fn push<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(route) = conns.conns.find(key).and_then(|it| StreamRoute::of(conns, it)) else {
+    let Some(route) = conns
+        .conns
+        .find(key)
+        .and_then(|it| StreamRoute::of(conns, it))
+    else {
         return;
     };
     let (Some(conn), Some(socket)) = (
@@ -202,15 +215,19 @@ pub(super) fn stream_closed<D: Driver>(conns: &mut Connections<D>, carrier_key: 
     };
     carrier.streams.retain(|stream| stream.0 != number);
     let (socket, connection) = (carrier.socket, carrier.connection);
-    with_endpoint(conns, socket, |it| it.close_stream(connection, number));
+    // After a panic, the key of an ended connection may name another one.
+    if carrier.phase != CarrierPhase::Ended {
+        with_endpoint(conns, socket, |it| it.close_stream(connection, number));
+    }
     watch(conns, carrier_key);
 }
 
 /// Asks a client to send no more requests on this connection, which ends after the present ones.
 pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
     if let Some(carrier) = carrier_mut(conns, key)
-        && !std::mem::replace(&mut carrier.is_leaving, true)
+        && carrier.phase == CarrierPhase::Open
     {
+        carrier.phase = CarrierPhase::Leaving;
         let (socket, connection) = (carrier.socket, carrier.connection);
         with_endpoint(conns, socket, |endpoint| endpoint.leave(connection));
         watch(conns, key);
@@ -223,7 +240,7 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
     let Some(carrier) = carrier(conns, key) else {
         return false;
     };
-    if !carrier.is_leaving {
+    if carrier.phase == CarrierPhase::Open {
         leave(conns, key);
         return false;
     }
@@ -234,12 +251,12 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
     is_late || is_flushed != Some(false)
 }
 
-/// Ends the QUIC connection of a carrier that is being closed, and with it all its streams.
-pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(carrier) = carrier_mut(conns, key) else {
-        return;
-    };
-    let open = std::mem::take(&mut carrier.streams);
+/// Ends the QUIC connection of a carrier, and with it all its streams. Returns its listener, unless
+/// it had ended before.
+pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<ListenerSlot> {
+    let carrier = carrier_mut(conns, key).filter(|it| it.phase != CarrierPhase::Ended)?;
+    carrier.phase = CarrierPhase::Ended;
+    let (listener, open) = (carrier.listener, carrier.streams.clone());
     let (socket, connection) = (carrier.socket, carrier.connection);
     for (_, stream) in open {
         streams::fail(conns, stream, Errno::CONNRESET);
@@ -250,19 +267,21 @@ pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) {
         let endpoint = &mut socket.endpoint;
         endpoint.run(|endpoint| endpoint.close(connection, Http3Code::NoError));
     }
+    watch(conns, key);
+    Some(listener)
 }
 
-/// Sets the deadline of a carrier that has no streams.
+/// Sets the deadline of a carrier that has no streams, or removes it if it has ended.
 fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let tick = conns.clock.now.tick;
     let Some(carrier) = carrier_mut(conns, key).filter(|it| it.streams.is_empty()) else {
         return;
     };
     carrier.idle_since = tick;
-    let wait = if carrier.is_leaving {
-        ticks(LINGER)
-    } else {
-        carrier.idle.ticks()
+    let wait = match carrier.phase {
+        CarrierPhase::Open => carrier.idle.ticks(),
+        CarrierPhase::Leaving => ticks(LINGER),
+        CarrierPhase::Ended => return conns.close(key),
     };
     conns.set_deadline(key, wait);
 }
@@ -279,7 +298,8 @@ impl StreamRoute {
         let Transport::Stream(stream) = &conn.transport else {
             return None;
         };
-        let carrier = carrier(conns, stream.carrier)?;
+        let carrier =
+            carrier(conns, stream.carrier).filter(|it| it.phase != CarrierPhase::Ended)?;
         Some(StreamRoute {
             socket: carrier.socket,
             connection: carrier.connection,

@@ -173,7 +173,10 @@ pub(crate) fn send<D: Driver>(conns: &mut Connections<D>, key: Key) {
     for _ in 0..SENDS_MAX {
         let segments_max = socket.features.segments_max();
         if outgoing.bytes.is_empty()
-            && socket.endpoint.run(|it| it.transmit(segments_max, outgoing)) != Some(true)
+            && socket
+                .endpoint
+                .run(|it| it.transmit(segments_max, outgoing))
+                != Some(true)
         {
             return outgoing.bytes.clear();
         }

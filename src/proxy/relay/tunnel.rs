@@ -55,7 +55,11 @@ impl Tunnel {
         if let Some(role) = parts.conns.role_mut(upstream) {
             let permits = match role {
                 Role::Upstream(upstream) => std::mem::take(&mut upstream.permits),
-                Role::Carrier(_) | Role::Client(_) | Role::Relay(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
+                Role::Carrier(_)
+                | Role::Client(_)
+                | Role::Relay(_)
+                | Role::ProxyHeader(_)
+                | Role::Quic(_) => None,
             };
             *role = Role::Relay(RelaySide::upstream(id, permits));
         }

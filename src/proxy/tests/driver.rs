@@ -10,15 +10,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
+use weir_base::datagram::OutgoingDatagrams;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_runtime::buffers::{BufPool, Segment};
+use weir_runtime::datagrams::{DatagramBatch, DatagramSocket};
 use weir_runtime::driver::{Completion, Driver, Event, Readiness, Receive, SystemCalls};
 use weir_runtime::net;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::tests::network::{Descriptor, End, Network, front};
 use crate::tests::operations::{Operation, Outcome, Text};
+use crate::tests::udp;
 
 /// Maximum number of buffers that a worker may hold for each socket: bytes for a slow reader, bytes
 /// that arrive before reading pauses, and a copy for a retry, all of them in half-filled buffers.
@@ -90,6 +93,9 @@ impl SystemCalls for SimulatedDriver {
     fn duplicate(&self, fd: &OwnedFd) -> io::Result<OwnedFd> {
         let mut network = self.network.borrow_mut();
         network.current = self.worker;
+        if let Some(socket) = udp::socket_of(&network, fd.as_raw_fd()) {
+            return Ok(network.descriptor(Descriptor::Udp(socket)));
+        }
         Ok(network.move_descriptor(fd.as_raw_fd()))
     }
 
@@ -203,6 +209,31 @@ impl SystemCalls for SimulatedDriver {
         let (from, to) = (from.as_raw_fd(), to.as_raw_fd());
         self.network.borrow_mut().splice(from, to, count)
     }
+
+    fn prepare_datagrams(&self, _fd: BorrowedFd<'_>) -> io::Result<DatagramSocket> {
+        Ok(DatagramSocket::default())
+    }
+
+    fn receive_datagrams(&self, fd: BorrowedFd<'_>, _: &DatagramSocket, batch: &mut DatagramBatch) {
+        udp::receive(&mut self.network.borrow_mut(), fd.as_raw_fd(), batch);
+    }
+
+    fn send_datagrams(
+        &self,
+        _fd: BorrowedFd<'_>,
+        _socket: &DatagramSocket,
+        datagrams: &OutgoingDatagrams,
+    ) -> Result<(), Errno> {
+        udp::send(&mut self.network.borrow_mut(), datagrams)
+    }
+
+    fn dropped_datagrams(&self, _fd: BorrowedFd<'_>) -> Option<u32> {
+        None
+    }
+
+    fn datagram_reader(&self, _fd: BorrowedFd<'_>) -> Option<u32> {
+        Some(self.network.borrow().udp.reader)
+    }
 }
 
 impl Driver for SimulatedDriver {
@@ -279,7 +310,9 @@ impl Driver for SimulatedDriver {
         let sockets = network.links.iter().filter(|link| link.socket.is_held());
         let held = self.pool.outstanding();
         let buffered = self.stats.buffering.memory_bytes.read() as usize / BUFFER_BYTES;
-        let held_max = BUFFERS_MAX * sockets.count() + buffered + network.blocks_at_disk;
+        let held_max = BUFFERS_MAX * (sockets.count() + network.udp.peers.len())
+            + buffered
+            + network.blocks_at_disk;
         assert!(held <= held_max, "{held} buffers");
         if !std::mem::take(&mut network.is_interrupted) {
             check_for_spinning(&mut self.idle_turns, network);

@@ -20,6 +20,7 @@ use crate::tests::http2_end::{Http2Backends, Http2End};
 use crate::tests::operations::{Outcome, Socket};
 use crate::tests::rule::{Fate, Rule};
 use crate::tests::secure::{SecureClients, SecureEnd};
+use crate::tests::udp::{self, UdpNetwork, UdpStep};
 
 /// Position of a connection among all that a network ever had.
 pub(super) type LinkId = usize;
@@ -158,17 +159,20 @@ pub(super) enum Descriptor {
     Moved,
     /// Either end of the pipe in this position.
     Pipe(usize),
+    /// The UDP socket in this position.
+    Udp(usize),
 }
 
 /// Something that happens at a certain time.
 #[derive(Debug)]
-enum Step {
+pub(super) enum Step {
     Arrive(LinkId, End),
     Connect(LinkId),
     /// Wakes the worker, as a signal would.
     Interrupt,
     Reset(LinkId, End),
     Timer(LinkId),
+    Udp(UdpStep),
 }
 
 pub(super) struct Network {
@@ -181,6 +185,7 @@ pub(super) struct Network {
     /// Number of blocks that workers have given to the disk.
     pub(super) blocks_at_disk: usize,
     pub(super) pipes: Vec<Vec<u8>>,
+    pub(super) udp: UdpNetwork,
     pub(super) inboxes: Vec<Inbox>,
     /// The worker that started the present operation, or gets its completion.
     pub(super) current: usize,
@@ -211,6 +216,7 @@ impl Network {
             descriptors: BTreeMap::new(),
             blocks_at_disk: 0,
             pipes: Vec::new(),
+            udp: UdpNetwork::default(),
             inboxes: (0..workers).map(|_| Inbox::default()).collect(),
             current: 0,
             secure_clients: None,
@@ -420,7 +426,7 @@ impl Network {
         self.schedule(delay, step);
     }
 
-    fn schedule(&mut self, delay: u64, step: Step) {
+    pub(super) fn schedule(&mut self, delay: u64, step: Step) {
         self.scheduled += 1;
         let at = self.clock.micros() + delay;
         self.steps.insert((at, self.scheduled), step);
@@ -445,6 +451,7 @@ impl Network {
             }
             Step::Reset(id, to) => self.arrive_reset(id, to),
             Step::Timer(id) => self.notify(id, Notice::Timer),
+            Step::Udp(step) => udp::perform(self, step),
         }
         self.current = current;
         true

@@ -15,6 +15,7 @@ use weir_base::slab::Key;
 use weir_runtime::driver::{Completion, Readiness, Receive};
 
 use crate::tests::network::{Descriptor, End, LinkId, Listening, Network, front};
+use crate::tests::udp;
 
 /// Number of bytes that the worker's kernel takes before a send must wait.
 const SEND_BUFFER: usize = 96 * 1024;
@@ -172,6 +173,9 @@ impl Network {
     pub(super) fn start(&mut self, worker: usize, operation: Operation) {
         self.current = worker;
         self.tell(&operation);
+        if udp::start(self, &operation) {
+            return;
+        }
         match operation {
             Operation::Accept(number, fd) => {
                 let listener = self.listeners.get_mut(&fd).expect("a listener");
@@ -298,7 +302,7 @@ impl Network {
                     self.close(id, End::Worker, true);
                 }
             }
-            Some(Descriptor::Moved) => {}
+            Some(Descriptor::Moved | Descriptor::Udp(_)) => {}
             other => panic!("{other:?} is not closed by the driver"),
         }
     }

@@ -34,7 +34,7 @@ pub(super) static SITE: LazyLock<(SharedTls, SecureClients)> = LazyLock::new(|| 
 
 /// The settings of clients that speak TLS.
 #[derive(Clone)]
-pub(super) struct SecureClients(rustls::ClientConfig);
+pub(super) struct SecureClients(pub(super) rustls::ClientConfig);
 
 /// The peer's end of a connection with TLS.
 pub(super) struct SecureEnd {

@@ -25,6 +25,7 @@ use weir_runtime::executor::EventLoop;
 use weir_runtime::kick::Kick;
 use weir_runtime::resource_usage::ResourceSampler;
 use weir_telemetry::stats::{ListenerStats, WorkerStats};
+use weir_tls::SharedTls;
 
 use crate::tests::authentication::Judge;
 use crate::tests::disk::Disk;
@@ -33,6 +34,7 @@ use crate::tests::network::{Descriptor, Listening, Network};
 use crate::tests::peers::{Act, Backend, Client, Responder, Service};
 use crate::tests::rule::Rule;
 use crate::tests::secure::SITE;
+use crate::tests::udp;
 use crate::worker::Worker;
 use crate::{BufferSpace, WorkerSetup};
 
@@ -50,6 +52,8 @@ pub(super) struct World {
     /// The counters of the first worker.
     pub(super) stats: Arc<WorkerStats>,
     pub(super) has_stopped: bool,
+    /// The files for TLS, instead of those of [`SITE`].
+    pub(super) tls: Option<SharedTls>,
 }
 
 impl World {
@@ -105,6 +109,7 @@ impl World {
             disk: Disk::new(requests, seed),
             stats: Arc::clone(&stats[0]),
             has_stopped: false,
+            tls: None,
         }
     }
 
@@ -125,7 +130,7 @@ impl World {
             .any(|listener| listener.tls.is_some())
         {
             let (shared, clients) = &*SITE;
-            resolved.tls = shared.clone();
+            resolved.tls = self.tls.as_ref().unwrap_or(shared).clone();
             self.network().secure_clients = Some(clients.clone());
         }
         let mut plan = plan(config, &resolved, epoch, &mut self.registry);
@@ -152,7 +157,8 @@ impl World {
         };
         let workers = 0..self.workers.len();
         let sockets = workers.map(|worker| plan.open.iter().map(|it| listen(worker, it)).collect());
-        let sockets = sockets.collect();
+        let mut sockets: Vec<Vec<_>> = sockets.collect();
+        udp::open(&mut network, &plan.table, &mut sockets);
         self.tables
             .push((network.clock.micros(), Arc::clone(&plan.table)));
         network.kick_all();

@@ -128,6 +128,21 @@ const LEFT_OUT: [(&str, &[&str]); 10] = [
         ],
     ),
     (
+        "details of HTTP/3, for troubleshooting",
+        &[
+            "weir_http3_abuse_total",
+            "weir_http3_address_changes_total",
+            "weir_http3_connection_errors_total",
+            "weir_http3_connections",
+            "weir_http3_handshakes_total",
+            "weir_http3_packets_dropped_total",
+            "weir_http3_packets_lost_total",
+            "weir_http3_packets_total",
+            "weir_http3_panics_total",
+            "weir_http3_retries_total",
+        ],
+    ),
+    (
         "how nodes share their work; no value is wrong",
         &[
             "weir_cluster_agents_asked",

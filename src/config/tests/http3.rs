@@ -1,0 +1,46 @@
+//! HTTP/3 on a listener.
+
+use super::*;
+
+fn listener(keys: &str) -> String {
+    format!(
+        "[[listener]]\nname = \"web\"\n{keys}\nhttp3 = {{}}\n\
+         [[site]]\nhosts = \"a.net\"\nbackends = [\"127.0.0.1:81\"]\n"
+    )
+}
+
+#[test]
+fn one_key_switches_http3_on_and_check_names_the_port_and_the_dns_record() {
+    let config = sound(&listener("address = \"0.0.0.0:443\"\ntls = {}"));
+    assert_eq!(config.listeners[0].http3, Some(crate::Http3::default()));
+    assert_eq!(sound(&config.to_toml()), config);
+    let hints = crate::advice(&config).concat();
+    assert!(hints.contains("UDP port 443"), "{hints}");
+    assert!(hints.contains("IN HTTPS 1 . alpn=\"h3,h2\""), "{hints}");
+}
+
+#[test]
+fn http3_is_refused_where_it_cannot_work() {
+    for (keys, expected) in [
+        ("address = \"0.0.0.0:443\"", "needs TLS"),
+        (
+            "address = \"unix:/run/web.sock\"\ntls = {}",
+            "needs a UDP port",
+        ),
+        (
+            "address = \"0.0.0.0:443\"\ntls = {}\nprotocol = \"tcp\"",
+            "a tcp listener",
+        ),
+        (
+            "address = \"0.0.0.0:443\"\ntls = {}\nshare_port = true",
+            "share_port",
+        ),
+        (
+            "address = \"0.0.0.0:443\"\ntls = {}\nproxy_protocol_from = \"10.0.0.1\"",
+            "no PROXY header",
+        ),
+    ] {
+        let errors = errors(&listener(keys));
+        assert!(errors.iter().any(|it| it.contains(expected)), "{errors:?}");
+    }
+}

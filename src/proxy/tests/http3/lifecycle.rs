@@ -1,0 +1,152 @@
+//! How connections end: by limits, by changes of the configuration, and in a drain.
+
+use weir_http::h3::client::last_go_away;
+use weir_http::h3::{Http3Code, Http3Session};
+
+use super::*;
+use crate::connections::{Role, streams, tls};
+use crate::tests::peers::Act;
+
+const NO_ERROR: u64 = Http3Code::NoError as u64;
+
+fn go_away(caller: &QuicCaller) -> Option<u64> {
+    last_go_away(&caller.client.borrow().control)
+}
+
+fn socket_count(world: &mut World) -> usize {
+    world.worker().data_plane.parts.conns.quic.open.len()
+}
+
+#[test]
+fn idle_connection_gets_a_goaway_and_is_closed() {
+    let mut world = world_with(1, 1, &format!("{HTTP3}\ntimeouts.idle = \"5s\""));
+    let caller = QuicCaller::connect(&mut world);
+    caller.download(&mut world, 10);
+    world.run_for(millis(4900));
+    assert_eq!(go_away(&caller), None);
+    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
+    assert!(go_away(&caller).is_some());
+}
+
+#[test]
+fn requests_that_cross_a_goaway_are_served_and_later_ones_rejected() {
+    let mut world = world_with(
+        1,
+        1,
+        &format!("{HTTP3}\nlimits.requests_per_connection = 2"),
+    );
+    world.backend(1, |_, _| vec![Act::Wait(5_000_000), reply("")]);
+    let caller = QuicCaller::connect(&mut world);
+    let early = [(); 3].map(|()| caller.request(&mut world, "/"));
+    world.run_for(millis(100));
+    assert_eq!(go_away(&caller), Some(Http3Session::LAST_STREAM));
+    world.run_for(millis(2000));
+    assert_eq!(go_away(&caller), Some(12));
+    let late = caller.request(&mut world, "/late");
+    assert_eq!(
+        caller.outcome(&mut world, late),
+        Err(Http3Code::RequestRejected as u64)
+    );
+    for id in early {
+        assert_eq!(caller.response(&mut world, id).status(), Some(200));
+    }
+    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
+}
+
+#[test]
+fn requests_of_an_ended_connection_still_know_their_client_for_the_log() {
+    let mut world = world();
+    world.backend(1, |_, _| vec![Act::Wait(5_000_000), reply("")]);
+    QuicCaller::connect(&mut world).request(&mut world, "/");
+    world.run_for(millis(100));
+    let parts = &mut world.worker().data_plane.parts;
+    let conns = &parts.conns;
+    let stream = conns
+        .keys()
+        .find(|key| matches!(conns.role(*key), Some(Role::Client(_))));
+    let stream = stream.unwrap();
+    let carrier = streams::carrier_key(conns, stream).unwrap();
+    parts.close_client(carrier, None);
+    assert!(parts.conns.address(stream).is_some() && tls::suite(&parts.conns, stream).is_some());
+    world.run_for(millis(100));
+    assert!(
+        world
+            .worker()
+            .data_plane
+            .parts
+            .conns
+            .find_role(carrier)
+            .is_none()
+    );
+}
+
+#[test]
+fn reload_keeps_connections_and_removing_http3_finishes_them() {
+    let mut world = world();
+    let caller = QuicCaller::connect(&mut world);
+    let changed = "tls = {}\nhttp3.concurrent_streams_max = 1";
+    world.publish(&load(&site(1, changed, "")));
+    caller.download(&mut world, 10);
+    assert_eq!(go_away(&caller), None);
+    let newer = QuicCaller::connect(&mut world);
+    assert!(newer.try_open(&world, Dir::Bi, b"", false).is_some());
+    assert!(newer.try_open(&world, Dir::Bi, b"", false).is_none());
+    world.network().udp.rule.delay = 20_000;
+    let id = caller.request(&mut world, "/bytes/300000");
+    world.publish(&load(&site(1, "tls = {}", "")));
+    assert!(caller.response(&mut world, id).body == content(300_000).as_bytes());
+    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
+    newer
+        .act(&world, |client| {
+            client
+                .connection
+                .send_stream(StreamId::new(quinn_proto::Side::Client, Dir::Bi, 0))
+                .finish()
+        })
+        .unwrap();
+    run_until(&mut world, |world| socket_count(world) == 0);
+    world.publish(&load(&site(1, HTTP3, "")));
+    QuicCaller::connect(&mut world).download(&mut world, 10);
+}
+
+#[test]
+fn renamed_listener_takes_over_the_socket() {
+    let mut world = world();
+    let caller = QuicCaller::connect(&mut world);
+    caller.download(&mut world, 10);
+    world.publish(&load(&site(1, HTTP3, "").replace("\"web\"", "\"other\"")));
+    caller.download(&mut world, 10);
+    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
+    QuicCaller::connect(&mut world).download(&mut world, 10);
+    assert_eq!(socket_count(&mut world), 1);
+}
+
+#[test]
+fn drain_finishes_handshakes_and_responses_and_refuses_new_clients() {
+    let mut world = world();
+    world.network().udp.rule.delay = 400_000;
+    let caller = QuicCaller::dial(&mut world, settings(), "a.test");
+    world.run_for(millis(500));
+    world.drain(millis(60_000), millis(1000));
+    let late = QuicCaller::dial(&mut world, settings(), "a.test");
+    let caller = caller.establish(&mut world);
+    // The backend has delivered it long before the client has it.
+    caller.download(&mut world, 400_000);
+    assert_eq!(late.closing_code(&mut world), 2);
+    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
+    assert_eq!(world.aborted(), Some(0));
+}
+
+#[test]
+fn draining_process_gives_up_a_socket_that_a_newer_one_reads() {
+    let mut world = world();
+    world.backend(1, |_, _| vec![Act::Wait(50_000_000), reply("")]);
+    let caller = QuicCaller::connect(&mut world);
+    caller.request(&mut world, "/");
+    world.drain(millis(60_000), millis(1000));
+    world.run_for(millis(3000));
+    assert_eq!(caller.error(), None);
+    world.network().udp.reader += 1;
+    world.run_for(millis(500));
+    assert!(caller.error().is_some() && world.has_stopped);
+}
