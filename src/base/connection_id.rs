@@ -2,8 +2,8 @@
 //! lead a packet to the right worker and process, whatever address it comes from.
 //!
 //! An id has 5 random bytes, and then the number of the socket in 3 bytes, masked with a keyed hash
-//! of the first 4. So the ids of one client look unrelated, and hardly any other bytes decode to the
-//! number of a socket. The hash is no cryptography: it has only what classic BPF can compute
+//! of the first 4. So the ids of one client look unrelated, and hardly any other bytes decode to
+//! the number of a socket. The hash is no cryptography: it has only what classic BPF can compute
 //! (`runtime::reuseport`), and a forged id merely chooses a socket.
 
 use std::fmt;

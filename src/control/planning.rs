@@ -207,10 +207,9 @@ impl TablePlanner {
             .own
             .on_machine(net::machine_addresses(), config)
             .with_store(self.store.borrow().iter().copied());
-        let cluster = self.cluster.as_ref();
-        let own = own
-            .with_nodes(cluster.map(ClusterHandle::addresses).unwrap_or_default())
-            .with_files(config, file_at);
+        let nodes = self.cluster.as_ref().map(ClusterHandle::addresses);
+        let own = own.with_nodes(nodes.unwrap_or_default());
+        let own = own.with_files(config, file_at);
         let known = (resolved, &own);
         let Plan {
             table,

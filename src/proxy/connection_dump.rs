@@ -58,18 +58,12 @@ fn describe<D: Driver>(
                 info.role = "upstream";
                 info.backend = Some(backend.slot);
             }
-            match carrier.stream_count() {
-                0 => "idle",
-                _ => "streams",
-            }
+            carrier_state(carrier.stream_count())
         }
         Role::Quic(QuicRole::Socket(_)) => return None,
         Role::Quic(QuicRole::Carrier(carrier)) => {
             info.listener = Some(carrier.listener);
-            match carrier.stream_count() {
-                0 => "idle",
-                _ => "streams",
-            }
+            carrier_state(carrier.stream_count())
         }
         Role::ProxyHeader(awaited) => {
             info.listener = Some(awaited.listener);
@@ -101,4 +95,8 @@ fn describe<D: Driver>(
         info.state = state;
     }
     Some(info)
+}
+
+fn carrier_state(streams: usize) -> &'static str {
+    if streams == 0 { "idle" } else { "streams" }
 }

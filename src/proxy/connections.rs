@@ -37,7 +37,6 @@ use closing::{after_failure, cancel_all, free_when_idle};
 use conn::{ALL, Conn, ConnState, NEVER, SendingHalf, Transport};
 pub(super) use conn::{Next, OperationEnd, Role};
 use deadlines::Deadlines;
-use quic_sockets::QuicSockets;
 use rustix::io::Errno;
 pub(super) use send_queue::SendQueue;
 use streams::ReadyStreams;
@@ -71,7 +70,7 @@ pub(super) struct Connections<D> {
     ready: Vec<Key>,
     tls: TlsQueues,
     streams: ReadyStreams,
-    pub(super) quic: QuicSockets,
+    pub(super) quic: quic_sockets::QuicSockets,
     /// The space for buffered bodies.
     pub(super) store: BufferStore,
     pub(super) stats: Arc<WorkerStats>,
@@ -88,7 +87,7 @@ impl<D: Driver> Connections<D> {
             ready: Vec::new(),
             tls: TlsQueues::default(),
             streams: ReadyStreams::default(),
-            quic: QuicSockets::default(),
+            quic: quic_sockets::QuicSockets::default(),
             store,
             stats,
         }
@@ -537,15 +536,13 @@ impl<D: Driver> Connections<D> {
 
     /// Whether nothing more can be sent.
     pub(super) fn is_finished(&self, key: Key) -> bool {
-        self.conns
-            .at(key)
-            .is_some_and(|conn| conn.sending_half == SendingHalf::Ended)
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| conn.sending_half == SendingHalf::Ended)
     }
 
     pub(super) fn has_failed(&self, key: Key) -> bool {
-        self.conns
-            .at(key)
-            .is_some_and(|conn| matches!(conn.state, ConnState::Failed(_)))
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| matches!(conn.state, ConnState::Failed(_)))
     }
 
     /// Returns the deadline of a connection on which nothing is in progress.
@@ -556,15 +553,14 @@ impl<D: Driver> Connections<D> {
 
     /// Whether so many bytes wait for `key` that reading from its source must pause.
     pub(super) fn is_congested(&self, key: Key) -> bool {
-        self.conns
-            .at(key)
-            .is_some_and(|conn| match &conn.transport {
-                Transport::Stream(stream) => {
-                    let held = conn.out.bytes() + stream.unsent_bytes();
-                    held > carrier::held_max(self, stream.carrier)
-                }
-                _ => conn.out.bytes() > HELD_MAX,
-            })
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| match &conn.transport {
+            Transport::Stream(stream) => {
+                let held = conn.out.bytes() + stream.unsent_bytes();
+                held > carrier::held_max(self, stream.carrier)
+            }
+            _ => conn.out.bytes() > HELD_MAX,
+        })
     }
 
     /// Moves the deadline of a connection to `wait` ticks from now, after activity on it.

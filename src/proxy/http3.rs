@@ -136,7 +136,7 @@ pub(super) fn clean_up<D: Driver>(parts: &mut Parts<D>) {
     }
 }
 
-/// Closes all sockets, and tells their clients.
+/// Closes all sockets, and notifies their clients.
 pub(super) fn close_all<D: Driver>(parts: &mut Parts<D>) {
     for key in parts.conns.quic.open.clone() {
         close_socket(parts, key);

@@ -31,7 +31,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// does the same.
 const CLOSING_MAX: Duration = Duration::from_millis(250);
 
-/// What the connections of an endpoint share.
+/// The state that the connections of an endpoint share.
 pub(crate) struct EndpointContext {
     pub(crate) now: Instant,
     /// The same time, in microseconds since the endpoint was made.

@@ -1,5 +1,4 @@
-//! The QUIC connections of one socket: which packet belongs to which, who is admitted, and what is
-//! due when.
+//! The QUIC connections of one socket: their packets, their admission and their timers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -21,7 +20,7 @@ use weir_telemetry::stats::WorkerStats;
 use crate::backlog::HandshakeBacklog;
 use crate::connection::{EndpointContext, Http3Connection};
 use crate::event::{QuicEvent, ReadProgress, WriteProgress};
-use crate::handshake::HandshakeDesk;
+use crate::handshake::SharedHandshakeState;
 use crate::settings::{TokenClock, endpoint_config, transport_config};
 
 /// Number of unfinished handshakes, or of waiting datagrams, from which a new client must prove its
@@ -44,7 +43,7 @@ const FIRST_DATAGRAM_BYTES: usize = 1200;
 pub struct QuicEndpoint {
     quic: Endpoint,
     config: ServerConfig,
-    desk: Arc<HandshakeDesk>,
+    shared: Arc<SharedHandshakeState>,
     identity: SocketIdentity,
     started: Instant,
     context: EndpointContext,
@@ -67,14 +66,14 @@ impl QuicEndpoint {
         stats: Arc<WorkerStats>,
         now: Instant,
     ) -> QuicEndpoint {
-        let desk = Arc::new(HandshakeDesk::new(Arc::clone(listener)));
+        let shared = Arc::new(SharedHandshakeState::new(Arc::clone(listener)));
         // The key for tokens is that of this socket alone: the answer to a Retry carries our id.
-        let mut config = ServerConfig::with_crypto(desk.clone());
+        let mut config = ServerConfig::with_crypto(shared.clone());
         config.time_source(Arc::new(TokenClock));
         let mut endpoint = QuicEndpoint {
             quic: Endpoint::new(Arc::new(endpoint_config(identity)), None, true, None),
             config,
-            desk,
+            shared,
             identity,
             started: now,
             context: EndpointContext {
@@ -99,7 +98,7 @@ impl QuicEndpoint {
 
     /// Uses these settings for new connections.
     pub fn configure(&mut self, listener: &Arc<Listener>) {
-        self.desk.state().listener = Arc::clone(listener);
+        self.shared.state().listener = Arc::clone(listener);
         self.config.transport = Arc::new(transport_config(&listener.config));
         let config = Arc::new(self.config.clone());
         self.quic.set_server_config(Some(config));
@@ -328,7 +327,7 @@ impl QuicEndpoint {
     /// Begins a handshake; returns the reply if it fails at once.
     fn accept(&mut self, incoming: Incoming, reply: &mut Vec<u8>) -> Option<Transmit> {
         let (client, now) = (incoming.remote_address(), self.context.now);
-        self.desk.state().failure = None;
+        self.shared.state().failure = None;
         let accepted = self.quic.accept(incoming, now, reply, None);
         self.report_failure(client);
         let (handle, quic) = match accepted {
@@ -338,7 +337,7 @@ impl QuicEndpoint {
                 return error.response;
             }
         };
-        let listener = Arc::clone(&self.desk.state().listener);
+        let listener = Arc::clone(&self.shared.state().listener);
         let head_bytes = listener.config.limits.head_bytes.size();
         let timeout = listener.tls.as_ref().map(|tls| tls.handshake_timeout);
         let deadline = now + timeout.map_or(Duration::ZERO, |timeout| timeout.duration());
@@ -358,7 +357,7 @@ impl QuicEndpoint {
 
     /// Reports the handshake that the last datagram has made fail, if there is one.
     fn report_failure(&mut self, client: SocketAddr) {
-        if let Some((reason, name)) = self.desk.state().failure.take() {
+        if let Some((reason, name)) = self.shared.state().failure.take() {
             self.context.events.push_back(QuicEvent::HandshakeFailed {
                 client,
                 reason,

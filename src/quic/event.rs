@@ -1,4 +1,4 @@
-//! What an endpoint reports to its worker.
+//! The events and results that an endpoint reports to its worker.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ pub enum QuicEvent {
     Writable(Key, u64),
     /// The client has cancelled a request.
     Cancelled(Key, u64),
-    /// The client has used up its abuse budget, and was told to send no more requests.
+    /// The client has used up its abuse budget, and was asked to send no more requests.
     Exceeded(Key),
     /// The connection has ended, and all its streams with it.
     Closed(Key),
 }
 
-/// What the handshake has shown about a client.
+/// A client, as its handshake has shown it.
 #[derive(Debug)]
 pub struct QuicClient {
     pub address: SocketAddr,

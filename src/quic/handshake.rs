@@ -42,23 +42,23 @@ static CONSTANT_KEYS: LazyLock<QuicServerConfig> = LazyLock::new(|| {
     config.try_into().expect("the provider has AES-128-GCM")
 });
 
-/// What an endpoint shares with its handshakes. Only one thread uses it, but quinn-proto requires
-/// that others could.
-pub(crate) struct HandshakeDesk(Mutex<DeskState>);
+/// The state that an endpoint shares with its handshakes. Only one thread uses it; the lock is
+/// there because quinn-proto requires `Sync`.
+pub(crate) struct SharedHandshakeState(Mutex<HandshakeState>);
 
-pub(crate) struct DeskState {
+pub(crate) struct HandshakeState {
     pub(crate) listener: Arc<Listener>,
     /// Why the last handshake has failed, and the name that its client asked for.
     pub(crate) failure: Option<(&'static str, Box<str>)>,
 }
 
-impl HandshakeDesk {
-    pub(crate) fn new(listener: Arc<Listener>) -> HandshakeDesk {
+impl SharedHandshakeState {
+    pub(crate) fn new(listener: Arc<Listener>) -> SharedHandshakeState {
         let failure = None;
-        HandshakeDesk(Mutex::new(DeskState { listener, failure }))
+        SharedHandshakeState(Mutex::new(HandshakeState { listener, failure }))
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, DeskState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, HandshakeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -73,7 +73,7 @@ impl HandshakeDesk {
     }
 }
 
-impl crypto::ServerConfig for HandshakeDesk {
+impl crypto::ServerConfig for SharedHandshakeState {
     fn initial_keys(&self, version: u32, id: &ConnectionId) -> Result<Keys, UnsupportedVersion> {
         CONSTANT_KEYS.initial_keys(version, id)
     }
@@ -90,7 +90,7 @@ impl crypto::ServerConfig for HandshakeDesk {
         let mut encoded = Vec::new();
         parameters.write(&mut encoded);
         Box::new(QuicHandshake {
-            desk: self,
+            shared: self,
             parameters: encoded,
             hello: Vec::new(),
             received: 0,
@@ -102,7 +102,7 @@ impl crypto::ServerConfig for HandshakeDesk {
 }
 
 struct QuicHandshake {
-    desk: Arc<HandshakeDesk>,
+    shared: Arc<SharedHandshakeState>,
     /// Our transport parameters, until TLS begins.
     parameters: Vec<u8>,
     /// The first message of the client, until it is complete.
@@ -118,16 +118,16 @@ struct QuicHandshake {
 impl QuicHandshake {
     /// Begins TLS with the settings for the name in a complete first message.
     fn begin(&mut self, hello: &[u8]) -> Result<(), TransportError> {
-        let listener = Arc::clone(&self.desk.state().listener);
+        let listener = Arc::clone(&self.shared.state().listener);
         let refuse = |reason, name: &[u8]| {
             let name = String::from_utf8_lossy(name);
-            self.desk
+            self.shared
                 .fail(AlertDescription::HandshakeFailure, reason, &name)
         };
         // rustls would also accept the extension of QUIC's drafts in its place.
         if has_extension(hello, TRANSPORT_PARAMETERS) == Some(false) {
             return Err(self
-                .desk
+                .shared
                 .fail(AlertDescription::MissingExtension, NO_PARAMETERS, ""));
         }
         let mut name = Vec::new();
@@ -164,7 +164,7 @@ impl QuicHandshake {
         tls.read_hs_in_space(bytes, space).map_err(|error| {
             let alert = tls.alert().unwrap_or(AlertDescription::DecodeError);
             let reason = TlsError::Protocol(error).client_problem();
-            self.desk
+            self.shared
                 .fail(alert, reason, tls.server_name().unwrap_or_default())
         })
     }
@@ -212,7 +212,7 @@ impl crypto::Session for QuicHandshake {
         let is_hello_too_long = self.tls.is_none() && self.received > HELLO_BYTES_MAX;
         if is_hello_too_long || self.received > HANDSHAKE_BYTES_MAX {
             let reason = TlsError::HandshakeTooLong.client_problem();
-            return Err(self.desk.fail(AlertDescription::DecodeError, reason, ""));
+            return Err(self.shared.fail(AlertDescription::DecodeError, reason, ""));
         }
         if self.tls.is_some() {
             return self.process(bytes).map(|()| false);

@@ -19,7 +19,11 @@ fn reload_and_upgrades_fail_no_request() {
     let upstream = Upstream::http(|_| Answer::text("here"));
     let certificates = Certificates::of(&["a.test"]);
     let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
-    let mut proxy = settings.clone().start();
+    // The port is reserved only for TCP.
+    let mut started = (0..5).map(|_| settings.start());
+    let mut proxy = started
+        .find(|it| UdpSocket::bind(it.address()).is_ok())
+        .unwrap();
     // A reload opens the UDP port.
     let mut settings = settings.with("http3", "{}");
     proxy.reload(settings.clone());
@@ -61,7 +65,7 @@ fn reload_and_upgrades_fail_no_request() {
     let report: serde_json::Value =
         serde_json::from_slice(&load.wait_with_output().unwrap().stdout).unwrap();
     assert_eq!(
-        report["requests"]["sent"], report["statuses"]["200"],
+        report["requests"]["sent"], report["requests"]["statuses"]["200"],
         "{report}"
     );
     assert!(report["requests"]["sent"].as_u64() > Some(100), "{report}");

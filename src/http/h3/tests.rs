@@ -42,7 +42,7 @@ fn indexed_fields_and_huffman_code_are_decoded() {
 }
 
 #[test]
-fn get_whose_end_arrives_later_has_no_body() {
+fn end_that_arrives_after_a_get_gives_it_no_body() {
     let stream = [request_frame("GET", "h", "/", &[]), data_frame(b"")].concat();
     assert_eq!(text_of(&stream, 1), "GET / HTTP/1.1\r\nHost: h\r\n\r\n");
 }

@@ -234,7 +234,7 @@ pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
     }
 }
 
-/// Handles the deadline of a carrier without streams; returns true if it is to be closed. An idle
+/// Handles the deadline of a carrier without streams; returns true if it must be closed. An idle
 /// one sends GOAWAY first. One whose last responses are still on their way waits for them.
 pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
     let Some(carrier) = carrier(conns, key) else {

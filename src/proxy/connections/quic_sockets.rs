@@ -54,12 +54,12 @@ pub(crate) enum SocketService {
     Closing,
 }
 
-/// Whether a socket can be used in one direction.
+/// The driver's wait for one direction of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Availability {
-    Ready,
-    /// The driver waits for it.
-    Awaited,
+enum SocketWait {
+    /// The socket can be used.
+    Over,
+    Pending,
 }
 
 pub(crate) struct QuicSocket {
@@ -75,8 +75,8 @@ pub(crate) struct QuicSocket {
     pub(crate) service: SocketService,
     /// The carrier of each connection of the endpoint.
     pub(crate) carriers: BTreeMap<Key, Key>,
-    input: Availability,
-    output: Availability,
+    input: SocketWait,
+    output: SocketWait,
     /// The datagrams to send next, if it has bytes.
     outgoing: OutgoingDatagrams,
     /// Number of datagrams that the kernel had dropped at the last look.
@@ -120,8 +120,8 @@ pub(crate) fn open<D: Driver>(
             port: listener.address.port(),
             service: SocketService::Accepting,
             carriers: BTreeMap::new(),
-            input: Availability::Ready,
-            output: Availability::Ready,
+            input: SocketWait::Over,
+            output: SocketWait::Over,
             outgoing: OutgoingDatagrams::default(),
         }
     });
@@ -132,7 +132,7 @@ pub(crate) fn open<D: Driver>(
 /// Records the end of a wait for a socket.
 pub(crate) fn ready<D: Driver>(conns: &mut Connections<D>, key: Key, readiness: Readiness) {
     if let Some(socket) = conns.quic.sockets.find_mut(key) {
-        *socket.availability(readiness) = Availability::Ready;
+        *socket.wait_for(readiness) = SocketWait::Over;
         free_if_closed(conns, key);
     }
 }
@@ -144,7 +144,7 @@ pub(crate) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key, batches: 
     };
     let (now, unix_time) = (conns.clock.instant(), conns.clock.now.unix_time());
     socket.endpoint.run(|it| it.advance(now, unix_time));
-    if socket.input == Availability::Awaited {
+    if socket.input == SocketWait::Pending {
         return;
     }
     let batch = conns.quic.batch.get_or_insert_default();
@@ -165,7 +165,7 @@ pub(crate) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key, batches: 
 /// Sends what an endpoint has to send, until the socket is full or has had its turn.
 pub(crate) fn send<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let socket = conns.quic.sockets.find_mut(key);
-    let Some(socket) = socket.filter(|socket| socket.output == Availability::Ready) else {
+    let Some(socket) = socket.filter(|socket| socket.output == SocketWait::Over) else {
         return;
     };
     let (stats, outgoing) = (&conns.stats.http3, &mut socket.outgoing);
@@ -213,9 +213,9 @@ pub(crate) fn time_to_next_task<D>(conns: &mut Connections<D>, mut most: Duratio
         let Some(socket) = socket.filter(|it| it.service != SocketService::Closing) else {
             continue;
         };
-        let can_send = socket.output == Availability::Ready;
+        let can_send = socket.output == SocketWait::Over;
         match socket.endpoint.run(|endpoint| endpoint.next_task(can_send)) {
-            _ if socket.input == Availability::Ready => return Duration::ZERO,
+            _ if socket.input == SocketWait::Over => return Duration::ZERO,
             None => return Duration::ZERO,
             Some(None) => {}
             // The clock counts whole microseconds, and must have passed the time.
@@ -251,9 +251,9 @@ pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) {
         return;
     };
     socket.service = SocketService::Closing;
-    // The usual way to end a wait is a shutdown, which would hit all processes that hold the socket.
+    // The usual way to end a wait is a shutdown, which would hit every process with the socket.
     for readiness in [Readiness::Readable, Readiness::Writable] {
-        if *socket.availability(readiness) == Availability::Awaited {
+        if *socket.wait_for(readiness) == SocketWait::Pending {
             conns.driver.cancel_poll(socket.conn, readiness);
         }
     }
@@ -263,7 +263,7 @@ pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) {
 fn free_if_closed<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let is_over = conns.quic.sockets.find(key).is_some_and(|socket| {
         socket.service == SocketService::Closing
-            && [socket.input, socket.output] == [Availability::Ready; 2]
+            && [socket.input, socket.output] == [SocketWait::Over; 2]
     });
     if is_over && let Some(socket) = conns.quic.sockets.remove(key) {
         conns.quic.open.retain(|open| *open != key);
@@ -276,13 +276,13 @@ fn wait<D: Driver>(conns: &mut Connections<D>, key: Key, readiness: Readiness) {
         && let Some(conn) = conns.conns.at(socket.conn)
         && let Some(fd) = conn.transport.socket()
     {
-        *socket.availability(readiness) = Availability::Awaited;
+        *socket.wait_for(readiness) = SocketWait::Pending;
         conns.driver.poll(socket.conn, fd.as_raw_fd(), readiness);
     }
 }
 
 impl QuicSocket {
-    fn availability(&mut self, readiness: Readiness) -> &mut Availability {
+    fn wait_for(&mut self, readiness: Readiness) -> &mut SocketWait {
         match readiness {
             Readiness::Readable => &mut self.input,
             Readiness::Writable => &mut self.output,
@@ -291,6 +291,6 @@ impl QuicSocket {
 
     /// Whether its endpoint has datagrams that the socket would take.
     pub(crate) fn has_output(&mut self) -> bool {
-        self.output == Availability::Ready && self.endpoint.run(|it| it.has_output()) == Some(true)
+        self.output == SocketWait::Over && self.endpoint.run(|it| it.has_output()) == Some(true)
     }
 }

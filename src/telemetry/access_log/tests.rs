@@ -340,7 +340,8 @@ proptest! {
                 client: SocketAddr::new(std::net::Ipv6Addr::from_bits(address).into(), b as u16),
                 backend: (c % 2 == 0).then_some(BackendSlot(c as u32 / 2)),
                 status: d as u16,
-                version: [Version::Http10, Version::Http11, Version::Http2, Version::Http3][(d % 4) as usize],
+                version: [Version::Http10, Version::Http11, Version::Http2, Version::Http3]
+                    [(d % 4) as usize],
                 retries: e as u8,
                 duration_micros: f,
                 fault: Fault::ALL.get((e % 21) as usize).copied(),

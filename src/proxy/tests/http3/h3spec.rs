@@ -97,9 +97,22 @@ fn handshake_cases() -> Vec<(&'static str, Offence, u64)> {
     ]
 }
 
+/// Frames of integers alone: their name, the integers, and the error.
+const FRAMES: [(&str, &[u64], u64); 9] = [
+    ("unknown frame", &[0x20], FRAME_ENCODING),
+    ("no frames", &[], VIOLATION),
+    ("RESET_STREAM, send-only", &[4, 3, 0, 0], STREAM_STATE),
+    ("STOP_SENDING, unopened", &[5, 101, 0], STREAM_STATE),
+    ("MAX_STREAM_DATA, unopened", &[0x11, 101, 9], STREAM_STATE),
+    ("MAX_STREAM_DATA, incoming", &[0x11, 2, 9], STREAM_STATE),
+    ("MAX_STREAMS", &[0x12, (1 << 60) + 1], FRAME_ENCODING),
+    ("STREAMS_BLOCKED", &[0x16, (1 << 60) + 1], FRAME_ENCODING),
+    ("HANDSHAKE_DONE", &[0x1e], VIOLATION),
+];
+
 fn frame_cases() -> Vec<(&'static str, Offence, u64)> {
     let new_id = [&[8][..], &[1; 24]].concat();
-    vec![
+    let mut cases = vec![
         (
             "large offset",
             short(&[0xe, 0, 100_000_000, 1], b"x"),
@@ -110,46 +123,14 @@ fn frame_cases() -> Vec<(&'static str, Offence, u64)> {
             short(&[0xa, 1_000_000_000, 1], b"x"),
             STREAM_LIMIT,
         ),
-        ("unknown frame", short(&[0x20], b""), FRAME_ENCODING),
-        ("no frames", short(&[], b""), VIOLATION),
         (
             "reserved bits",
             Offence::Packet(SHORT, 8, vec![1]),
             VIOLATION,
         ),
-        (
-            "RESET_STREAM, send-only",
-            short(&[4, 3, 0, 0], b""),
-            STREAM_STATE,
-        ),
-        (
-            "STOP_SENDING, unopened",
-            short(&[5, 101, 0], b""),
-            STREAM_STATE,
-        ),
         ("NEW_TOKEN", short(&[7, 5], b"token"), VIOLATION),
         ("STREAM, unopened", short(&[0xa, 1, 1], b"x"), STREAM_STATE),
         ("STREAM, send-only", short(&[0xa, 3, 1], b"x"), STREAM_STATE),
-        (
-            "MAX_STREAM_DATA, unopened",
-            short(&[0x11, 101, 1000], b""),
-            STREAM_STATE,
-        ),
-        (
-            "MAX_STREAM_DATA, receive-only",
-            short(&[0x11, 2, 1000], b""),
-            STREAM_STATE,
-        ),
-        (
-            "MAX_STREAMS",
-            short(&[0x12, (1 << 60) + 1], b""),
-            FRAME_ENCODING,
-        ),
-        (
-            "STREAMS_BLOCKED",
-            short(&[0x16, (1 << 60) + 1], b""),
-            FRAME_ENCODING,
-        ),
         (
             "Retire Prior To",
             short(&[0x18, 1, 2], &new_id),
@@ -160,13 +141,14 @@ fn frame_cases() -> Vec<(&'static str, Offence, u64)> {
             short(&[0x18, 1, 0, 0], &[1; 16]),
             FRAME_ENCODING,
         ),
-        ("HANDSHAKE_DONE", short(&[0x1e], b""), VIOLATION),
         (
             "KeyUpdate",
             Offence::Packet(SHORT, 0, crypto_frame(&KEY_UPDATE)),
             UNEXPECTED_MESSAGE,
         ),
-    ]
+    ];
+    cases.extend(FRAMES.map(|(name, integers, code)| (name, short(integers, b""), code)));
+    cases
 }
 
 /// Commits an offence; returns the code with which the worker closes the connection.
