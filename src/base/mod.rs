@@ -3,7 +3,9 @@
 
 pub mod address;
 pub mod cold;
+pub mod connection_id;
 pub mod counted_request;
+pub mod datagram;
 pub mod date;
 pub mod decision;
 pub mod drain;

@@ -29,6 +29,7 @@ use crate::collector::collect;
 use crate::handle::Handle;
 use crate::health::{HealthHandle, HeartbeatSocket};
 use crate::housekeeping::Housekeeping;
+use crate::listen::quic_ports::QuicPorts;
 use crate::monitor::Monitor;
 use crate::notify::Notifier;
 use crate::planning::TablePlanner;
@@ -314,11 +315,7 @@ async fn planner_of(
     let own = sockets.iter().fold(config.own_interfaces(), |own, path| {
         own.with_socket("admin", Some(path))
     });
-    Ok(TablePlanner::new(
-        publisher.workers(),
-        seed,
-        own,
-        store,
-        listeners,
-    ))
+    let mut planner = TablePlanner::new(publisher.workers(), seed, own, store, listeners);
+    planner.quic = QuicPorts::inherit(&handed.state.quic, std::mem::take(&mut handed.quic));
+    Ok(planner)
 }

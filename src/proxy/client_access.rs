@@ -104,7 +104,7 @@ pub(super) fn check<D: Driver>(
 }
 
 /// Returns the permit that the connection of a client needs, if any.
-fn permit_of(
+pub(super) fn permit_of(
     journal: &mut Journal,
     listener: &Listener,
     client: IpAddr,

@@ -6,6 +6,7 @@ use weir_link::connection_dump::{ConnectionDump, ConnectionInfo};
 use weir_runtime::driver::Driver;
 
 use crate::client::ClientState;
+use crate::connections::quic::QuicRole;
 use crate::connections::{Connections, Role};
 use crate::mirror::NO_LISTENER;
 use crate::relay::Relays;
@@ -57,10 +58,12 @@ fn describe<D: Driver>(
                 info.role = "upstream";
                 info.backend = Some(backend.slot);
             }
-            match carrier.stream_count() {
-                0 => "idle",
-                _ => "streams",
-            }
+            carrier_state(carrier.stream_count())
+        }
+        Role::Quic(QuicRole::Socket(_)) => return None,
+        Role::Quic(QuicRole::Carrier(carrier)) => {
+            info.listener = Some(carrier.listener);
+            carrier_state(carrier.stream_count())
         }
         Role::ProxyHeader(awaited) => {
             info.listener = Some(awaited.listener);
@@ -92,4 +95,8 @@ fn describe<D: Driver>(
         info.state = state;
     }
     Some(info)
+}
+
+fn carrier_state(streams: usize) -> &'static str {
+    if streams == 0 { "idle" } else { "streams" }
 }

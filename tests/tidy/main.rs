@@ -38,6 +38,7 @@ const LAYERS: [(&str, u32, &[&str]); 31] = [
     ("tls", 1, &["config"]),
     ("trial", 1, &["hashing"]),
     ("planner", 2, &[]),
+    ("quic", 2, &[]),
     ("document", 3, &[]),
     ("runtime", 3, &[]),
     ("tracker", 3, &[]),
