@@ -76,7 +76,7 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
             health,
         )
     };
-    let node = NodeState {
+    let node = RunningNode {
         handle,
         view: Arc::default(),
         progress: progress.subscribe(),

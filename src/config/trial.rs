@@ -224,7 +224,7 @@ impl JoinedConfig<'_> {
             if let Some(RouteAction::Group(group)) = action {
                 *group = self.positions[group.0];
             }
-            if let Some(group) = mirror.as_mut().and_then(|mirror| mirror.group.as_mut()) {
+            for group in mirror.iter_mut().filter_map(|mirror| mirror.group.as_mut()) {
                 *group = self.positions[group.0];
             }
         }

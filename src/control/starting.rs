@@ -15,7 +15,7 @@ use weir_runtime::kick_waiter::KickWaiter;
 use weir_store::Following;
 use weir_telemetry::stats::ControlStats;
 
-use crate::admin_interface::{AdminSockets, LogState, NodeState, OpenAdmin, StoreState};
+use crate::admin_interface::{AdminSockets, LogState, OpenAdmin, RunningNode, StoreState};
 use crate::admin_paths;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateWatch;
@@ -252,9 +252,9 @@ impl StartingParts {
     }
 
     /// Collects the state that the admin interface shows.
-    fn node_state(&self, setup: &mut ControlSetup) -> NodeState {
+    fn node_state(&self, setup: &mut ControlSetup) -> RunningNode {
         let (tables, store) = (&self.tables, setup.initial.config.store.as_ref());
-        NodeState {
+        RunningNode {
             handle: self.handle.clone(),
             view: tables.planner.view(),
             progress: tables.publisher.watch(),

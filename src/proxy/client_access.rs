@@ -81,7 +81,7 @@ pub(super) fn check<D: Driver>(
     // A connection that has already ended has no address.
     let address = arrival.address(&parts.conns).ok_or(Fault::ClientAborted);
     let checked = address.and_then(|address| {
-        let permit = permit_of(&mut parts.journal, listener, address.ip(), now)?;
+        let permit = checked_permit(&mut parts.journal, listener, address.ip(), now)?;
         Ok((address, permit))
     });
     match (checked, arrival) {
@@ -103,8 +103,8 @@ pub(super) fn check<D: Driver>(
     }
 }
 
-/// Returns the permit that the connection of a client needs, if any.
-pub(super) fn permit_of(
+/// Applies the access rules of a tcp listener, and returns the permit that a connection needs.
+fn checked_permit(
     journal: &mut Journal,
     listener: &Listener,
     client: IpAddr,
@@ -118,6 +118,14 @@ pub(super) fn permit_of(
             return Err(by.denial.fault());
         }
     }
+    permit_of(listener, client)
+}
+
+/// Returns the permit that the connection of a client needs, if any.
+pub(super) fn permit_of(
+    listener: &Listener,
+    client: IpAddr,
+) -> Result<Option<ClientPermit>, Fault> {
     // The limit does not apply to trusted proxies, which connect for many clients.
     let limit = listener
         .client_connections

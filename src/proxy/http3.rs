@@ -269,7 +269,7 @@ fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
         return false;
     }
     let listener = socket.listener.and_then(|it| parts.listeners.listener(it));
-    let (driver, now_micros) = (&parts.conns.driver, parts.conns.clock.now.unix_micros());
+    let driver = &parts.conns.driver;
     let (pressure, service) = (&parts.pressure, &mut socket.service);
     let began = driver.now();
     socket.endpoint.run(|endpoint| {
@@ -282,7 +282,7 @@ fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
             // its owner.
             *service != SocketService::Finishing(0)
                 && !is_overloaded
-                && listener.is_some_and(|it| take_permits(it, client, now_micros).is_ok())
+                && listener.is_some_and(|it| take_permits(it, client).is_ok())
         }) {
             if let SocketService::Finishing(waiting) = service {
                 *waiting = waiting.saturating_sub(1);
@@ -303,17 +303,15 @@ fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
 fn take_permits(
     listener: &Listener,
     client: SocketAddr,
-    now_micros: u64,
 ) -> Result<(Permit, Option<ClientPermit>), Fault> {
     let permit = listener.take_connection().map_err(|_| Fault::Overload)?;
-    Ok((permit, permit_of(listener, client.ip(), now_micros)?))
+    Ok((permit, permit_of(listener, client.ip())?))
 }
 
 /// Serves a client whose handshake is complete, if the limits of its listener permit that.
 fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client: QuicClient) {
-    let now_micros = parts.conns.clock.now.unix_micros();
     let listener = listener_of(parts, key).and_then(|slot| parts.listeners.listener(slot));
-    let permits = listener.and_then(|it| take_permits(it, client.address, now_micros).ok());
+    let permits = listener.and_then(|it| take_permits(it, client.address).ok());
     let conns = &mut parts.conns;
     let (Some(listener), Some((permit, of_client))) = (listener, permits) else {
         conns.stats.http3.handshakes_refused.inc();

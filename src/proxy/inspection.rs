@@ -178,7 +178,7 @@ fn close<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
             let relay = side.relay;
             plane.relays.close(parts, relay, Fault::Shutdown);
         }
-        Some(Role::Carrier(_)) => parts.close_client(key, None),
+        Some(Role::Carrier(_) | Role::Quic(_)) => parts.close_client(key, None),
         Some(Role::ProxyHeader(_)) => proxy_header::close(parts, key, None),
         Some(Role::Upstream(_)) | None => {}
     }

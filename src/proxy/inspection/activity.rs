@@ -12,6 +12,7 @@ use weir_state::{RequestInProgress, RequestPhase};
 
 use crate::client::{Client, ClientState};
 use crate::connections::Role;
+use crate::connections::quic;
 use crate::data_plane::DataPlane;
 use crate::exchange::{Exchange, Phase, RequestLabel};
 use crate::mirror::NO_LISTENER;
@@ -23,7 +24,7 @@ pub(super) struct Activity<'p, D> {
     parts: &'p Parts<D>,
     key: Key,
     listener: ListenerSlot,
-    /// `None` for an idle connection, and for one with HTTP/2, whose streams have the requests.
+    /// `None` for an idle connection, and for one whose streams have the requests.
     pub(super) phase: Option<RequestPhase>,
     pub(super) age_micros: u64,
     label: &'p RequestLabel,
@@ -53,6 +54,7 @@ impl<'p, D: Driver> Activity<'p, D> {
                 idle(relay.listener).with_relay(relay)
             }
             Role::Carrier(carrier) => idle(carrier.listener()?),
+            Role::Quic(_) => idle(quic::carrier(&plane.parts.conns, key)?.listener),
             Role::ProxyHeader(awaited) => idle(awaited.listener),
             Role::Relay(_) | Role::Upstream(_) => return None,
         })

@@ -25,7 +25,7 @@ fn list(world: &mut World, filter: RequestFilter, rows: usize) -> RequestDump {
     })
 }
 
-fn close(world: &mut World, filter: RequestFilter) -> u64 {
+pub(super) fn close(world: &mut World, filter: RequestFilter) -> u64 {
     inquire(world, |reply| Inquiry::Close(Arc::new(filter), reply))
 }
 

@@ -37,6 +37,7 @@ pub(super) fn files_with(authority: &Authority, names: usize) -> TlsFiles {
     TlsFiles {
         certificates: CertificateSet::new(vec![CertificateSource {
             place: "a.pem".into(),
+            name: None,
             certificate: Some(Arc::new(read.unwrap())),
             error: None,
             origin: CertificateOrigin::Configured,

@@ -150,3 +150,16 @@ fn draining_process_gives_up_a_socket_that_a_newer_one_reads() {
     world.run_for(millis(500));
     assert!(caller.error().is_some() && world.has_stopped);
 }
+
+#[test]
+fn operator_closes_a_connection_and_the_socket_serves_on() {
+    let mut world = world();
+    let caller = QuicCaller::connect(&mut world);
+    caller.download(&mut world, 10);
+    assert_eq!(
+        crate::tests::inspection::close(&mut world, Default::default()),
+        1
+    );
+    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
+    QuicCaller::connect(&mut world).download(&mut world, 10);
+}
