@@ -43,7 +43,7 @@ pub fn begin(proxy: &Proxy, terms: &str) {
         .patch(&target, json!({"group": "new"}))
         .expect(200);
     assert_eq!(begun["value"]["group"], "new");
-    assert_eq!(begun["trial"]["state"], "running");
+    assert_eq!(begun["trial"]["share"], 50);
 }
 
 /// Waits for the end of the trial, and until the workers serve its result.
