@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use weir_document::{KUBERNETES_PREFIX, ObjectPath, Section};
-use weir_tls::hex;
 
 use crate::kinds::ResourceId;
 
@@ -130,7 +129,8 @@ pub(crate) fn object_name(parts: &[&str], variant: &str) -> Arc<str> {
         .filter(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '.'))
         .take(READABLE_BYTES_MAX)
         .collect();
-    format!("{KUBERNETES_PREFIX}{readable}.{}", hex(&digest[..8])).into()
+    let hash = digest.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
+    format!("{KUBERNETES_PREFIX}{readable}.{hash:016x}").into()
 }
 
 /// Returns the keys of a JSON object, without those that are null or an empty list or object.

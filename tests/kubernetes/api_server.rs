@@ -74,7 +74,7 @@ impl ApiServer {
              --advertise-address=192.0.2.1 --endpoint-reconciler-type=none \
              --service-cluster-ip-range=10.99.0.0/24 --tls-cert-file=server.pem \
              --tls-private-key-file=server.key --token-auth-file=tokens --authorization-mode=RBAC \
-             --service-account-issuer=test --service-account-key-file=server.key \
+             --service-account-issuer=test --service-account-key-file=server.pem \
              --service-account-signing-key-file=server.key --enable-priority-and-fairness=false",
             self.port.address().port()
         );

@@ -44,6 +44,11 @@ impl<'t> HostScope<'t> {
     /// Returns the entries for a host in their order, and counts those of wider hosts in `copied`.
     fn entries_for(&self, host: &str, copied: &mut usize) -> Vec<&'t Arc<MatchEntry>> {
         let mut entries = self.hosts.get(host).cloned().unwrap_or_default();
+        // All hosts and wildcards sort first. Mostly there are none.
+        let first = self.hosts.keys().next();
+        if first.is_some_and(|it| !it.is_empty() && !it.starts_with('*')) {
+            return entries;
+        }
         let wider = wider_hosts(host).filter(|wider| wider != host);
         for more in wider.filter_map(|wider| self.hosts.get(&*wider)) {
             let takes_all = entries.last().is_some_and(|it| it.conditions.match_all());
