@@ -227,7 +227,7 @@ mod tests {
         match bench.kind {
             BenchKind::Http(http) => RunOptions::http(&http),
             BenchKind::Tcp(tcp) => RunOptions::tcp(&tcp),
-            BenchKind::Serve(_) => Err("serve".to_owned()),
+            BenchKind::Http3(_) | BenchKind::Serve(_) => Err("another kind".to_owned()),
         }
     }
 

@@ -12,9 +12,9 @@ fn listener(keys: &str) -> String {
 #[test]
 fn one_key_switches_http3_on_and_check_names_the_port_and_the_dns_record() {
     let config = sound(&listener("address = \"0.0.0.0:443\"\ntls = {}"));
-    assert_eq!(config.listeners[0].http3, Some(crate::Http3::default()));
+    assert_eq!(config.listeners[0].http3, Some(Http3::default()));
     assert_eq!(sound(&config.to_toml()), config);
-    let hints = crate::advice(&config).concat();
+    let hints = advice(&config).concat();
     assert!(hints.contains("UDP port 443"), "{hints}");
     assert!(hints.contains("IN HTTPS 1 . alpn=\"h3,h2\""), "{hints}");
 }

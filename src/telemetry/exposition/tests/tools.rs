@@ -47,7 +47,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 10] = [
+const LEFT_OUT: [(&str, &[&str]); 11] = [
     (
         "one line for each backend: the node's own dashboard has them",
         &[
