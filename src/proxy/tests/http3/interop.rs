@@ -175,6 +175,9 @@ fn simulated_loss_and_corruption_in_handshakes_and_transfers() {
             let is_served = (0..5).any(|_| {
                 let caller =
                     QuicCaller::dial(&mut world, settings(), "a.test").establish(&mut world);
+                if caller.error().is_some() {
+                    return false;
+                }
                 let request = request_frame("GET", "a.test", &format!("/bytes/{length}"), &[]);
                 caller.try_open(&world, Dir::Bi, &request, true);
                 let client = || caller.client.borrow();
