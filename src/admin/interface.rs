@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_config::{Admin, MetricsDetail};
-use weir_control::admin_interface::{AdminInterface, AdminSockets, RunningNode};
+use weir_control::admin_interface::{AdminInterface, AdminSockets, ControlState};
 use weir_control::{admin_paths, private_socket};
 use weir_telemetry::exposition::BackendDetail;
 
@@ -37,7 +37,7 @@ use super::{
 /// If an address, the socket or the token is not available; the message names it.
 pub fn open(
     admin: &Admin,
-    node: RunningNode,
+    node: ControlState,
     handed: AdminSockets,
 ) -> io::Result<Box<dyn AdminInterface>> {
     Ok(Box::new(Interface::open(admin, node, handed)?))
@@ -85,7 +85,7 @@ struct Waiting {
 }
 
 impl Interface {
-    fn open(admin: &Admin, node: RunningNode, handed: AdminSockets) -> io::Result<Interface> {
+    fn open(admin: &Admin, node: ControlState, handed: AdminSockets) -> io::Result<Interface> {
         let detail = match admin.metrics_detail {
             MetricsDetail::Backend => BackendDetail::Backend,
             MetricsDetail::Group => BackendDetail::Group,

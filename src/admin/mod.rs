@@ -45,7 +45,7 @@ use axum::routing::get;
 pub use interface::open;
 pub use token::random_token;
 use weir_balance::table::Table;
-use weir_control::admin_interface::RunningNode;
+use weir_control::admin_interface::ControlState;
 use weir_control::publisher::LifecyclePhase;
 use weir_state::SystemTraffic;
 use weir_telemetry::exposition::BackendDetail;
@@ -59,7 +59,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The state that the pages are made from.
 struct ApiContext {
-    node: RunningNode,
+    node: ControlState,
     /// Whether metrics are per backend, group or listener.
     detail: BackendDetail,
     /// Limits how many pages of metrics are rendered at one time.
@@ -74,7 +74,7 @@ struct ApiContext {
 }
 
 impl ApiContext {
-    fn new(node: RunningNode, detail: BackendDetail) -> ApiContext {
+    fn new(node: ControlState, detail: BackendDetail) -> ApiContext {
         ApiContext {
             node,
             detail,

@@ -76,7 +76,7 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
             health,
         )
     };
-    let node = RunningNode {
+    let node = ControlState {
         handle,
         view: Arc::default(),
         progress: progress.subscribe(),

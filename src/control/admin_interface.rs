@@ -32,7 +32,7 @@ use crate::table_metadata::TableMetadata;
 /// Opens the sockets of the admin interface, reusing those that were handed over. No request is
 /// answered yet. An error names the address, socket or token that is not available.
 pub type OpenAdmin =
-    Box<dyn FnOnce(&Admin, RunningNode, AdminSockets) -> io::Result<Box<dyn AdminInterface>>>;
+    Box<dyn FnOnce(&Admin, ControlState, AdminSockets) -> io::Result<Box<dyn AdminInterface>>>;
 
 /// An admin interface whose sockets are open.
 pub trait AdminInterface {
@@ -68,7 +68,7 @@ pub struct AdminSockets {
 }
 
 /// The parts of a running node that the admin interface shows and changes.
-pub struct RunningNode {
+pub struct ControlState {
     /// Reads and changes the configuration in effect.
     pub handle: Handle,
     /// Metadata of the current routing table.

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use weir_config::{Config, StoreConfig};
 use weir_planner::compile::Resolved;
 use weir_runtime::kick_waiter::KickWaiter;
 use weir_store::Following;
 use weir_telemetry::stats::ControlStats;
 
-use crate::admin_interface::{AdminSockets, LogState, OpenAdmin, RunningNode, StoreState};
+use crate::admin_interface::{AdminSockets, ControlState, LogState, OpenAdmin, StoreState};
 use crate::admin_paths;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateWatch;
@@ -113,7 +113,7 @@ pub(crate) async fn start(
         services,
         signals: parts.signals,
         kicks: KickWaiter::new(setup.kick)?,
-        look: interval(LOOK_EVERY),
+        look: ticks(LOOK_EVERY),
         upkeep: Housekeeping::new(setup.worker_stats, setup.gauges),
         upgrade,
         notifier: Notifier::new(setup.signals),
@@ -122,7 +122,6 @@ pub(crate) async fn start(
         serves: false,
         ending: None,
     };
-    (supervisor.look).set_missed_tick_behavior(MissedTickBehavior::Delay);
     // During a takeover the old process still answers on these sockets.
     if !is_takeover {
         supervisor.services.listen(&supervisor.handle);
@@ -252,9 +251,9 @@ impl StartingParts {
     }
 
     /// Collects the state that the admin interface shows.
-    fn node_state(&self, setup: &mut ControlSetup) -> RunningNode {
+    fn node_state(&self, setup: &mut ControlSetup) -> ControlState {
         let (tables, store) = (&self.tables, setup.initial.config.store.as_ref());
-        RunningNode {
+        ControlState {
             handle: self.handle.clone(),
             view: tables.planner.view(),
             progress: tables.publisher.watch(),
@@ -280,6 +279,13 @@ impl StartingParts {
             reloads: Arc::clone(self.signals.reloads()),
         }
     }
+}
+
+/// Returns an interval that does not make up for missed ticks.
+fn ticks(period: Duration) -> Interval {
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }
 
 fn store_sync(

@@ -58,14 +58,7 @@ pub(super) fn of(
         CtlCommand::Shard(verb) => shard(verb),
         CtlCommand::Status => read("/v1/status?backends", ResponseFormat::Status),
         CtlCommand::Store(StoreCommand::Restore) => post("/v1/store/restore", "restored"),
-        CtlCommand::Trial(verb) => {
-            let (method, target) = match verb {
-                TrialCommand::Accept => (Method::POST, "/v1/trial/accept"),
-                TrialCommand::Revert => (Method::POST, "/v1/trial/revert"),
-                TrialCommand::Show | TrialCommand::Wait => (Method::GET, "/v1/trial"),
-            };
-            (method, target.to_owned(), None, ResponseFormat::Trial)
-        }
+        CtlCommand::Trial(verb) => of_trial(verb),
     };
     let changes = method != Method::GET && !matches!(ctl.command, CtlCommand::Live(_));
     if method != Method::GET && !changes && ctl.trial.trial_duration.is_some() {
@@ -90,6 +83,15 @@ pub(super) fn of(
         creates: creates(&ctl.command),
     };
     Ok(Some((request, shape)))
+}
+
+fn of_trial(verb: &TrialCommand) -> RequestParts {
+    let (method, target) = match verb {
+        TrialCommand::Accept => (Method::POST, "/v1/trial/accept"),
+        TrialCommand::Revert => (Method::POST, "/v1/trial/revert"),
+        TrialCommand::Show | TrialCommand::Wait => (Method::GET, "/v1/trial"),
+    };
+    (method, target.to_owned(), None, ResponseFormat::Trial)
 }
 
 /// Reports whether a command may only create objects that do not exist yet.

@@ -76,7 +76,8 @@ fn fill_and_drain(proxy: &Proxy) {
 #[test]
 fn requests_are_shed_at_memory_max_until_memory_is_free() {
     let upstream = echo();
-    let overload = "[overload]\nclose_idle_at = \"never\"\nreject_at = 90\nmemory_max = \"64MiB\"";
+    // The code of an unoptimised program alone takes some 50 MiB.
+    let overload = "[overload]\nclose_idle_at = \"never\"\nreject_at = 90\nmemory_max = \"96MiB\"";
     let proxy = settings(&upstream, overload).start();
     fill_and_drain(&proxy);
 }

@@ -21,7 +21,7 @@ use weir_runtime::resource_usage::ResourceSampler;
 
 use super::predecessor::Predecessor;
 use super::*;
-use crate::admin_interface::{AdminInterface, AdminSockets, OpenAdmin, RunningNode};
+use crate::admin_interface::{AdminInterface, AdminSockets, ControlState, OpenAdmin};
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
 use crate::change::{ChangeConditions, ChangeError};
@@ -34,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Node {
     dir: tempfile::TempDir,
-    state: LazyCell<RunningNode, Box<dyn FnOnce() -> RunningNode>>,
+    state: LazyCell<ControlState, Box<dyn FnOnce() -> ControlState>>,
     orders: mpsc::Sender<ControlSignal>,
     ready: channel::Receiver<ReadyNode>,
     control: Thread<io::Result<ExitOutcome>>,
@@ -67,7 +67,7 @@ impl AdminInterface for SilentAdmin {
 }
 
 /// Opens a `SilentAdmin`, and gives the test the state that a real one would show.
-pub(crate) fn silent_admin(states: channel::Sender<RunningNode>) -> OpenAdmin {
+pub(crate) fn silent_admin(states: channel::Sender<ControlState>) -> OpenAdmin {
     Box::new(move |admin, state, _| {
         let listener = Blocker::bind(admin.address.unwrap())?;
         let _ = states.send(state);

@@ -61,12 +61,16 @@ pub(crate) struct UpgradeState {
     /// True if the new process has passed on a signal to drain, which systemd may send to
     /// this process as well.
     has_passed_drain: bool,
+    due: UpgradeDeadlines,
+    /// Why this process must end: the takeover failed, and the previous process continues.
+    pub(super) kept: Option<String>,
+}
+
+struct UpgradeDeadlines {
     /// When this process stops its health checks, after another one has taken over.
     rest_at: Option<Instant>,
     /// When the packets of HTTP/3 are next steered to this process.
     steer_at: Instant,
-    /// Why this process must end: the takeover failed, and the previous process continues.
-    pub(super) kept: Option<String>,
 }
 
 /// The process that has taken over.
@@ -101,8 +105,10 @@ impl UpgradeState {
             successor: None,
             before: (before.pid, before.content_hash),
             has_passed_drain: false,
-            rest_at: None,
-            steer_at: Instant::now(),
+            due: UpgradeDeadlines {
+                rest_at: None,
+                steer_at: Instant::now(),
+            },
             kept: None,
         }
     }
@@ -163,7 +169,7 @@ impl UpgradeState {
     /// Reports, once, that this process gets no more requests, because another one has taken over
     /// and idle connections are closed.
     pub(super) fn is_at_rest(&mut self, now: Instant) -> bool {
-        self.rest_at.take_if(|at| now >= *at).is_some()
+        self.due.rest_at.take_if(|at| now >= *at).is_some()
     }
 
     pub(super) async fn next(&mut self) -> Option<UpgradeStep> {
@@ -243,7 +249,7 @@ impl Supervisor {
             UpgradeStep::PredecessorServes(epoch) => self.predecessor_serves(epoch),
             UpgradeStep::PredecessorEnded => {
                 self.upgrade.predecessor = None;
-                self.upgrade.steer_at = Instant::now();
+                self.upgrade.due.steer_at = Instant::now();
                 self.tables.borrow_mut().publisher.set_predecessor(None);
             }
             UpgradeStep::SuccessorEnded => {
@@ -275,7 +281,7 @@ impl Supervisor {
 
     /// Exchanges the handoff, configurations and confirmations with the other processes.
     pub(super) fn follow_upgrades(&mut self, progress: &PublishProgress) {
-        if !self.is_busy() && Instant::now() >= self.upgrade.steer_at {
+        if !self.is_busy() && Instant::now() >= self.upgrade.due.steer_at {
             self.steer_packets(self.upgrade.predecessor.is_some());
         }
         // A process that cannot serve a configuration has this long to end.
@@ -310,7 +316,7 @@ impl Supervisor {
     /// Leads new clients of HTTP/3 to this process.
     fn steer_packets(&mut self, has_predecessor: bool) {
         self.tables.borrow().planner.quic.steer(has_predecessor);
-        self.upgrade.steer_at = Instant::now() + STEERING_INTERVAL;
+        self.upgrade.due.steer_at = Instant::now() + STEERING_INTERVAL;
     }
 
     fn predecessor_serves(&mut self, epoch: Epoch) {
@@ -474,7 +480,7 @@ impl Supervisor {
             drain_idle_timeout: idle,
         });
         let now = Instant::now();
-        self.upgrade.rest_at = Some(now + idle);
+        self.upgrade.due.rest_at = Some(now + idle);
         self.ending = Some(ShutdownProgress {
             deadline: within.map(|within| now + within + GRACE),
             limit: Some("[upgrade] drain_timeout"),

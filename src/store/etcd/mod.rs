@@ -47,12 +47,11 @@ use self::layout::{
 };
 use self::members::{EtcdError, EtcdMembers};
 use self::messages::{RangeResponse, TxnResponse};
-use self::rate_limit::RateLimit;
 use self::reading::{ReadError, SeenState};
 use self::registration::NodeRegistration;
 pub use self::signature::SigningKeys;
 use self::transaction::PreparedCommit;
-use self::turns::Turns;
+use self::turns::CommitTurns;
 use super::copy::Copied;
 use super::{
     Content, Following, Reachability, Registered, RegisteredNodes, Registration, Revision, Store,
@@ -89,8 +88,7 @@ struct Shared {
     /// The last state that the node has served.
     served: Arc<ArcSwapOption<Content>>,
     feed: watch::Sender<StoreFeed>,
-    pace: Mutex<RateLimit>,
-    turns: Mutex<Turns>,
+    turns: Mutex<CommitTurns>,
     /// The `waiting` key of this process.
     waiting_key: String,
     /// Time at which this node last marked the revision that it knows (`restoring`).
@@ -123,14 +121,13 @@ impl Etcd {
                 members: EtcdMembers::new(settings.clone()),
                 waiting_key: keys.waiting(RandomState::new().hash_one(0)),
                 keys,
-                turns: Mutex::default(),
+                turns: Mutex::new(CommitTurns::new(Instant::now())),
                 signing,
                 settings: settings.clone(),
                 seen: Mutex::default(),
                 kept: tokio::sync::Mutex::default(),
                 served: Arc::default(),
                 feed: watch::Sender::new(StoreFeed::default()),
-                pace: Mutex::new(RateLimit::new(Instant::now())),
                 marked: Mutex::default(),
                 steady: Mutex::default(),
                 faults: Arc::default(),
@@ -274,12 +271,8 @@ impl Shared {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn turns(&self) -> std::sync::MutexGuard<'_, Turns> {
+    fn turns(&self) -> std::sync::MutexGuard<'_, CommitTurns> {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pace(&self) -> std::sync::MutexGuard<'_, RateLimit> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads new changes and publishes them to followers.
@@ -399,7 +392,7 @@ impl Shared {
         }
         tokio::time::sleep(self.unsettled()).await;
         // If another node commits meanwhile, this node keeps its token for the next attempt.
-        let turn = self.pace().next_turn(Instant::now());
+        let turn = self.turns().pace.next_turn(Instant::now());
         let turn = turn.max(self.turns().wait(expected, Instant::now()));
         if !turn.is_zero() {
             let mut feed = self.feed.subscribe();
@@ -416,7 +409,7 @@ impl Shared {
                 now: known.content.revision,
             });
         }
-        self.pace().wait_for_one(Instant::now());
+        self.turns().pace.wait_for_one(Instant::now());
         self.stats.writes.inc();
         let sent = self.send(&known, &writes, false).await;
         match &sent {

@@ -7,21 +7,32 @@
 
 use std::time::{Duration, Instant};
 
+use super::rate_limit::RateLimit;
 use crate::Revision;
 
 /// Maximum time for which a node lets others go first. They may have died, or have nothing left to
 /// commit.
 const YIELD_MAX: Duration = Duration::from_millis(250);
 
-#[derive(Debug, Default)]
-pub(super) struct Turns {
+#[derive(Debug)]
+pub(super) struct CommitTurns {
+    /// Limits the commits of this node, also when no other one waits.
+    pub(super) pace: RateLimit,
     /// etcd's revision of the newest `waiting` key for which this node has yielded.
     honoured: i64,
     /// The revision and the time until which it yields, whichever comes first.
     yields_until: Option<(Revision, Instant)>,
 }
 
-impl Turns {
+impl CommitTurns {
+    pub(super) fn new(now: Instant) -> CommitTurns {
+        CommitTurns {
+            pace: RateLimit::new(now),
+            honoured: 0,
+            yields_until: None,
+        }
+    }
+
     /// Records a commit of this node, with etcd's revisions of the `waiting` keys of the others.
     pub(super) fn committed(&mut self, revision: Revision, waiting: &[i64], now: Instant) {
         let new = waiting.iter().filter(|at| **at > self.honoured).count();
@@ -44,7 +55,8 @@ mod tests {
 
     #[test]
     fn node_yields_one_revision_for_each_waiting_node_but_only_once_and_briefly() {
-        let (mut turns, now) = (Turns::default(), Instant::now());
+        let now = Instant::now();
+        let mut turns = CommitTurns::new(now);
         turns.committed(Revision(5), &[70, 71], now);
         let waits = [5, 6, 7].map(|known| turns.wait(Revision(known), now));
         assert_eq!(waits, [YIELD_MAX, YIELD_MAX, Duration::ZERO]);

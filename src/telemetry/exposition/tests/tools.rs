@@ -47,7 +47,11 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 11] = [
+const LEFT_OUT: [(&str, &[&str]); 12] = [
+    (
+        "a trial needs no attention while it runs; a revert has an alert",
+        &["weir_trial_running"],
+    ),
     (
         "one line for each backend: the node's own dashboard has them",
         &[
