@@ -329,10 +329,10 @@ impl Supervisor {
 
     /// Finishes the work of the control side after the workers have ended.
     pub(crate) async fn end(mut self, outcome: ExitOutcome) -> ExitOutcome {
-        if self.upgrade.is_over() {
-            if let Some(admin) = &self.services.admin {
-                admin.finish(ANSWER_WITHIN).await;
-            }
+        if self.upgrade.is_over()
+            && let Some(admin) = &self.services.admin
+        {
+            admin.finish(ANSWER_WITHIN).await;
         }
         self.services.leave_cluster().await;
         let log = self.tables.borrow_mut().log.take();

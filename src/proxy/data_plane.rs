@@ -496,7 +496,8 @@ impl<D: Driver> DataPlane<D> {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientTimeout));
             }
             Some(Role::Quic(_)) => {
-                if quic::due(&mut self.parts.conns, key) {
+                let is_over = quic::due(&mut self.parts.conns, key);
+                if is_over {
                     self.parts.close_client(key, None);
                 }
             }

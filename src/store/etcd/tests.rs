@@ -45,7 +45,7 @@ async fn store(server: &EtcdServer, node: &str) -> Etcd {
 
 /// Does the same for a node with these keys.
 async fn store_with(server: &EtcdServer, node: &str, keys: &[u8]) -> Etcd {
-    let store = Etcd::new(&settings(&server, node), signing(keys));
+    let store = Etcd::new(&settings(server, node), signing(keys));
     let deadline = Instant::now() + PATIENCE;
     loop {
         match store.begin().await {

@@ -12,7 +12,7 @@ pub(super) async fn forge(
     change: serde_json::Value,
     records: &[(&str, &str)],
 ) {
-    let mut client = client_of(&server).await;
+    let mut client = client_of(server).await;
     let head = client.get("/test/head".to_owned(), None).await.unwrap();
     let text = String::from_utf8(head.kvs[0].value.clone()).unwrap();
     let (head, signature) = text.split_once('\n').unwrap_or((&text, ""));
