@@ -61,15 +61,10 @@ pub(super) fn of(
         CtlCommand::Trial(verb) => of_trial(verb),
     };
     let changes = method != Method::GET && !matches!(ctl.command, CtlCommand::Live(_));
-    if method != Method::GET && !changes && ctl.trial.trial_duration.is_some() {
-        return Err(
-            "--trial is for changes of the configuration; this command acts at once".into(),
-        );
-    }
-    let target = if changes {
-        trial::with_terms(target, &ctl.trial)
-    } else {
+    let target = if method == Method::GET {
         target
+    } else {
+        trial::with_terms(target, &ctl.trial)
     };
     let request = ApiRequest {
         target: match ctl.wait.filter(|_| changes) {

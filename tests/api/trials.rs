@@ -132,6 +132,10 @@ fn operator_ends_a_trial_and_other_changes_go_on_meanwhile() {
         ctl.refused("reload --trial 5m")
             .contains("all clients at once")
     );
+    for command in ["connection close --client 127.0.0.1", "log-level debug"] {
+        let refusal = ctl.refused(&format!("{command} --trial 5m"));
+        assert!(refusal.contains("all clients at once"), "{refusal}");
+    }
     for (verb, clients) in [("revert", 0), ("accept", 60)] {
         begin(&proxy, "1h");
         let on_trial = clients_with_new(&proxy, 60);

@@ -200,10 +200,7 @@ fn one_thread_can_be_client_and_backend_of_a_proxy() {
         let told = bench(&format!(
             "{kind} {target} -c 8 -d 1 --rate 300 --backend {backend_at}"
         ));
-        // On a busy machine the time is over before the last requests are sent.
-        let count = |name: &str| told["requests"][name].as_u64().unwrap();
-        assert_eq!(count("answered") + count("unsent"), 300, "{told}");
-        assert!(count("answered") >= 270, "{told}");
+        assert_eq!(told["requests"]["answered"], 300, "{told}");
         assert_eq!(
             told["requests"]["errors"].as_object().unwrap().len(),
             0,

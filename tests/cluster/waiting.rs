@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 use crate::support::port::Port;
 use crate::support::{Etcd, Nodes, Proxy, Settings, Upstream, eventually};
 
-/// Queries and reports create no epoch, and a reload applies to one node only.
-const WITHOUT_WAIT: [&str; 7] = [
+/// Queries and reports create no epoch, and the others apply to one node only.
+const WITHOUT_WAIT: [&str; 11] = [
+    "DELETE /v1/rate_limits",
+    "POST /v1/connections/close",
     "POST /v1/explain",
     "POST /v1/heartbeat",
     "POST /v1/plan",
@@ -17,6 +19,8 @@ const WITHOUT_WAIT: [&str; 7] = [
     "POST /v1/rpc/get_next_server",
     "POST /v1/store/restore",
     "PUT /v1/groups/{group}/backends/{backend}/node_state",
+    "PUT /v1/log_level",
+    "PUT /v1/rate_limits",
 ];
 
 /// Object names for the path templates of the API description.
@@ -40,6 +44,8 @@ fn operations(listener: &Port, round: usize) -> Vec<Operation> {
     let drained = |seconds: usize| json!({"shutdown": {"drain_timeout": format!("{seconds}s")}});
     let retries = json!([{"op": "patch", "path": "groups/new", "value": {"retries": 2}}]);
     let last = vec![
+        ("POST /v1/trial/accept", None),
+        ("POST /v1/trial/revert", None),
         ("PUT /v1/settings", Some(drained(10 + round))),
         ("PATCH /v1/settings", Some(drained(20 + round))),
         ("POST /v1/transaction", Some(json!({"operations": retries}))),
@@ -202,6 +208,11 @@ fn every_change_can_wait_for_all_workers_of_one_or_all_nodes() {
         for (turn, (name, body)) in operations.into_iter().enumerate() {
             let (method, template) = name.split_once(' ').unwrap();
             let asked = &started[if wait == "node" { 0 } else { turn % 2 }];
+            if template.starts_with("/v1/trial/") {
+                let change = json!({"retries": 3 + 2 * round + turn % 2});
+                let target = "/v1/groups/app?trial=5m&wait=cluster";
+                asked.api().patch(target, change).expect(200);
+            }
             let body = body.map(|body| body.to_string());
             let done = asked.api().ask(method, &target(template, wait), body);
             let status = done.status();

@@ -14,6 +14,10 @@ const { browser, open, complaints } = await start();
 const page = await open(`${admin}/`);
 let traffic = null;
 
+function startTraffic() {
+  traffic = setInterval(() => fetch(`${proxy}/`).then((answer) => answer.text()).catch(() => {}), 20);
+}
+
 /** Sends this many requests and counts the responses by backend. */
 async function answers(requests = 24) {
   const seen = {};
@@ -89,7 +93,7 @@ await step("the token opens the page and is kept for the tab", async () => {
 });
 
 await step("the figures match the traffic", async () => {
-  traffic = setInterval(() => fetch(`${proxy}/`).then((answer) => answer.text()).catch(() => {}), 20);
+  startTraffic();
   await eventually("a rate", async () => {
     const text = await page.locator("#tiles dd").first().textContent();
     return Number.parseFloat(text) > 5;
@@ -153,7 +157,10 @@ await step("traffic follows a changed weight", async () => {
   await change.getByRole("button", { name: "Show the plan" }).click();
   await applied("two50.0 %75.0 %", "one50.0 %25.0 %");
   assert.equal((await api("/v1/groups/app")).value.policy, "least_connections");
+  // Other requests would take some of the turns, and the rest need not follow the weights.
+  clearInterval(traffic);
   const seen = await answers(40);
+  startTraffic();
   assert.ok(seen.two > 2 * seen.one, JSON.stringify(seen));
 });
 

@@ -6,6 +6,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -13,6 +14,12 @@ use serde_json::{Value, json};
 
 use crate::support::tool::{needs, run, run_within};
 use crate::support::{Nodes, Proxy, Settings, TOKEN, Upstream, eventually};
+
+/// Waits until no other test has a browser. Two of them on two cores triple the time of a refresh.
+fn only_browser() -> MutexGuard<'static, ()> {
+    static BROWSER: Mutex<()> = Mutex::new(());
+    BROWSER.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 fn script(name: &str) -> String {
     format!("{}/tests/dashboard/{name}", env!("CARGO_MANIFEST_DIR"))
@@ -31,6 +38,7 @@ fn dashboard_calculations_pass_their_node_tests() {
 #[test]
 #[ignore = "needs node"]
 fn every_dashboard_action_affects_traffic() {
+    let _browser = only_browser();
     let one = Upstream::named("one");
     let (two, three) = (Upstream::named("two"), Upstream::named("three"));
     let mut settings = Settings::new().listener("web", "http").to("app");
@@ -72,6 +80,7 @@ const REFRESH_MILLIS_MAX: u64 = 100;
 #[test]
 #[ignore = "needs node"]
 fn dashboard_with_1000_backends_refreshes_fast_and_works_by_keyboard() {
+    let _browser = only_browser();
     let upstream = Upstream::named("ok");
     let count = 1000;
     let mut settings = Settings::new().listener("web", "http").to("app");
@@ -103,6 +112,7 @@ fn dashboard_with_1000_backends_refreshes_fast_and_works_by_keyboard() {
 #[test]
 #[ignore = "needs node"]
 fn dashboard_shows_status_and_worker_epochs_of_each_node() {
+    let _browser = only_browser();
     let upstream = Upstream::named("ok");
     let settings = Settings::http_to(&[&upstream]).workers("2");
     let nodes = Nodes::new(3);

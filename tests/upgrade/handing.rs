@@ -39,7 +39,13 @@ fn old_process_finishes_its_requests_and_relays_after_an_upgrade() {
     let mut long = proxy.client();
     long.send("GET /long HTTP/1.1\r\nHost: a\r\n\r\n");
     upstream.wait_for_requests(2);
+    let mut probe = proxy.client();
+    assert_eq!(probe.get("/").text(), "here");
     let mut before = proxy.take_over();
+    eventually("the old worker drains", || {
+        probe.get("/").field("connection") == Some("close")
+    });
+    drop(probe);
     relay.send("b");
     assert_eq!(relay.read_exactly(1), b"b");
     // An idle client may send one more request; the response closes its connection.

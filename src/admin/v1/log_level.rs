@@ -9,6 +9,7 @@ use weir_state::CurrentLogLevel;
 use super::extract::JsonObject;
 use super::pages::json;
 use super::rpc::read;
+use super::trial::NoTrial;
 use crate::problem::problem;
 
 pub(super) async fn show() -> Response {
@@ -21,7 +22,7 @@ pub(super) async fn show() -> Response {
     }
 }
 
-pub(super) async fn set(JsonObject(body): JsonObject) -> Response {
+pub(super) async fn set(_: NoTrial, JsonObject(body): JsonObject) -> Response {
     let wanted: CurrentLogLevel = match read(body) {
         Ok(wanted) => wanted,
         Err(response) => return *response,

@@ -27,6 +27,7 @@ use weir_telemetry::top::{
 use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
 use super::rpc::read;
+use super::trial::NoTrial;
 use crate::problem::{bad_request, problem};
 use crate::{ApiContext, recent};
 
@@ -313,6 +314,7 @@ pub(super) async fn list(
 }
 
 pub(super) async fn clear(
+    _: NoTrial,
     State(sources): State<Arc<ApiContext>>,
     QueryParams(params): QueryParams<ClientParams>,
 ) -> Response {
@@ -327,6 +329,7 @@ pub(super) async fn clear(
 }
 
 pub(super) async fn set(
+    _: NoTrial,
     State(sources): State<Arc<ApiContext>>,
     QueryParams(params): QueryParams<ClientParams>,
     JsonObject(body): JsonObject,

@@ -18,6 +18,7 @@ use weir_telemetry::quantiles::quantiles;
 use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
 use super::rpc::read;
+use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::inquiries::WorkerReplies;
 use crate::problem::bad_request;
@@ -129,6 +130,7 @@ fn hanging_text(
 }
 
 pub(super) async fn close(
+    _: NoTrial,
     State(sources): State<Arc<ApiContext>>,
     JsonObject(body): JsonObject,
 ) -> Response {
