@@ -1,13 +1,12 @@
 //! Periodic work of the control thread for the whole process: measures how many file descriptors
 //! and how much memory are left, so that no worker has to, and returns free memory to the system.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weir_runtime::memory;
 use weir_runtime::resource_usage::ResourceSampler;
-use weir_runtime::{memory, net};
 use weir_telemetry::stats::WorkerStats;
 
 use crate::health::HealthHandle;
@@ -32,8 +31,6 @@ pub(super) struct Housekeeping {
     /// Number of times that workers have freed the memory of many connections or buffers, as of the
     /// last reading.
     released: u64,
-    /// The addresses of the machine, of the other nodes and of the store when they were last read.
-    addresses: Vec<IpAddr>,
     addresses_at: Instant,
 }
 
@@ -48,26 +45,18 @@ impl Housekeeping {
             read_at: Instant::now(),
             trim_at: None,
             released: 0,
-            addresses: net::machine_addresses(),
             addresses_at: Instant::now() + ADDRESSES_EVERY,
         }
     }
 
-    /// Reads the addresses of the machine and of its neighbours if that is due. Returns whether
-    /// there is a new one since they were last read. Link-local addresses do not count, because
-    /// they come and go with containers.
+    /// Reads the addresses of the machine and of its neighbours if that is due. Returns whether the
+    /// present table lacks one of them.
     pub(super) fn notice_new_address(&mut self, plans: &TablePlanner, now: Instant) -> bool {
         if now < self.addresses_at {
             return false;
         }
         self.addresses_at = now + ADDRESSES_EVERY;
-        let mut addresses = net::machine_addresses();
-        addresses.extend(plans.neighbours());
-        let before = std::mem::replace(&mut self.addresses, addresses);
-        self.addresses.iter().any(|address| {
-            let is_local = matches!(address, IpAddr::V6(it) if it.is_unicast_link_local());
-            !is_local && !before.contains(address)
-        })
+        plans.has_new_address()
     }
 
     /// Returns the number of loop iterations of each worker so far.

@@ -93,6 +93,8 @@ pub(crate) struct TablePlanner {
     own: OwnInterfaces,
     /// The addresses of the store's members.
     store: watch::Receiver<Vec<SocketAddr>>,
+    /// The guarded addresses with which the present table was planned.
+    guarded: Vec<IpAddr>,
     /// The cluster, if the node is part of one.
     pub(crate) cluster: Option<ClusterHandle>,
     /// The last epochs, oldest first.
@@ -125,6 +127,7 @@ impl TablePlanner {
             registry: Registry::new(workers).with_seed(client_seed),
             own,
             store,
+            guarded: Vec::new(),
             cluster: None,
             published: VecDeque::with_capacity(REMEMBERED_EPOCHS),
             tables: BTreeMap::new(),
@@ -180,12 +183,24 @@ impl TablePlanner {
         live.map(|entry| (entry.name, entry.address)).collect()
     }
 
-    /// Returns the addresses of the store and of the other nodes, where backends may be refused.
-    pub(crate) fn neighbours(&self) -> Vec<IpAddr> {
+    /// Returns the addresses of this machine, the store and the other nodes, where backends may be
+    /// refused.
+    fn guarded_addresses(&self, machine: &[IpAddr]) -> Vec<IpAddr> {
         let nodes = self.cluster.as_ref().map(ClusterHandle::addresses);
         let mut addresses = nodes.unwrap_or_default().others;
         addresses.extend(self.store.borrow().iter().map(SocketAddr::ip));
+        addresses.extend(machine);
         addresses
+    }
+
+    /// Reports whether there is a guarded address that the present table was planned without.
+    /// Link-local addresses do not count, because they come and go with containers.
+    pub(crate) fn has_new_address(&self) -> bool {
+        let addresses = self.guarded_addresses(&net::machine_addresses());
+        addresses.iter().any(|address| {
+            let is_local = matches!(address, IpAddr::V6(it) if it.is_unicast_link_local());
+            !is_local && !self.guarded.contains(address)
+        })
     }
 
     /// Plans the table of `epoch` and binds its new listeners. Nothing is published yet, and
@@ -203,9 +218,11 @@ impl TablePlanner {
         publisher.check_room().map_err(PlanError::Publish)?;
         self.release(publisher);
         let mut registry = self.registry.clone();
+        let machine = net::machine_addresses();
+        let guarded = self.guarded_addresses(&machine);
         let own = self
             .own
-            .on_machine(net::machine_addresses(), config)
+            .on_machine(machine, config)
             .with_store(self.store.borrow().iter().copied());
         let nodes = self.cluster.as_ref().map(ClusterHandle::addresses);
         let own = own.with_nodes(nodes.unwrap_or_default());
@@ -262,6 +279,7 @@ impl TablePlanner {
             files,
             registry,
             refused,
+            guarded,
         })
     }
 
@@ -323,6 +341,7 @@ impl TablePlanner {
             files,
             registry,
             refused,
+            guarded,
             quic,
         } = prepared;
         publisher.check_room().map_err(PlanError::Publish)?;
@@ -348,7 +367,7 @@ impl TablePlanner {
             self.quic = quic;
         }
         self.view.store(Some(Arc::new(view)));
-        self.registry = registry;
+        (self.registry, self.guarded) = (registry, guarded);
         yield_to_workers();
         if self.published.len() == REMEMBERED_EPOCHS {
             self.published.pop_front();
@@ -386,6 +405,7 @@ pub(crate) struct PreparedTable {
     files: Vec<ReplacementFile>,
     registry: Registry,
     refused: Vec<RefusedBackend>,
+    guarded: Vec<IpAddr>,
     /// `None` if another process accepts new connections.
     quic: Option<QuicPorts>,
 }

@@ -10,13 +10,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::model::{GROUPS, History, World};
 use crate::node::Node;
 use crate::stage::{COUNTERS, Stage};
+use crate::support::PATIENCE;
 use crate::support::bulk::Dice;
 
 /// The delay after a rejected change.
@@ -51,6 +52,7 @@ pub struct Told {
 pub struct Author<'a> {
     stage: &'a Stage,
     record: &'a Record,
+    stop: &'a AtomicBool,
     dice: Dice,
     /// The content of the newest epoch that this writer knows.
     world: World,
@@ -96,19 +98,20 @@ impl Record {
 
 impl<'a> Author<'a> {
     /// Creates a writer that starts from the first configuration.
-    pub fn new(stage: &'a Stage, record: &'a Record, epoch: u64, seed: u64) -> Author<'a> {
+    pub fn new(stage: &'a Stage, record: &'a Record, stop: &'a AtomicBool, seed: u64) -> Self {
         Author {
             stage,
             record,
+            stop,
             dice: Dice::new(seed),
             world: World::first(),
-            epoch,
+            epoch: record.acknowledged.load(Ordering::SeqCst),
         }
     }
 
     /// Writes until `stop` is set.
-    pub fn write(mut self, stop: &AtomicBool) {
-        while !stop.load(Ordering::Relaxed) {
+    pub fn write(mut self) {
+        while !self.stop.load(Ordering::Relaxed) {
             {
                 let _open = self.record.gate.read().unwrap();
                 self.change();
@@ -121,7 +124,15 @@ impl<'a> Author<'a> {
         &self.stage.nodes[self.dice.below(self.stage.nodes.len() as u64) as usize]
     }
 
-    /// Makes one change, however long it takes.
+    /// Waits before the next attempt. Panics if the cluster has not recovered long after the end of
+    /// the test, which would otherwise wait for this writer for ever.
+    fn pause(&self, begun: Instant) {
+        let is_overdue = self.stop.load(Ordering::Relaxed) && begun.elapsed() > PATIENCE;
+        assert!(!is_overdue, "no change is possible at epoch {}", self.epoch);
+        std::thread::sleep(PAUSE);
+    }
+
+    /// Makes one change, however many attempts it takes.
     fn change(&mut self) {
         let numbers = std::array::from_fn(|_| self.dice.roll() as usize >> 8);
         let Some(change) = self.world.change(numbers) else {
@@ -130,7 +141,7 @@ impl<'a> Author<'a> {
         let address = |backend: usize| self.stage.backends[backend].to_string();
         let (method, target, body) = change.request(&self.world, &address);
         let body = body.map(|body| body.to_string());
-        let after = self.world.after(&change);
+        let (after, begun) = (self.world.after(&change), Instant::now());
         loop {
             let wait = match self.dice.below(4) {
                 0 => "?wait=cluster&timeout=2",
@@ -151,8 +162,8 @@ impl<'a> Author<'a> {
                 }
                 return self.made(node, epoch, after);
             }
-            std::thread::sleep(PAUSE);
-            if self.look(&after) {
+            self.pause(begun);
+            if self.look(&after, begun) {
                 return;
             }
         }
@@ -197,12 +208,12 @@ impl<'a> Author<'a> {
     }
 
     /// Finds out whether a change was made although its response did not confirm it.
-    fn look(&mut self, after: &World) -> bool {
+    fn look(&mut self, after: &World, begun: Instant) -> bool {
         let told = loop {
             let node = self.node();
             match Told::by(node).filter(|told| told.epoch >= self.epoch) {
                 Some(told) => break told,
-                None => std::thread::sleep(PAUSE),
+                None => self.pause(begun),
             }
         };
         let was_made = told.epoch > self.epoch && told.world == *after;

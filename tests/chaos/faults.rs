@@ -149,7 +149,7 @@ impl Stage {
     /// Has the node with the newest epoch write its configuration to etcd.
     fn restore_store(&self) {
         eventually_within(PATIENCE, "the store is restored", || {
-            let epoch = |node: &&Node| node.page("/v1/epoch")?["published"].as_u64();
+            let epoch = |node: &&Node| node.page("/v1/status")?["epoch"]["published"].as_u64();
             let newest = self.nodes.iter().max_by_key(epoch).unwrap();
             let restored = newest.ask("POST", "/v1/store/restore", None);
             restored.is_ok_and(|reply| reply.status() == 200)
@@ -309,8 +309,8 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
                 scope.spawn(move || load(node, seed * 1000 + number, pause, stop))
             })
             .collect();
-        let author = Author::new(&stage, &record, epoch, seed);
-        scope.spawn(|| author.write(&stop));
+        let author = Author::new(&stage, &record, &stop, seed);
+        scope.spawn(|| author.write());
         for counter in 0..COUNTERS.len() {
             let (stage, record, stop) = (&stage, &record, &stop);
             scope.spawn(move || count(stage, record, counter, stop));

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use weir_state::Status;
 
 use crate::clock::Clock;
 use crate::network::Place;
@@ -182,11 +183,10 @@ impl Node {
     pub fn served(&self) -> Option<u64> {
         let asked = self
             .api()
-            .try_ask("GET", "/v1/epoch", None, ANSWERS_AT_ONCE);
-        let page = asked.ok().filter(|reply| reply.status() == 200)?.json();
-        let adopted = page["workers"].as_array()?.iter();
-        let adopted = adopted.map(|worker| worker["adopted"].as_u64()).min()??;
-        (adopted > 0 && page["phase"] == "serving").then_some(adopted)
+            .try_ask("GET", "/v1/status", None, ANSWERS_AT_ONCE);
+        let status: Status = serde_json::from_value(asked.ok()?.json()).unwrap();
+        let adopted = status.workers.iter().map(|worker| worker.epoch).min()?;
+        (adopted > 0 && status.node.phase == "serving").then_some(adopted)
     }
 
     /// Sends an admin request that is rejected if `epoch` is out of date (`If-Match`).
