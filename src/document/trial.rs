@@ -17,8 +17,8 @@ use weir_config::Config;
 
 pub(super) use self::records::TrialRecords;
 use super::{
-    APPLIED_MAX, Document, Entry, ObjectError, ObjectPath, OperationError, Section, changed_keys,
-    validate_change,
+    APPLIED_MAX, Document, Entry, ObjectError, ObjectPath, OperationError, Section, Split,
+    changed_keys, validate_change,
 };
 
 /// Maximum number of objects that the record of a trial, or a refusal, names.
@@ -190,6 +190,23 @@ impl Document {
             },
             ..self.clone()
         })
+    }
+
+    /// Returns an object that differs in `changed` and also has an edit in `file` that is not in
+    /// effect. `last_read` is that file as it was at the start or the last reload.
+    #[must_use]
+    pub fn also_edited_in(
+        &self,
+        changed: &Document,
+        last_read: &Document,
+        file: &Split,
+    ) -> Option<ObjectPath> {
+        let reloaded = self.reloaded(last_read, file);
+        let is_edited = |path: &&ObjectPath| {
+            file.document.entries.get(*path) != last_read.entries.get(*path)
+                && reloaded.entries.get(*path) != self.entries.get(*path)
+        };
+        changed.changed_paths(self).find(is_edited).cloned()
     }
 
     /// Returns the document after the end of the trial with this id.

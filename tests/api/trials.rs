@@ -1,5 +1,6 @@
 //! Changes on trial on one node: the three results, the operator's verbs, and a crash.
 
+use std::fs;
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
@@ -189,4 +190,19 @@ fn node_that_is_killed_in_a_trial_starts_with_the_former_configuration() {
     let trial = result(&proxy);
     assert_eq!(trial["state"], "reverted", "{trial}");
     assert!(trial["reason"].as_str().unwrap().contains("restarted"));
+}
+
+#[test]
+fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
+    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&present, &new).start();
+    let (file, text) = (proxy.directory().join("weir.toml"), proxy.text());
+    fs::write(&file, text.replace("group = \"app\"", "group = \"new\"")).unwrap();
+    let apply = format!("apply --yes {}", file.display());
+    for command in [&*apply, "site set web group=new"] {
+        let refusal = proxy.ctl().refused(&format!("{command} --trial 1h"));
+        assert!(refusal.contains("move the edit to a copy"), "{refusal}");
+    }
+    fs::write(&file, text).unwrap();
+    begin(&proxy, "1h");
 }

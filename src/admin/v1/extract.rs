@@ -257,6 +257,9 @@ impl ChangeParams {
         ops: Vec<Operation>,
         conditions: ChangeConditions,
     ) -> Result<Made, Response> {
+        if self.trial.is_some() {
+            trial::check_file(sources, &ops).await?;
+        }
         let removed = removed_by(&ops);
         let set_keys = keys_set_by(&ops);
         let done = sources.node.handle.change(ops, conditions).await;

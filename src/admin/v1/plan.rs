@@ -29,7 +29,7 @@ use weir_state::{
 
 use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::handover::handover_window;
-use super::{pages, transaction};
+use super::{pages, transaction, trial};
 use crate::ApiContext;
 use crate::problem::{invalid, problem, refused};
 
@@ -75,6 +75,9 @@ pub(super) async fn run(
     };
     let epoch = snapshot.epoch;
     let begins_trial = conditions.trial.is_some();
+    if begins_trial && let Err(refusal) = trial::check_file(&sources, &ops).await {
+        return refusal;
+    }
     let on_trial = document.on_trial().filter(|_| begins_trial);
     let kept = kept(&ops, on_trial.as_ref().unwrap_or(&document));
     let tried = spawn_blocking(move || {

@@ -6,7 +6,9 @@ use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
+use tokio::task::spawn_blocking;
 use weir_config::duration_text;
+use weir_control::config_file;
 use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
 use weir_runtime::clock::unix_time;
 use weir_trial::PERCENT_MAX;
@@ -69,6 +71,36 @@ pub(super) fn terms(
         percent,
         keeps_if_unsure,
     }))
+}
+
+/// Refuses to try a change that is in the node's own file already. Without a store the node starts
+/// from that file, so a crash would give the change to all clients.
+pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Result<(), Response> {
+    let snapshot = sources.node.handle.snapshot();
+    if snapshot.process.contains_key("store") {
+        return Ok(());
+    }
+    // The caller reports the mistakes of the change.
+    let Ok(changed) = snapshot.document.changed(ops, unix_time()) else {
+        return Ok(());
+    };
+    let path = sources.node.config_path.clone();
+    let edited = spawn_blocking(move || {
+        // No node starts from a file with mistakes.
+        let (file, _) = config_file::read(&path).ok()?;
+        let present = &snapshot.document;
+        present.also_edited_in(&changed, &snapshot.file, &file)
+    });
+    let Ok(Some(object)) = edited.await else {
+        return Ok(());
+    };
+    let detail = format!(
+        "{object} cannot be on trial, because it is also edited in {} or a file included there: \
+         without [store], a crash, restart or reload would give that edit to all clients; move \
+         the edit to a copy, and run `weir ctl apply --trial` with the copy",
+        sources.node.config_path.display()
+    );
+    Err(problem(StatusCode::CONFLICT, &detail))
 }
 
 pub(super) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {

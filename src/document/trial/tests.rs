@@ -207,6 +207,25 @@ fn changes_of_objects_on_trial_are_refused_with_its_end() {
 }
 
 #[test]
+fn edit_of_the_file_is_found_if_it_concerns_the_trial_and_is_not_in_effect() {
+    let edited = split(&FILE.replace("group = \"blue\"", "group = \"green\"")).unwrap();
+    let found = |now: &Document, path: &str, value: Value, file: &Split| {
+        let changed = change(now, path, value).unwrap();
+        let object = now.also_edited_in(&changed, &present(), file);
+        object.map(|path| path.to_string())
+    };
+    let to = |group: &str| json!({"group": group});
+    let object = found(&present(), "sites/shop", to("green"), &edited);
+    assert_eq!(object.as_deref(), Some("sites/shop"));
+    assert_eq!(found(&present(), "sites/blog", to("blue"), &edited), None);
+    // An earlier trial was accepted, and may have been copied into the file since.
+    let accepted = change(&present(), "sites/shop", to("green")).unwrap();
+    for file in [edited, split(FILE).unwrap()] {
+        assert_eq!(found(&accepted, "sites/shop", to("blue"), &file), None);
+    }
+}
+
+#[test]
 fn change_that_would_break_the_version_on_trial_is_a_mistake() {
     let spare = json!({"backends": ["127.0.0.1:9"]});
     let present = change(&present(), "groups/spare", spare).unwrap();
