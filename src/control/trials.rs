@@ -203,6 +203,11 @@ impl TrialJudge {
         if let Some(reason) = self.opened.as_ref().and_then(|live| live.stopped_because()) {
             return Some(reason.to_owned());
         }
+        let live = self.handle.live_trial(judged.trial.id);
+        if live.is_some_and(|live| live.sites.is_empty()) {
+            let reason = "after other changes it affects no site, so there is nothing to compare";
+            return Some(reason.to_owned());
+        }
         if self.store.as_ref()?.borrow().sight != Reachability::Current {
             return Some(format!("node {} has lost the store", self.node));
         }

@@ -206,3 +206,16 @@ fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
     fs::write(&file, text).unwrap();
     begin(&proxy, "1h");
 }
+
+#[test]
+fn trial_of_a_group_is_reverted_when_its_last_site_moves_to_another() {
+    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&present, &new).start();
+    let (api, target) = (proxy.api(), "/v1/groups/app?trial=1h");
+    api.patch(target, json!({"policy": "random"})).expect(200);
+    api.patch(SITE, json!({"group": "new"})).expect(200);
+    let trial = result(&proxy);
+    assert_eq!(trial["state"], "reverted", "{trial}");
+    let reason = trial["reason"].as_str().unwrap();
+    assert!(reason.contains("affects no site"), "{reason}");
+}
