@@ -226,7 +226,8 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
             "  this node only: without a [store] in etcd, make the change on each node",
         );
     }
-    if reply.body["saved"] == false {
+    // A revert leaves no change that could be lost.
+    if reply.body["saved"] == false && !request.target.starts_with("/v1/trial/revert") {
         let path = request.target.split('?').next().unwrap_or_default();
         let mut states = ["/drain", "/maint", "/ready"].into_iter();
         // A route may have such a name, too.

@@ -205,6 +205,8 @@ fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
     }
     fs::write(&file, text).unwrap();
     begin(&proxy, "1h");
+    let reverted = proxy.ctl().weir(&["ctl", "trial", "revert"]);
+    assert_eq!((reverted.code, &*reverted.err), (0, ""));
 }
 
 #[test]
