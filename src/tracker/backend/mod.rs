@@ -9,8 +9,9 @@
 //! | [`PassiveCheck`] | its responses have opened its circuit: it is ejected |
 //!
 //! Each part keeps its own state and has one opinion. After a part has changed,
-//! `TrackedBackend::update_status` decides from all opinions whether the backend is up, logs a
-//! change, and publishes the result to the workers.
+//! `TrackedBackend::update_status` gets the status from [`Opinions::judge`] and logs a change.
+//! `TrackedBackend::publish_availability` decides from the same opinions whether workers use the
+//! backend.
 
 pub mod active_check;
 pub mod agent;
