@@ -112,16 +112,20 @@ fn masked_lines(head: &[u8]) -> Vec<String> {
     lines
 }
 
-/// Masks the query of a request line, and a password in its URL.
 fn first_line(line: &[u8]) -> String {
-    let words = line.splitn(3, |byte| *byte == b' ').map(|word| {
-        let query = memchr::memchr(b'?', word).map_or(word.len(), |at| at + 1);
-        let (path, query) = word.split_at(query);
-        let user = memchr::memrchr(b'@', path).filter(|_| !path.starts_with(b"/"));
-        let (user, path) = path.split_at(user.unwrap_or(0));
-        masked(user) + &shown(path) + &masked(query)
-    });
+    let words = line.splitn(3, |byte| *byte == b' ').map(masked_target);
     words.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns a target in printable ASCII, without the parts that often carry secrets: the query,
+/// parameters such as `;jsessionid=`, a fragment, and the user and password of a URL.
+#[must_use]
+pub fn masked_target(target: &[u8]) -> String {
+    let end = memchr::memchr3(b'?', b';', b'#', target).map_or(target.len(), |at| at + 1);
+    let (path, parameters) = target.split_at(end);
+    let user = memchr::memrchr(b'@', path).filter(|_| !path.starts_with(b"/"));
+    let (user, path) = path.split_at(user.unwrap_or(0));
+    masked(user) + &shown(path) + &masked(parameters)
 }
 
 fn field(line: &[u8]) -> String {
@@ -203,6 +207,19 @@ mod tests {
             ("", "", None),
         ] {
             assert_eq!(request(bytes), (shown.to_owned(), faulty_byte), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn target_is_masked_behind_its_path() {
+        for (target, expected) in [
+            ("/a/b", "/a/b"),
+            ("/a?token=secret", "/a?<12 bytes>"),
+            ("/a;jsessionid=secret?b", "/a;<19 bytes>"),
+            ("/a#token=secret", "/a#<12 bytes>"),
+            ("/\u{202e}", "/\\xe2\\x80\\xae"),
+        ] {
+            assert_eq!(masked_target(target.as_bytes()), expected);
         }
     }
 

@@ -47,7 +47,7 @@ pub use head::{
 };
 pub use legacy::{LegacyHead, rewrite_response};
 pub use local_reply::{LocalReply, reason_phrase, write_local_reply};
-pub use masked::MaskedHead;
+pub use masked::{MaskedHead, masked_target};
 pub use refusal::{Refusal, RefusalReason};
 pub use request::{RequestHead, parse_request};
 pub use response::{Delivery, ResponseHead, parse_response};

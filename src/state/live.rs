@@ -86,7 +86,7 @@ pub struct RequestInProgress {
     /// Empty while the head is incomplete, like `host` and `target`.
     pub method: String,
     pub host: String,
-    /// Path and query; a long one is cut.
+    /// The path; a long one is cut, and the query is masked.
     pub target: String,
     pub group: Option<String>,
     pub backend: Option<String>,

@@ -15,7 +15,7 @@ fn hanging_request_is_listed_with_its_backend_and_closed() {
     let list = ctl.run("request list --backend app/b1 --client 127.0.0.0/8");
     let row: Vec<&str> = list.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!(row[2], "wait", "{list}");
-    assert_eq!(row[5..], ["app/b1", "0", "GET", "shop/report?year=2026"]);
+    assert_eq!(row[5..].join(" "), "app/b1 0 GET shop/report?<9 bytes>");
     assert_eq!(
         ctl.run("request list --older 1h"),
         "no request in progress\n"

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
+use weir_http::masked_target;
 use weir_link::connection_dump::{ConnectionId, RequestFilter, WaitingPlace};
 use weir_runtime::driver::Driver;
 use weir_state::{RequestInProgress, RequestPhase};
@@ -181,16 +182,16 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     pub(super) fn to_row(&self) -> Option<RequestInProgress> {
-        let [method, host, target] = self.label.texts().map(lossy);
+        let [method, host, target] = self.label.texts();
         Some(RequestInProgress {
             id: self.id().to_string(),
             age_ms: self.age_micros / 1000,
             phase: self.phase?,
             client: client_text(self.client()),
             listener: self.listener_name().to_owned(),
-            method,
-            host,
-            target,
+            method: lossy(method),
+            host: lossy(host),
+            target: masked_target(target),
             group: self.group().map(ToString::to_string),
             backend: self.backend().map(ToString::to_string),
             retries: self.placement.map_or(0, |it| it.attempts.retries()),

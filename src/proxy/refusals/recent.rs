@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use weir_base::limits::REFUSED_KEPT_MAX;
-use weir_http::MaskedHead;
+use weir_http::{MaskedHead, masked_target};
 use weir_state::RefusedMessage;
 
 use super::RefusalCause;
@@ -30,10 +30,7 @@ impl RecentRefusals {
     ) {
         let placement = matches!(cause, RefusalCause::Response(_)).then_some(&exchange.placement);
         let [method, host, target] = exchange.label.texts();
-        let path = target
-            .split(|byte| *byte == b'?')
-            .next()
-            .unwrap_or_default();
+        let request = format!("{} {}{}", lossy(method), lossy(host), masked_target(target));
         let listener = exchange.listener().map(|it| it.config.name.to_string());
         let message = RefusedMessage {
             at_ms: now.unix_micros() / 1000,
@@ -41,7 +38,7 @@ impl RecentRefusals {
             group: placement.and_then(|it| Some(it.group()?.name.to_string())),
             backend: placement.and_then(|it| Some(it.backend()?.id.to_string())),
             client: client_text(exchange.label.client),
-            request: (!method.is_empty()).then(|| lossy(&[method, b" ", host, path].concat())),
+            request: (!method.is_empty()).then_some(request),
             reason: cause.text().to_owned(),
             head: head.lines,
             faulty_byte: head.faulty_byte,

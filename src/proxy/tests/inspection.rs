@@ -47,7 +47,7 @@ fn oldest_requests_are_found_behind_more_connections_than_one_iteration_looks_at
     }
     let dump = list(&mut world, RequestFilter::default(), 2);
     let targets: Vec<&str> = dump.rows.iter().map(|row| &*row.target).collect();
-    assert_eq!(targets, ["/519?q", "/479?q"]);
+    assert_eq!(targets, ["/519?<1 byte>", "/479?<1 byte>"]);
     let oldest = &dump.rows[0];
     assert_eq!((oldest.phase, &*oldest.method), (RequestPhase::Wait, "GET"));
     assert!(oldest.backend.is_some());
@@ -151,5 +151,5 @@ fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
     let response = &refused[REFUSED_KEPT_MAX];
     assert_eq!(response.head[1], "Set-Cookie: <1 byte>\\x00");
     assert!(response.backend.is_some());
-    assert!(response.request.as_ref().unwrap().ends_with("/page"));
+    assert_eq!(response.request.as_deref(), Some("GET h/page?<6 bytes>"));
 }
