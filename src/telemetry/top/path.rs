@@ -4,19 +4,20 @@ use super::KEY_BYTES_MAX;
 
 /// Returns the path of a target, with `*` for each number and id, cut at the length of `room`.
 ///
-/// Slashes and dots divide a path into parts. A part is an id if it has a digit and either
-/// consists of 8 or more hexadecimal digits and dashes, or has 20 or more characters with capital
-/// and small letters. In other parts, the numbers between dashes and underscores are replaced.
+/// The path ends at its query, or at a parameter such as `;jsessionid=`. Slashes and dots divide it
+/// into parts. A part with a digit is an id if it consists of 8 or more hexadecimal digits and
+/// dashes, or has 20 or more characters: only letters and digits, or both capital and small
+/// letters. In other parts, the numbers between dashes and underscores are replaced.
 #[inline]
 pub fn without_ids<'t>(target: &'t [u8], room: &'t mut [u8; KEY_BYTES_MAX]) -> &'t [u8] {
     let Some(first) = target
         .iter()
-        .position(|it| matches!(it, b'0'..=b'9' | b'?'))
+        .position(|it| matches!(it, b'0'..=b'9' | b'?' | b';'))
     else {
         return &target[..target.len().min(KEY_BYTES_MAX)];
     };
     let rest = &target[first..];
-    let end = first + rest.iter().position(|it| *it == b'?').unwrap_or(rest.len());
+    let end = first + rest.iter().position(ends_path).unwrap_or(rest.len());
     if end == first {
         return &target[..end.min(KEY_BYTES_MAX)];
     }
@@ -59,6 +60,10 @@ fn replace_ids<'r>(path: &[u8], first: usize, room: &'r mut [u8; KEY_BYTES_MAX])
     &room[..used]
 }
 
+fn ends_path(byte: &u8) -> bool {
+    matches!(byte, b'?' | b';')
+}
+
 fn ends_part(byte: &u8) -> bool {
     matches!(byte, b'/' | b'.')
 }
@@ -75,10 +80,13 @@ fn without_end(text: &[u8], is_end: impl Fn(&u8) -> bool) -> (&[u8], &[u8]) {
 /// Reports whether a part with a digit is an id as a whole.
 fn is_id(part: &[u8]) -> bool {
     let is_hex = part.len() >= 8 && part.iter().all(|it| it.is_ascii_hexdigit() || *it == b'-');
-    is_hex
-        || part.len() >= 20
-            && part.iter().any(u8::is_ascii_uppercase)
-            && part.iter().any(u8::is_ascii_lowercase)
+    is_hex || (part.len() >= 20 && is_token(part))
+}
+
+/// Tells a long token from a title, which has dashes and letters of one case.
+fn is_token(part: &[u8]) -> bool {
+    part.iter().all(u8::is_ascii_alphanumeric)
+        || (part.iter().any(u8::is_ascii_uppercase) && part.iter().any(u8::is_ascii_lowercase))
 }
 
 #[cfg(test)]
@@ -97,6 +105,10 @@ mod tests {
             ("/static/app.3fa9c2d1.js", "/static/app.*.js"),
             ("/img/12.jpg", "/img/*.jpg"),
             ("/blog/post-17_b-2", "/blog/post-*_b-*"),
+            ("/orders/01ARZ3NDEKTSV4RRFFQ69G5FAV", "/orders/*"),
+            ("/reset/cjld2cjxh0000qzrmn831i7rn", "/reset/*"),
+            ("/cart;jsessionid=secret", "/cart"),
+            ("/cart/7;jsessionid=s3cret?a", "/cart/*"),
             ("/s/dGhpcyBpcyBhIHRva2Vu0123", "/s/*"),
             (
                 "/how-to-move-to-http2-in-a-day",
