@@ -41,7 +41,7 @@ pub struct RequestFilter {
     pub client: Option<NetworkSet>,
     pub listener: Option<String>,
     pub group: Option<String>,
-    /// The id of a backend.
+    /// The id of a backend, or `GROUP/ID`.
     pub backend: Option<String>,
     pub host: Option<String>,
     /// The beginning of the target.

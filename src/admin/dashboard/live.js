@@ -32,10 +32,7 @@ export class Live {
       clients: rankingTable(byId("top-clients"), "Client", (row) => close(`Close all connections of ${row.name}?`, { client: row.name })),
       paths: rankingTable(byId("top-paths"), "Path"),
       hosts: rankingTable(byId("top-hosts"), "Host"),
-      backends: rankingTable(byId("top-backends"), "Backend", (row) => {
-        const [group, backend] = row.name.split("/");
-        close(`Close all connections that ${row.name} serves?`, { group, backend });
-      }),
+      backends: rankingTable(byId("top-backends"), "Backend", (row) => close(`Close all connections that ${row.name} serves?`, { backend: row.name })),
     };
     for (const form of [byId("request-filter"), byId("top-filter")]) {
       form.addEventListener("submit", (event) => event.preventDefault());

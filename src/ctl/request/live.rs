@@ -86,15 +86,11 @@ fn rate_limit(verb: &RateLimitCommand) -> RequestParts {
 }
 
 fn conditions(filter: &RequestSelection) -> Value {
-    let (group, backend) = match filter.backend.as_deref().and_then(|it| it.split_once('/')) {
-        Some((group, id)) => (Some(group), Some(id)),
-        None => (filter.group.as_deref(), filter.backend.as_deref()),
-    };
     json!({
         "client": filter.client,
         "listener": filter.listener,
-        "group": group,
-        "backend": backend,
+        "group": filter.group,
+        "backend": filter.backend,
         "host": filter.host,
         "path": filter.path,
         "phase": filter.phase,

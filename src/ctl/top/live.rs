@@ -101,10 +101,10 @@ fn ranked_rows(top: &Busiest, list: TopList) -> ([&'static str; 8], Vec<LiveRow>
     let (heads, rows) = ranking(top, list);
     let each = rows.into_iter().map(|cells| {
         let name = &cells[0];
-        let conditions = match (list, name.split_once('/')) {
-            (TopList::Client, _) => Some(json!({"client": name})),
-            (TopList::Backend, Some((group, id))) => Some(json!({"group": group, "backend": id})),
-            _ => None,
+        let conditions = match list {
+            TopList::Client => Some(json!({"client": name})),
+            TopList::Backend => Some(json!({"backend": name})),
+            TopList::Path | TopList::Host => None,
         };
         let subject = format!("client {name} ");
         LiveRow {

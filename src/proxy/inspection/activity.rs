@@ -163,22 +163,30 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     pub(super) fn matches(&self, filter: &RequestFilter) -> bool {
-        let is = |wanted: &Option<String>, name: Option<&Arc<str>>| {
-            wanted
-                .as_deref()
-                .is_none_or(|it| name.is_some_and(|name| **name == *it))
-        };
         let [_, host, target] = self.label.texts();
         filter.id.is_none_or(|id| id == self.id())
             && filter.phase.is_none_or(|phase| Some(phase) == self.phase)
             && self.age_micros >= filter.age_min_micros
-            && is(&filter.group, self.group())
-            && is(&filter.backend, self.backend())
+            && (filter.group.as_deref()).is_none_or(|it| self.has_group(it))
+            && (filter.backend.as_deref()).is_none_or(|it| self.has_backend(it))
             && (filter.listener.as_deref()).is_none_or(|it| it == self.listener_name())
             && (filter.host.as_ref()).is_none_or(|it| host.eq_ignore_ascii_case(it.as_bytes()))
             && (filter.path.as_ref()).is_none_or(|it| target.starts_with(it.as_bytes()))
             && (filter.client.as_ref())
                 .is_none_or(|clients| self.client().is_some_and(|it| clients.contains(it.ip())))
+    }
+
+    fn has_group(&self, name: &str) -> bool {
+        self.group().is_some_and(|group| **group == *name)
+    }
+
+    /// Accepts `ID` and `GROUP/ID`. An id may have slashes itself, such as `unix:/run/app.sock`.
+    fn has_backend(&self, name: &str) -> bool {
+        let id = match name.split_once('/') {
+            Some((group, id)) if self.has_group(group) => id,
+            _ => name,
+        };
+        self.backend().is_some_and(|backend| **backend == *id)
     }
 
     pub(super) fn to_row(&self) -> Option<RequestInProgress> {

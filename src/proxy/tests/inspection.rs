@@ -115,6 +115,26 @@ fn only_the_selected_connections_are_closed() {
 }
 
 #[test]
+fn backend_is_selected_by_its_id_with_or_without_its_group() {
+    let mut world = hanging_site();
+    let client = world.connect();
+    world.go_on(&client, vec![send(&request("GET", "/"))]);
+    world.run_for(millis(100));
+    for (name, count) in [
+        ("10.0.0.1:80", 1),
+        ("app/10.0.0.1:80", 1),
+        ("other/10.0.0.1:80", 0),
+        ("app/10.0.0.2:80", 0),
+    ] {
+        let filter = RequestFilter {
+            backend: Some(name.to_owned()),
+            ..RequestFilter::default()
+        };
+        assert_eq!(list(&mut world, filter, 9).rows.len(), count, "{name}");
+    }
+}
+
+#[test]
 fn requests_are_counted_by_path_without_ids_and_without_an_access_log() {
     let mut world = World::site(1, "", "");
     let mut statuses = vec![404, 200];
