@@ -90,7 +90,7 @@ pub enum ConnectionCommand {
     /// Close the connections that match every filter at once, and abort their requests
     #[command(arg_required_else_help = true)]
     Close {
-        /// One connection or HTTP/2 stream, by its id in `request list`
+        /// One connection, or one stream of HTTP/2 or HTTP/3, by its id in `request list`
         id: Option<String>,
         #[command(flatten)]
         filter: RequestSelection,

@@ -50,7 +50,7 @@ pub struct RequestFilter {
     pub age_min_micros: u64,
 }
 
-/// Identifies the connection of a client, or an HTTP/2 stream, in this process. It is not reused.
+/// Identifies the connection of a client, or one of its streams, in this process. It is not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionId {
     pub worker: WorkerId,

@@ -17,7 +17,6 @@ use weir_link::connection_dump::{
     DumpResponder, HangingRequests, Inquiry, RequestDump, RequestFilter,
 };
 use weir_runtime::driver::Driver;
-use weir_state::RequestPhase;
 
 use self::activity::Activity;
 pub(super) use self::activity::{client_text, lossy};
@@ -60,7 +59,7 @@ impl Inspector {
         self.scan.is_some() || self.inquiries.has_inquiry()
     }
 
-    /// Does a bounded part of the work. A reply that nobody waits for any more is dropped.
+    /// Does a bounded part of the work. A reply is dropped if its receiver is gone.
     #[cold]
     pub(super) fn step<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
         let Some(mut scan) = self.scan.take().or_else(|| self.begin(plane)) else {
@@ -75,7 +74,7 @@ impl Inspector {
             ScanPurpose::Close(closed, _) => {
                 for key in &keys {
                     let activity = Activity::of(plane, *key);
-                    if activity.is_some_and(|it| it.matches(&scan.filter)) {
+                    if activity.is_some_and(|it| it.is_to_be_closed(&scan.filter)) {
                         close(plane, *key);
                         *closed += 1;
                     }
@@ -153,8 +152,7 @@ fn list<D: Driver>(
                 longest_micros: waited,
             });
         }
-        // Tunnels are old by design, and would hide the requests that hang.
-        let is_listed = phase != RequestPhase::Tunnel || filter.phase.is_some();
+        let is_listed = !activity.is_hidden_by(filter);
         if is_listed && youngest_ms.is_none_or(|age| activity.age_micros / 1000 > age) {
             older.push(activity);
         }

@@ -75,7 +75,7 @@ pub struct RequestList {
 /// A request in progress, or a connection of a tcp listener.
 #[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct RequestInProgress {
-    /// Identifies its connection or, with HTTP/2, its stream.
+    /// Identifies its connection or, with HTTP/2 and HTTP/3, its stream.
     pub id: String,
     /// Time since its first byte.
     pub age_ms: u64,
@@ -96,7 +96,7 @@ pub struct RequestInProgress {
 /// The result of closing connections.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct ClosedConnections {
-    /// The number of connections and HTTP/2 streams that were closed.
+    /// The number of connections and streams that were closed.
     pub closed: u64,
     /// Workers that did not respond.
     pub silent_workers: Vec<usize>,

@@ -176,6 +176,17 @@ impl<'p, D: Driver> Activity<'p, D> {
                 .is_none_or(|clients| self.client().is_some_and(|it| clients.contains(it.ip())))
     }
 
+    /// Tunnels are old by design, and would hide the requests that hang. So they are listed only
+    /// if the filter names their phase.
+    pub(super) fn is_hidden_by(&self, filter: &RequestFilter) -> bool {
+        self.phase == Some(RequestPhase::Tunnel) && filter.phase.is_none()
+    }
+
+    /// An order to close by age is about the requests in the list, not about every tunnel.
+    pub(super) fn is_to_be_closed(&self, filter: &RequestFilter) -> bool {
+        self.matches(filter) && (filter.age_min_micros == 0 || !self.is_hidden_by(filter))
+    }
+
     fn has_group(&self, name: &str) -> bool {
         self.group().is_some_and(|group| **group == *name)
     }

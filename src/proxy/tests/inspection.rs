@@ -9,6 +9,7 @@ use weir_link::connection_dump::{Inquiry, RequestDump, RequestFilter};
 use weir_state::{RankBy, RequestPhase};
 use weir_telemetry::top::{TopHistory, TopKind};
 
+use crate::tests::peers::Act;
 use crate::tests::site::{ending, millis, request, respond, send};
 use crate::tests::world::World;
 
@@ -112,6 +113,27 @@ fn only_the_selected_connections_are_closed() {
     assert_eq!(close(&mut world, by_listener), 1);
     world.run_for(millis(100));
     assert_eq!((world.open_links(), world.seen_by(1).len()), (0, 2));
+}
+
+#[test]
+fn closing_by_age_spares_tunnels_unless_their_phase_is_named() {
+    let mut world = World::site(1, "", "");
+    let switch = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    world.backend(1, move |_, _| {
+        vec![send(switch), Act::Tunnel, Act::Echo, Act::Close]
+    });
+    let client = world.connect();
+    let upgrade = "GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    world.go_on(&client, vec![send(upgrade), Act::AwaitSwitch(1)]);
+    world.run_for(millis(200));
+    for (phase, closed) in [(None, 0), (Some(RequestPhase::Tunnel), 1)] {
+        let filter = RequestFilter {
+            phase,
+            age_min_micros: 100_000,
+            ..RequestFilter::default()
+        };
+        assert_eq!(close(&mut world, filter), closed, "{phase:?}");
+    }
 }
 
 #[test]
