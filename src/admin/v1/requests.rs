@@ -48,6 +48,10 @@ pub(super) struct RequestParams {
 
 impl RequestParams {
     fn into_filter(self) -> Result<Arc<RequestFilter>, String> {
+        // They would select idle connections too, as when a variable of a script is not set.
+        if [self.host.as_deref(), self.path.as_deref()].contains(&Some("")) {
+            return Err("host and path must not be empty".to_owned());
+        }
         let id = self.id.as_deref().map(str::parse).transpose();
         let client = self.client.as_deref().map(weir_config::network).transpose();
         let client = client.map_err(|error| format!("client: {error}"))?;
@@ -191,4 +195,21 @@ pub(super) async fn refusals(
         items,
         silent_workers,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_host_or_path_is_refused() {
+        for (body, is_valid) in [
+            (r#"{"host": ""}"#, false),
+            (r#"{"path": ""}"#, false),
+            (r#"{"host": "h", "path": "/"}"#, true),
+        ] {
+            let params: RequestParams = serde_json::from_str(body).unwrap();
+            assert_eq!(params.into_filter().is_ok(), is_valid, "{body}");
+        }
+    }
 }
