@@ -207,10 +207,12 @@ impl Http {
         if let Some(exchange) = self.exchanges.at(id) {
             parts.journal.begin_unreadable(exchange, bytes);
             exchange.label.client = parts.conns.address(key);
-            if let Some((cause, listener)) = reply.refusal.zip(exchange.listener()) {
+            let (refused, now) = (&mut parts.journal.refused, parts.conns.clock.now);
+            if let Some((cause, listener)) = reply.refusal.zip(exchange.listener())
+                && !refused.is_flooded(&listener.config.name, now)
+            {
                 let head = MaskedHead::of_request(bytes, &head_limits(&listener.config.limits));
-                let now = parts.conns.clock.now;
-                parts.journal.refused.add(exchange, cause, head, now);
+                refused.add(exchange, cause, head, now);
             }
         }
         self.respond(parts, id, reply);

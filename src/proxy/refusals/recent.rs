@@ -14,11 +14,23 @@ use crate::inspection::{client_text, lossy};
 /// Maximum number of messages of all listeners and groups together; most have less than 1 KB.
 const MESSAGES_MAX: usize = 128;
 
+/// A listener keeps at most [`REFUSED_KEPT_MAX`] heads in this time. Finding the faulty byte parses
+/// a head up to 16 times, so a flood of invalid requests must not get that for each.
+const FLOOD_MS: u64 = 100;
+
 /// Refused messages, the newest first.
 #[derive(Default)]
 pub(crate) struct RecentRefusals(VecDeque<RefusedMessage>);
 
 impl RecentRefusals {
+    /// Reports whether all requests that are kept for a listener were refused a moment ago.
+    pub(crate) fn is_flooded(&self, listener: &str, now: LoopTime) -> bool {
+        let requests = self.0.iter().filter(|it| it.group.is_none());
+        let mut kept = requests.filter(|it| it.listener == listener);
+        kept.nth(REFUSED_KEPT_MAX - 1)
+            .is_some_and(|oldest| now.unix_micros() / 1000 < oldest.at_ms + FLOOD_MS)
+    }
+
     /// Keeps the request of an exchange or its response, whichever `cause` is about.
     #[cold]
     pub(crate) fn add(

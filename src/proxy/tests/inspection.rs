@@ -195,3 +195,17 @@ fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
     assert!(response.backend.is_some());
     assert_eq!(response.request.as_deref(), Some("GET h/page?<6 bytes>"));
 }
+
+#[test]
+fn flood_of_invalid_requests_is_sampled() {
+    let mut world = World::site(1, "", "");
+    let early = ["/early"; REFUSED_KEPT_MAX];
+    for path in early.into_iter().chain(["/flood"]) {
+        world.fetch(&format!("GET {path} HTTP/1.1\r\nHost: \x01\r\n\r\n"));
+    }
+    world.run_for(millis(100));
+    world.fetch("GET /late HTTP/1.1\r\nHost: \x01\r\n\r\n");
+    let refused = inquire(&mut world, Inquiry::Refused);
+    assert_eq!(refused[0].head[0], "GET /late HTTP/1.1");
+    assert_eq!(refused[1].head[0], "GET /early HTTP/1.1");
+}
