@@ -18,7 +18,7 @@ fn hanging_request_is_listed_with_its_backend_and_closed() {
     assert_eq!(row[5..].join(" "), "app/b1 0 GET shop/report?<9 bytes>");
     assert_eq!(
         ctl.run("request list --older 1h"),
-        "no request in progress\n"
+        "no matching request in progress\n"
     );
     let other = ctl.run("connection close --client 192.0.2.1");
     assert_eq!(other, "no connection matches\n");

@@ -111,7 +111,7 @@ pub(crate) fn request_counts(list: &RequestList) -> String {
         Some(format!("{count} {name}{hint}"))
     });
     match list.phases.values().sum::<u64>() {
-        0 => "no request in progress".to_owned(),
+        0 => "no matching request in progress".to_owned(),
         all => format!("{all} in progress: {}", each.collect::<Vec<_>>().join(", ")),
     }
 }
