@@ -89,6 +89,28 @@ fn every_client_above_half_a_percent_of_a_zipf_distribution_is_shown_with_its_er
     }
 }
 
+/// The figures are those of `config/troubleshooting.md`.
+#[test]
+fn memory_of_a_worker_and_of_the_history_is_bounded_when_every_table_is_full() {
+    let (mut worker, mut history) = (TopCounts::new(1), TopHistory::new(2, Duration::ZERO));
+    for minute in 1..=6 {
+        for sketch in &mut worker.0 {
+            // The most keys that the history keeps of a minute; in the last one, a full table.
+            let keys: u32 = if minute < 6 { 1024 } else { 2048 };
+            (0..keys).for_each(|key| sketch.count(&key.to_le_bytes(), ONE));
+        }
+        let taken = worker.take(minute);
+        let tables: usize = worker.0.iter().map(Sketch::memory_bytes).sum();
+        let copy: usize = taken.0.iter().map(SketchSummary::memory_bytes).sum();
+        assert!(tables + copy <= 3_400_000, "{tables} + {copy}");
+        history.add([taken].iter(), Duration::from_secs(60 * minute));
+        let tables: usize = history.current.0.iter().map(Sketch::memory_bytes).sum();
+        let minutes = history.minutes.iter().flat_map(|(_, counts)| &counts.0);
+        let minutes: usize = minutes.map(SketchSummary::memory_bytes).sum();
+        assert!(tables + minutes <= 5_900_000, "{tables} + {minutes}");
+    }
+}
+
 #[test]
 fn client_that_hides_among_new_ones_is_shown() {
     let mut counts = TopCounts::new(1);
