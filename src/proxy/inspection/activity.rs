@@ -6,6 +6,7 @@ use std::sync::Arc;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
+use weir_http::masked_target;
 use weir_link::connection_dump::{ConnectionId, RequestFilter, WaitingPlace};
 use weir_runtime::driver::Driver;
 use weir_state::{RequestInProgress, RequestPhase};
@@ -162,17 +163,12 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     pub(super) fn matches(&self, filter: &RequestFilter) -> bool {
-        let is = |wanted: &Option<String>, name: Option<&Arc<str>>| {
-            wanted
-                .as_deref()
-                .is_none_or(|it| name.is_some_and(|name| **name == *it))
-        };
         let [_, host, target] = self.label.texts();
         filter.id.is_none_or(|id| id == self.id())
             && filter.phase.is_none_or(|phase| Some(phase) == self.phase)
             && self.age_micros >= filter.age_min_micros
-            && is(&filter.group, self.group())
-            && is(&filter.backend, self.backend())
+            && (filter.group.as_deref()).is_none_or(|it| self.has_group(it))
+            && (filter.backend.as_deref()).is_none_or(|it| self.has_backend(it))
             && (filter.listener.as_deref()).is_none_or(|it| it == self.listener_name())
             && (filter.host.as_ref()).is_none_or(|it| host.eq_ignore_ascii_case(it.as_bytes()))
             && (filter.path.as_ref()).is_none_or(|it| target.starts_with(it.as_bytes()))
@@ -180,17 +176,41 @@ impl<'p, D: Driver> Activity<'p, D> {
                 .is_none_or(|clients| self.client().is_some_and(|it| clients.contains(it.ip())))
     }
 
+    /// Tunnels are old by design, and would hide the requests that hang. So they are listed only
+    /// if the filter names their phase.
+    pub(super) fn is_hidden_by(&self, filter: &RequestFilter) -> bool {
+        self.phase == Some(RequestPhase::Tunnel) && filter.phase.is_none()
+    }
+
+    /// An order to close by age is about the requests in the list, not about every tunnel.
+    pub(super) fn is_to_be_closed(&self, filter: &RequestFilter) -> bool {
+        self.matches(filter) && (filter.age_min_micros == 0 || !self.is_hidden_by(filter))
+    }
+
+    fn has_group(&self, name: &str) -> bool {
+        self.group().is_some_and(|group| **group == *name)
+    }
+
+    /// Accepts `ID` and `GROUP/ID`. An id may have slashes itself, such as `unix:/run/app.sock`.
+    fn has_backend(&self, name: &str) -> bool {
+        let id = match name.split_once('/') {
+            Some((group, id)) if self.has_group(group) => id,
+            _ => name,
+        };
+        self.backend().is_some_and(|backend| **backend == *id)
+    }
+
     pub(super) fn to_row(&self) -> Option<RequestInProgress> {
-        let [method, host, target] = self.label.texts().map(lossy);
+        let [method, host, target] = self.label.texts();
         Some(RequestInProgress {
             id: self.id().to_string(),
             age_ms: self.age_micros / 1000,
             phase: self.phase?,
             client: client_text(self.client()),
             listener: self.listener_name().to_owned(),
-            method,
-            host,
-            target,
+            method: lossy(method),
+            host: lossy(host),
+            target: masked_target(target),
             group: self.group().map(ToString::to_string),
             backend: self.backend().map(ToString::to_string),
             retries: self.placement.map_or(0, |it| it.attempts.retries()),

@@ -9,6 +9,7 @@ use weir_link::connection_dump::{Inquiry, RequestDump, RequestFilter};
 use weir_state::{RankBy, RequestPhase};
 use weir_telemetry::top::{TopHistory, TopKind};
 
+use crate::tests::peers::Act;
 use crate::tests::site::{ending, millis, request, respond, send};
 use crate::tests::world::World;
 
@@ -47,7 +48,7 @@ fn oldest_requests_are_found_behind_more_connections_than_one_iteration_looks_at
     }
     let dump = list(&mut world, RequestFilter::default(), 2);
     let targets: Vec<&str> = dump.rows.iter().map(|row| &*row.target).collect();
-    assert_eq!(targets, ["/519?q", "/479?q"]);
+    assert_eq!(targets, ["/519?<1 byte>", "/479?<1 byte>"]);
     let oldest = &dump.rows[0];
     assert_eq!((oldest.phase, &*oldest.method), (RequestPhase::Wait, "GET"));
     assert!(oldest.backend.is_some());
@@ -115,6 +116,47 @@ fn only_the_selected_connections_are_closed() {
 }
 
 #[test]
+fn closing_by_age_spares_tunnels_unless_their_phase_is_named() {
+    let mut world = World::site(1, "", "");
+    let switch = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    world.backend(1, move |_, _| {
+        vec![send(switch), Act::Tunnel, Act::Echo, Act::Close]
+    });
+    let client = world.connect();
+    let upgrade = "GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    world.go_on(&client, vec![send(upgrade), Act::AwaitSwitch(1)]);
+    world.run_for(millis(200));
+    for (phase, closed) in [(None, 0), (Some(RequestPhase::Tunnel), 1)] {
+        let filter = RequestFilter {
+            phase,
+            age_min_micros: 100_000,
+            ..RequestFilter::default()
+        };
+        assert_eq!(close(&mut world, filter), closed, "{phase:?}");
+    }
+}
+
+#[test]
+fn backend_is_selected_by_its_id_with_or_without_its_group() {
+    let mut world = hanging_site();
+    let client = world.connect();
+    world.go_on(&client, vec![send(&request("GET", "/"))]);
+    world.run_for(millis(100));
+    for (name, count) in [
+        ("10.0.0.1:80", 1),
+        ("app/10.0.0.1:80", 1),
+        ("other/10.0.0.1:80", 0),
+        ("app/10.0.0.2:80", 0),
+    ] {
+        let filter = RequestFilter {
+            backend: Some(name.to_owned()),
+            ..RequestFilter::default()
+        };
+        assert_eq!(list(&mut world, filter, 9).rows.len(), count, "{name}");
+    }
+}
+
+#[test]
 fn requests_are_counted_by_path_without_ids_and_without_an_access_log() {
     let mut world = World::site(1, "", "");
     let mut statuses = vec![404, 200];
@@ -151,5 +193,19 @@ fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
     let response = &refused[REFUSED_KEPT_MAX];
     assert_eq!(response.head[1], "Set-Cookie: <1 byte>\\x00");
     assert!(response.backend.is_some());
-    assert!(response.request.as_ref().unwrap().ends_with("/page"));
+    assert_eq!(response.request.as_deref(), Some("GET h/page?<6 bytes>"));
+}
+
+#[test]
+fn flood_of_invalid_requests_is_sampled() {
+    let mut world = World::site(1, "", "");
+    let early = ["/early"; REFUSED_KEPT_MAX];
+    for path in early.into_iter().chain(["/flood"]) {
+        world.fetch(&format!("GET {path} HTTP/1.1\r\nHost: \x01\r\n\r\n"));
+    }
+    world.run_for(millis(100));
+    world.fetch("GET /late HTTP/1.1\r\nHost: \x01\r\n\r\n");
+    let refused = inquire(&mut world, Inquiry::Refused);
+    assert_eq!(refused[0].head[0], "GET /late HTTP/1.1");
+    assert_eq!(refused[1].head[0], "GET /early HTTP/1.1");
 }
