@@ -192,8 +192,9 @@ impl Resources {
             let id = self.follow(from, reference, ResourceKind::ConfigMap, wrong_kind)?;
             let text = self.config_maps.get(&id).map(|it| &*it.spec.authorities);
             let checked = text.ok_or("does not exist".to_owned()).and_then(|text| {
-                Authorities::from_pem(text.as_bytes()).map_err(|why| format!("ca.crt: {why}"))?;
-                Ok(certificates_in(text))
+                let pem = certificates_in(text);
+                Authorities::from_pem(pem.as_bytes()).map_err(|why| format!("ca.crt: {why}"))?;
+                Ok(pem)
             });
             all += &checked
                 .map_err(|why| Objection::new("InvalidCACertificateRef", format!("{id}: {why}")))?;
@@ -240,5 +241,8 @@ fn certificates_in(text: &str) -> String {
     const END: &str = "-----END CERTIFICATE-----";
     let blocks = text.split_inclusive(END).filter(|it| it.ends_with(END));
     let blocks = blocks.filter_map(|it| Some(&it[it.rfind("-----BEGIN CERTIFICATE-----")?..]));
-    blocks.flat_map(|block| [block, "\n"]).collect()
+    // The node refuses a key inside of a block, and would blame no resource for it.
+    (blocks.filter(|block| !block.contains("PRIVATE KEY-----")))
+        .flat_map(|block| [block, "\n"])
+        .collect()
 }

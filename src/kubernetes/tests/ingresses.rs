@@ -112,3 +112,16 @@ fn ingress_with_a_mistake_is_not_served_by_a_wider_one() {
     cluster.apply(&ingress("admin", "/(", &["use-regex: 'true'"], ""));
     assert_eq!(cluster.routes("a.test"), ["/ one"]);
 }
+
+#[test]
+fn secret_with_a_key_inside_of_a_certificate_blocks_no_change() {
+    const BLOCK: &str = "-----BEGIN CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----\nAAAA\n\
+                         -----END PRIVATE KEY-----\n-----END CERTIFICATE-----\n";
+    let mut cluster = TestCluster::new("");
+    let (certificate, key) = weir_tls::self_signed(&["a.test"]).unwrap();
+    let chain = format!("{certificate}\n{BLOCK}");
+    let data = json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(key)});
+    cluster.apply(&format!("Secret a/cert: {{data: {data}}}"));
+    cluster.apply(&ingress("i", "/", &[], "tls: [{secretName: cert}]"));
+    assert!(!cluster.site(443, "a.test").is_null());
+}
