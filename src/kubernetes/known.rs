@@ -71,7 +71,10 @@ impl ResourceRecord {
         let (mut spec, keys): (_, &[&str]) = match kind {
             ResourceKind::ConfigMap => (object(whole.remove("data")), &["ca.crt"]),
             ResourceKind::Secret => (object(whole.remove("data")), &["tls.crt", "tls.key"]),
-            ResourceKind::EndpointSlice => (std::mem::take(whole), &["endpoints", "ports"]),
+            ResourceKind::EndpointSlice => (
+                std::mem::take(whole),
+                &["addressType", "endpoints", "ports"],
+            ),
             _ => (object(whole.remove("spec")), &[]),
         };
         match kind {

@@ -92,9 +92,12 @@ impl Resources {
         Some(ResourceKind::Service.id(&slice.namespace, name))
     }
 
+    /// Returns the slices of a Service that have IP addresses. In those of the type FQDN, the API
+    /// server takes even 127.0.0.1 and 169.254.169.254 for names, which it refuses in the others.
     pub(crate) fn slices_of(&self, service: &ResourceId) -> impl Iterator<Item = &SliceSpec> {
         let ids = self.slice_ids.get(service).into_iter().flatten();
         ids.filter_map(|id| Some(&self.slices.get(id)?.spec))
+            .filter(|slice| slice.address_type != "FQDN")
     }
 
     /// Reports whether something has referred to a Secret.

@@ -31,6 +31,7 @@ specs! {
     }
 
     struct SliceSpec {
+        address_type: String,
         ports: Vec<PortSpec>,
         endpoints: Vec<EndpointSpec>,
     }

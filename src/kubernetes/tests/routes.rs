@@ -120,6 +120,18 @@ fn slice(endpoints: &str) -> String {
 }
 
 #[test]
+fn slice_of_names_cannot_lead_to_the_loopback_of_the_node() {
+    let mut cluster = TestCluster::with_gateway();
+    cluster.apply(&route("r", "", &rule("Exact", "/", "one")));
+    for (kind, address, is_used) in [("IPv4", "10.0.0.1", true), ("FQDN", "127.0.0.1", false)] {
+        let untyped = slice(&format!("{{addresses: [{address}]}}"));
+        cluster.apply(&untyped.replace("ports:", &format!("addressType: {kind}, ports:")));
+        let group = cluster.destination(&cluster.site(80, "")["route"][0]);
+        assert_eq!(group["backend"][0].is_object(), is_used, "{kind}");
+    }
+}
+
+#[test]
 fn pods_that_end_serve_only_without_ready_ones_and_other_zones_are_backups() {
     let mut cluster = TestCluster::new("zone = \"x\"");
     cluster.apply(&(GATEWAY.to_owned() + &route("r", "", &rule("Exact", "/", "one"))));
