@@ -132,6 +132,29 @@ fn slice_of_names_cannot_lead_to_the_loopback_of_the_node() {
 }
 
 #[test]
+fn group_gets_no_more_endpoints_than_the_node_accepts() {
+    let mut cluster = TestCluster::with_gateway();
+    cluster.apply(&route("r", "", &rule("Exact", "/", "one")));
+    let endpoints = (0..=weir_config::BACKENDS_MAX)
+        .map(|at| json!({"addresses": [format!("10.0.{}.{}", at / 256, at % 256)]}));
+    let text = json!({
+        "metadata": {"labels": {"kubernetes.io/service-name": "one"}},
+        "spec": {"ports": [{"port": 8}], "endpoints": endpoints.collect::<Value>()},
+    })
+    .to_string();
+    let translator = &mut cluster.translator;
+    translator
+        .set(&id("EndpointSlice a/s"), Some(&text))
+        .unwrap();
+    let operations = translator.update_backends(&cluster.applied);
+    let [weir_document::Operation::Put { value, .. }] = &operations[..] else {
+        panic!("{} operations", operations.len());
+    };
+    let backends = value["backend"].as_array().unwrap();
+    assert_eq!(backends.len(), weir_config::BACKENDS_MAX);
+}
+
+#[test]
 fn pods_that_end_serve_only_without_ready_ones_and_other_zones_are_backups() {
     let mut cluster = TestCluster::new("zone = \"x\"");
     cluster.apply(&(GATEWAY.to_owned() + &route("r", "", &rule("Exact", "/", "one"))));

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use weir_config::BACKENDS_MAX;
 
 use crate::objects::{EndpointSource, section};
 use crate::resources::Resources;
@@ -53,7 +54,8 @@ pub(super) fn backends(
             "requests_max": source.requests_max,
         })))
     });
-    backends.collect()
+    // The node would refuse the first address too many, and so for the groups of all namespaces.
+    backends.take(BACKENDS_MAX).collect()
 }
 
 fn is_for(endpoint: &EndpointSpec, zone: Option<&str>) -> bool {
