@@ -125,3 +125,20 @@ fn secret_with_a_key_inside_of_a_certificate_blocks_no_change() {
     cluster.apply(&ingress("i", "/", &[], "tls: [{secretName: cert}]"));
     assert!(!cluster.site(443, "a.test").is_null());
 }
+
+#[test]
+fn ingress_gets_the_host_of_a_listener_only_if_that_admits_its_namespace() {
+    let mut cluster = TestCluster::new("");
+    let gateway = "Gateway b/own: {spec: {gatewayClassName: weir, listeners: [{name: own, \
+                   protocol: HTTP, port: 80, hostname: '*.test', \
+                   allowedRoutes: {namespaces: {from: Same}}}]}}\n";
+    cluster.apply(&(ingress("i", "/login", &[], "") + gateway));
+    cluster.apply("Service a/unused: {spec: {}}");
+    assert!(cluster.routes("a.test").is_empty());
+    let warning = "Ingress a/i is not served where a Gateway has its host or port";
+    assert_eq!(cluster.warnings, [warning]);
+    for (own, open) in [("Same", "All"), ("hostname: '*.test', ", "")] {
+        cluster.apply(&gateway.replace(own, open));
+        assert_eq!(cluster.routes("a.test"), ["/login/ one"]);
+    }
+}

@@ -1,6 +1,6 @@
 //! Ingresses. They become the same entries as routes, on two ports that they share with Gateways.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::slice;
 use std::sync::Arc;
@@ -217,23 +217,25 @@ fn has_own_class(inputs: TranslationInputs<'_>, ingress: &ApiResource<IngressSpe
         })
 }
 
-/// Adds all Ingresses to their ports, and their statuses to `statuses`.
+/// Adds all Ingresses to their ports, and their statuses to `statuses`. Returns those that a
+/// Gateway keeps from one of their hosts.
 pub(super) fn attach<'t>(
     inputs: TranslationInputs<'t>,
     plans: &'t BTreeMap<ResourceId, IngressPlan>,
     book: &mut AddressBook,
     sockets: &mut PlannedSockets<'t>,
     statuses: &mut WantedStatuses,
-) {
+) -> BTreeSet<ResourceId> {
+    let mut excluded = BTreeSet::new();
     let mut served: Vec<_> = (plans.iter().filter(|(_, plan)| !plan.paths.is_empty()))
         .filter_map(|(id, plan)| Some((inputs.resources.ingresses.get(id)?, plan)))
         .collect();
     if served.is_empty() {
-        return;
+        return excluded;
     }
     served.sort_by_key(|(ingress, _)| ingress.seniority());
     let Ok(addresses) = book.assign(&ResourceKind::Ingress.id("", ""), &[]) else {
-        return;
+        return excluded;
     };
     let shown = (addresses.shown.iter()).map(|address| match address.parse::<IpAddr>() {
         Ok(_) => json!({"ip": address}),
@@ -254,24 +256,32 @@ pub(super) fn attach<'t>(
             if let Some(certificate) = certificate
                 && let Ok((_, socket)) =
                     sockets.open(bound, settings.ingress_https_port, ListenerMode::Https)
-                && join(socket, ListenerMode::Https, &path.host, &path.entry)
             {
-                socket.offer(&path.host, &[certificate]);
-                if plan.redirects_to_https {
-                    plain = &path.redirect;
+                if join(inputs, socket, ListenerMode::Https, &path.host, &path.entry) {
+                    socket.offer(&path.host, &[certificate]);
+                    if plan.redirects_to_https {
+                        plain = &path.redirect;
+                    }
+                } else {
+                    excluded.insert(ingress.id.clone());
                 }
             }
             let port = settings.ingress_http_port;
-            if let Ok((_, socket)) = sockets.open(bound, port, ListenerMode::Http) {
-                join(socket, ListenerMode::Http, &path.host, plain);
+            if let Ok((_, socket)) = sockets.open(bound, port, ListenerMode::Http)
+                && !join(inputs, socket, ListenerMode::Http, &path.host, plain)
+            {
+                excluded.insert(ingress.id.clone());
             }
         }
     }
+    excluded
 }
 
 /// Adds an entry to the listener that gets the requests for its host, or to one for all hosts.
-/// Returns false if a Gateway uses the port or the host for something else.
+/// Returns false if a Gateway uses the port or the host for something else, or if its listener
+/// does not admit the namespace.
 fn join<'t>(
+    inputs: TranslationInputs<'_>,
     socket: &mut PlannedSocket<'t>,
     mode: ListenerMode,
     host: &'t str,
@@ -282,10 +292,13 @@ fn join<'t>(
         Some((hostname, other)) if other == mode => hostname,
         Some(_) => return false,
         None => {
-            socket.scopes.insert("", HostScope::new(mode, None));
+            socket.scopes.insert("", HostScope::new(mode, None, None));
             ""
         }
     };
+    if !(socket.scopes).admits(inputs.resources, hostname, &entry.owner.namespace) {
+        return false;
+    }
     socket.scopes.attach(hostname, host, slice::from_ref(entry));
     true
 }

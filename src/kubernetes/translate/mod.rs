@@ -52,6 +52,8 @@ pub(crate) struct Translator {
     policies: Option<Policies>,
     routes: BTreeMap<ResourceId, RoutePlan>,
     ingresses: BTreeMap<ResourceId, IngressPlan>,
+    /// The Ingresses that a Gateway has kept from one of their hosts in the last translation.
+    excluded: BTreeSet<ResourceId>,
     rejections: Rejections,
     zone: Option<String>,
     /// True if the next translation may differ from the last.
@@ -94,6 +96,7 @@ impl Translator {
             policies: None,
             routes: BTreeMap::new(),
             ingresses: BTreeMap::new(),
+            excluded: BTreeSet::new(),
             rejections: Rejections::default(),
             is_outdated: true,
             moved: BTreeSet::new(),
@@ -203,7 +206,13 @@ impl Translator {
             plan.attach(&mut parents, &mut sockets);
             statuses.insert(id.clone(), Arc::clone(&plan.status));
         }
-        ingresses::attach(inputs, &self.ingresses, &mut book, &mut sockets, statuses);
+        let excluded =
+            ingresses::attach(inputs, &self.ingresses, &mut book, &mut sockets, statuses);
+        for id in excluded.difference(&self.excluded) {
+            let warning = format!("{id} is not served where a Gateway has its host or port");
+            translation.warnings.push(warning);
+        }
+        self.excluded = excluded;
         parents.add_statuses(inputs, statuses);
         (inputs.policies).add_statuses(inputs.settings, &self.routes, statuses);
         translation.objects = sockets.into_objects();

@@ -19,6 +19,8 @@ use crate::objects::{
     MatchEntry, NeededObject, PathCondition, PlannedObject, PlannedObjects, RequestConditions,
     object_name, section,
 };
+use crate::resources::Resources;
+use crate::specs::AllowedNamespaces;
 
 /// Maximum number of routes that the sites of a port copy from wider hosts. A thousand routes for
 /// all hosts would otherwise become a million beside a thousand hosts.
@@ -32,13 +34,23 @@ pub(super) struct HostScopes<'t>(BTreeMap<&'t str, HostScope<'t>>);
 pub(super) struct HostScope<'t> {
     mode: ListenerMode,
     owner: Option<&'t ResourceId>,
+    /// The namespaces that the listener of the owner admits.
+    allowed: Option<&'t AllowedNamespaces>,
     hosts: BTreeMap<&'t str, Vec<&'t Arc<MatchEntry>>>,
 }
 
 impl<'t> HostScope<'t> {
-    pub(super) fn new(mode: ListenerMode, owner: Option<&'t ResourceId>) -> HostScope<'t> {
-        let hosts = BTreeMap::new();
-        HostScope { mode, owner, hosts }
+    pub(super) fn new(
+        mode: ListenerMode,
+        owner: Option<&'t ResourceId>,
+        allowed: Option<&'t AllowedNamespaces>,
+    ) -> HostScope<'t> {
+        HostScope {
+            mode,
+            owner,
+            allowed,
+            hosts: BTreeMap::new(),
+        }
     }
 
     /// Returns the entries for a host in their order, and counts those of wider hosts in `copied`.
@@ -97,6 +109,14 @@ impl<'t> HostScopes<'t> {
     pub(super) fn listener_for(&self, host: &str) -> Option<(&'t str, ListenerMode)> {
         let found = wider_hosts(host).find_map(|wider| self.0.get_key_value(&*wider));
         found.map(|(hostname, scope)| (*hostname, scope.mode))
+    }
+
+    /// Reports whether the Ingresses of a namespace may join the listener with this `hostname`. One
+    /// for all hosts admits all, or a single Gateway would keep every Ingress from its port.
+    pub(super) fn admits(&self, resources: &Resources, hostname: &str, namespace: &str) -> bool {
+        let scope = self.0.get(hostname).filter(|_| !hostname.is_empty());
+        let limit = scope.and_then(|scope| scope.owner.zip(scope.allowed));
+        limit.is_none_or(|(owner, allowed)| resources.admits(owner, allowed, "Same", namespace))
     }
 
     pub(super) fn attach(&mut self, hostname: &str, host: &'t str, entries: &'t [Arc<MatchEntry>]) {

@@ -63,7 +63,8 @@ impl<'t> PlannedSockets<'t> {
             socket.client_auth.clone_from(&listener.client_auth);
             socket.offer(hostname, &listener.certificates);
         }
-        let scope = HostScope::new(mode, Some(owner));
+        let allowed = &listener.spec.allowed_routes.namespaces;
+        let scope = HostScope::new(mode, Some(owner), Some(allowed));
         socket.scopes.insert(hostname, scope);
         Ok(name)
     }
