@@ -1,5 +1,7 @@
 //! Gateways, routes and endpoints.
 
+use std::sync::Arc;
+
 use super::*;
 
 #[test]
@@ -110,6 +112,24 @@ fn change_of_one_route_or_slice_is_one_operation() {
     assert_eq!(cluster.apply(&host(7, "/new")), 1);
     assert_eq!(cluster.apply(&slice("{addresses: [10.0.0.1]}")), 1);
     assert_eq!(cluster.apply("Service a/unused: {spec: {}}"), 0);
+}
+
+#[test]
+fn change_of_a_namespace_plans_only_its_own_routes_again() {
+    let mut cluster = TestCluster::new("");
+    let allowed = "port: 80, allowedRoutes: {namespaces: {from: Selector, \
+                   selector: {matchLabels: {web: open}}}}";
+    cluster.apply(&GATEWAY.replace("port: 80", allowed));
+    cluster.apply(&route("r", "", &rule("Exact", "/", "one")));
+    assert!(cluster.routes("").is_empty());
+    cluster.apply("Namespace /a: {metadata: {labels: {web: open}}}");
+    assert_eq!(cluster.routes(""), ["/ one"]);
+    let before = Arc::clone(&cluster.statuses[&id("HTTPRoute a/r")]);
+    cluster.apply("Namespace /b: {metadata: {labels: {web: open}}}");
+    assert!(Arc::ptr_eq(
+        &before,
+        &cluster.statuses[&id("HTTPRoute a/r")]
+    ));
 }
 
 fn slice(endpoints: &str) -> String {

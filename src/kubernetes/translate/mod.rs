@@ -155,6 +155,11 @@ impl Translator {
                 self.ingresses.retain(|_, plan| !plan.services.contains(id));
                 false
             }
+            ResourceKind::Namespace => {
+                // Its labels decide only whether its own routes and ListenerSets are admitted.
+                self.routes.retain(|route, _| route.namespace != id.name);
+                (self.resources.listener_sets.keys()).any(|set| set.namespace == id.name)
+            }
             ResourceKind::ConfigMap => (self.resources.tls_policies.values())
                 .flat_map(|policy| &policy.spec.validation.ca_certificate_refs)
                 .any(|reference| *reference.name == *id.name),
