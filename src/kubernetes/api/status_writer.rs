@@ -72,9 +72,13 @@ impl StatusWriter {
         self.due = (self.wanted.keys().filter(|_| self.leads).cloned()).collect();
     }
 
-    /// Tries the writes again that have failed.
+    /// Ends a pause. Writes that have failed are tried again after all others, because a few that
+    /// always fail would otherwise begin the next pause at once.
     pub(crate) fn retry(&mut self) {
         self.is_paused = false;
+        if !self.due.is_empty() {
+            return;
+        }
         for id in std::mem::take(&mut self.failed) {
             self.check(&id);
         }
@@ -121,5 +125,31 @@ impl StatusWriter {
             }
         }
         Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::ResourceKind;
+
+    #[test]
+    fn failed_write_is_repeated_after_all_others() {
+        let [bad, good] = ["a", "b"].map(|name| ResourceKind::HttpRoute.id(name, name));
+        let mut writer = StatusWriter {
+            controller: "own".into(),
+            leads: true,
+            wanted: WantedStatuses::from([(bad.clone(), Arc::default())]),
+            due: BTreeSet::from([good.clone()]),
+            failed: BTreeSet::from([bad.clone()]),
+            is_paused: true,
+            idle: Vec::new(),
+            writes: JoinSet::new(),
+        };
+        for next in [good, bad] {
+            writer.retry();
+            assert!(!writer.is_paused);
+            assert_eq!(std::mem::take(&mut writer.due), BTreeSet::from([next]));
+        }
     }
 }
