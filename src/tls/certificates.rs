@@ -60,7 +60,8 @@ pub enum CertificateOrigin {
     Configured,
     /// weir has ordered it from an authority, for names in the configuration.
     Ordered,
-    /// It was found in a directory, to which others than the operator may write.
+    /// It was found in a directory, to which others than the operator may write; or a listener has
+    /// it for other hosts.
     Found,
 }
 
@@ -166,10 +167,13 @@ impl CertificateSet {
             .filter_map(|source| Some((&**source.name.as_ref()?, source)))
             .collect();
         let sources = own.iter().filter_map(|own| {
-            Some(CertificateSource {
-                hosts: own.hosts.iter().map(|host| Box::from(&**host)).collect(),
-                ..CertificateSource::clone(by_name.get(&*own.name)?)
-            })
+            let mut source = CertificateSource::clone(by_name.get(&*own.name)?);
+            source.hosts = own.hosts.iter().map(|host| Box::from(&**host)).collect();
+            if !own.hosts.is_empty() {
+                // Its other names must not take hosts from a wildcard: it may be that of a tenant.
+                source.origin = CertificateOrigin::Found;
+            }
+            Some(source)
         });
         CertificateSet::new(sources.collect())
     }

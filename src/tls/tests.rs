@@ -17,6 +17,7 @@ use weir_fixtures::certificates::{
 
 use super::*;
 
+mod listeners;
 mod others;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);

@@ -1,6 +1,6 @@
 //! Ports: which listeners of Gateways share one, and the `[[listener]]` that serves them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -166,11 +166,13 @@ impl<'t> PlannedSocket<'t> {
     /// Returns the section `tls`, which is empty if the port terminates none.
     fn tls(&self, objects: &mut PlannedObjects) -> Value {
         let mut hosts: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut found_by_name = BTreeSet::new();
         for (host, certificates) in &self.certificates {
             for certificate in certificates {
                 certificate.add_to(objects);
                 let hosts = hosts.entry(certificate.name()).or_default();
                 // Of several certificates, clients get the one that has their name.
+                found_by_name.extend((certificates.len() > 1).then(|| certificate.name()));
                 let is_chosen = certificates.len() == 1
                     || *host == "*" && certificate.path == certificates[0].path;
                 if is_chosen && hosts.last() != Some(host) {
@@ -181,7 +183,7 @@ impl<'t> PlannedSocket<'t> {
         let certificates = hosts.iter().flat_map(|(name, hosts)| {
             let chunks = hosts
                 .chunks(HOSTS_MAX)
-                .chain(hosts.is_empty().then_some(&[][..]));
+                .chain(found_by_name.contains(name).then_some(&[][..]));
             chunks.map(move |hosts| Value::Object(section(json!({"name": name, "hosts": hosts}))))
         });
         Value::Object(section(json!({
