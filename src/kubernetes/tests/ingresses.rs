@@ -112,3 +112,33 @@ fn ingress_with_a_mistake_is_not_served_by_a_wider_one() {
     cluster.apply(&ingress("admin", "/(", &["use-regex: 'true'"], ""));
     assert_eq!(cluster.routes("a.test"), ["/ one"]);
 }
+
+#[test]
+fn secret_with_a_key_inside_of_a_certificate_blocks_no_change() {
+    const BLOCK: &str = "-----BEGIN CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----\nAAAA\n\
+                         -----END PRIVATE KEY-----\n-----END CERTIFICATE-----\n";
+    let mut cluster = TestCluster::new("");
+    let (certificate, key) = weir_tls::self_signed(&["a.test"]).unwrap();
+    let chain = format!("{certificate}\n{BLOCK}");
+    let data = json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(key)});
+    cluster.apply(&format!("Secret a/cert: {{data: {data}}}"));
+    cluster.apply(&ingress("i", "/", &[], "tls: [{secretName: cert}]"));
+    assert!(!cluster.site(443, "a.test").is_null());
+}
+
+#[test]
+fn ingress_gets_the_host_of_a_listener_only_if_that_admits_its_namespace() {
+    let mut cluster = TestCluster::new("");
+    let gateway = "Gateway b/own: {spec: {gatewayClassName: weir, listeners: [{name: own, \
+                   protocol: HTTP, port: 80, hostname: '*.test', \
+                   allowedRoutes: {namespaces: {from: Same}}}]}}\n";
+    cluster.apply(&(ingress("i", "/login", &[], "") + gateway));
+    cluster.apply("Service a/unused: {spec: {}}");
+    assert!(cluster.routes("a.test").is_empty());
+    let warning = "Ingress a/i is not served where a Gateway has its host or port";
+    assert_eq!(cluster.warnings, [warning]);
+    for (own, open) in [("Same", "All"), ("hostname: '*.test', ", "")] {
+        cluster.apply(&gateway.replace(own, open));
+        assert_eq!(cluster.routes("a.test"), ["/login/ one"]);
+    }
+}

@@ -1,5 +1,7 @@
 //! Gateways, routes and endpoints.
 
+use std::sync::Arc;
+
 use super::*;
 
 #[test]
@@ -112,11 +114,64 @@ fn change_of_one_route_or_slice_is_one_operation() {
     assert_eq!(cluster.apply("Service a/unused: {spec: {}}"), 0);
 }
 
+#[test]
+fn change_of_a_namespace_plans_only_its_own_routes_again() {
+    let mut cluster = TestCluster::new("");
+    let allowed = "port: 80, allowedRoutes: {namespaces: {from: Selector, \
+                   selector: {matchLabels: {web: open}}}}";
+    cluster.apply(&GATEWAY.replace("port: 80", allowed));
+    cluster.apply(&route("r", "", &rule("Exact", "/", "one")));
+    assert!(cluster.routes("").is_empty());
+    cluster.apply("Namespace /a: {metadata: {labels: {web: open}}}");
+    assert_eq!(cluster.routes(""), ["/ one"]);
+    let before = Arc::clone(&cluster.statuses[&id("HTTPRoute a/r")]);
+    cluster.apply("Namespace /b: {metadata: {labels: {web: open}}}");
+    assert!(Arc::ptr_eq(
+        &before,
+        &cluster.statuses[&id("HTTPRoute a/r")]
+    ));
+}
+
 fn slice(endpoints: &str) -> String {
     format!(
         "EndpointSlice a/s: {{metadata: {{labels: {{kubernetes.io/service-name: one}}}}, \
          ports: [{{port: 8}}], endpoints: [{endpoints}]}}"
     )
+}
+
+#[test]
+fn slice_of_names_cannot_lead_to_the_loopback_of_the_node() {
+    let mut cluster = TestCluster::with_gateway();
+    cluster.apply(&route("r", "", &rule("Exact", "/", "one")));
+    for (kind, address, is_used) in [("IPv4", "10.0.0.1", true), ("FQDN", "127.0.0.1", false)] {
+        let untyped = slice(&format!("{{addresses: [{address}]}}"));
+        cluster.apply(&untyped.replace("ports:", &format!("addressType: {kind}, ports:")));
+        let group = cluster.destination(&cluster.site(80, "")["route"][0]);
+        assert_eq!(group["backend"][0].is_object(), is_used, "{kind}");
+    }
+}
+
+#[test]
+fn group_gets_no_more_endpoints_than_the_node_accepts() {
+    let mut cluster = TestCluster::with_gateway();
+    cluster.apply(&route("r", "", &rule("Exact", "/", "one")));
+    let endpoints = (0..=weir_config::BACKENDS_MAX)
+        .map(|at| json!({"addresses": [format!("10.0.{}.{}", at / 256, at % 256)]}));
+    let text = json!({
+        "metadata": {"labels": {"kubernetes.io/service-name": "one"}},
+        "spec": {"ports": [{"port": 8}], "endpoints": endpoints.collect::<Value>()},
+    })
+    .to_string();
+    let translator = &mut cluster.translator;
+    translator
+        .set(&id("EndpointSlice a/s"), Some(&text))
+        .unwrap();
+    let operations = translator.update_backends(&cluster.applied);
+    let [weir_document::Operation::Put { value, .. }] = &operations[..] else {
+        panic!("{} operations", operations.len());
+    };
+    let backends = value["backend"].as_array().unwrap();
+    assert_eq!(backends.len(), weir_config::BACKENDS_MAX);
 }
 
 #[test]
