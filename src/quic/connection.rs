@@ -31,6 +31,10 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// does the same.
 const CLOSING_MAX: Duration = Duration::from_millis(250);
 
+/// Number of datagrams after which a client may retire an id free of charge. quic-go does so after
+/// 5,000 at the earliest.
+const DATAGRAMS_PER_FREE_ID: u64 = 1000;
+
 /// The state that the connections of an endpoint share.
 pub(crate) struct EndpointContext {
     pub(crate) now: Instant,
@@ -94,6 +98,8 @@ pub(crate) struct Http3Connection {
     /// Numbers of lost packets and of PATH_RESPONSE frames that were seen.
     lost: u64,
     path_responses: u64,
+    /// Number of datagrams that had arrived when the client last retired an id.
+    datagrams_at_retirement: u64,
 }
 
 fn request_id(index: u64) -> StreamId {
@@ -128,6 +134,7 @@ impl Http3Connection {
             ping_at: deadline,
             lost: 0,
             path_responses: 0,
+            datagrams_at_retirement: 0,
         }
     }
 
@@ -162,6 +169,21 @@ impl Http3Connection {
             let blocked = self.blocked.iter();
             let events = blocked.map(|index| QuicEvent::Writable(self.key, *index));
             context.events.extend(events);
+        }
+    }
+
+    /// Charges for an id that replaces a retired one. quinn-proto queues these without a limit,
+    /// even for a client that acknowledges nothing.
+    pub(crate) fn charge_new_id(&mut self, context: &mut EndpointContext) {
+        // The first ids are issued during the handshake.
+        if self.phase != ConnectionPhase::Open {
+            return;
+        }
+        let datagrams = self.quic.stats().udp_rx.datagrams;
+        let before = std::mem::replace(&mut self.datagrams_at_retirement, datagrams);
+        if datagrams < before + DATAGRAMS_PER_FREE_ID {
+            let charged = self.session.ignored(context.micros);
+            self.settle(charged, context);
         }
     }
 

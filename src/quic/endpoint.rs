@@ -401,7 +401,9 @@ impl QuicEndpoint {
         while let Some(event) = connection.quic.poll_endpoint_events() {
             let is_drained = event.is_drained();
             if let Some(answer) = self.quic.handle_event(connection.handle, event) {
+                // The only answer of an endpoint is a list of new ids.
                 connection.quic.handle_event(answer);
+                connection.charge_new_id(&mut self.context);
             }
             if is_drained {
                 return self.remove(key);

@@ -108,3 +108,20 @@ fn endless_client_hello_is_refused_after_16_kib() {
         assert_eq!(client.borrow().closing_code, code);
     }
 }
+
+#[test]
+fn client_that_retires_ids_without_end_is_closed() {
+    let mut world = world();
+    let flooder = Flooder::connect(&mut world);
+    // It keeps id 0, and retires the seven others without waiting for them to arrive.
+    let mut retired = 0;
+    while stats(&world).connections.read() == 1 {
+        assert!(retired < 1400, "still open");
+        let numbers = retired + 1..=retired + 7;
+        let frames = numbers.flat_map(|number| [0x19, number].map(varint).concat());
+        flooder.send(&mut world, &frames.collect::<Vec<u8>>());
+        retired += 7;
+    }
+    assert!(retired > 1000, "closed after {retired}");
+    assert_eq!(stats(&world).exceeded_limits.read(), 1);
+}
