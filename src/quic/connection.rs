@@ -35,6 +35,11 @@ const CLOSING_MAX: Duration = Duration::from_millis(250);
 /// 5,000 at the earliest.
 const DATAGRAMS_PER_FREE_ID: u64 = 1000;
 
+/// Number of short datagrams from new addresses that a connection accepts at once, and the time
+/// after which it accepts another. A client behind NAT needs one for each change of its address.
+const NEW_ADDRESS_BURST: u32 = 8;
+const NEW_ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The state that the connections of an endpoint share.
 pub(crate) struct EndpointContext {
     pub(crate) now: Instant,
@@ -83,6 +88,8 @@ pub(crate) struct Http3Connection {
     session: Http3Session,
     /// The last address at which the client has proved to receive packets.
     address: SocketAddr,
+    /// The time at which it has all of [`NEW_ADDRESS_BURST`] again, if it has used any.
+    burst_restored_at: Option<Instant>,
     /// Our control stream, and the bytes that it has not taken.
     control: Option<StreamId>,
     control_bytes: Vec<u8>,
@@ -120,6 +127,7 @@ impl Http3Connection {
             key,
             handle,
             address: quic.remote_address(),
+            burst_restored_at: None,
             quic,
             marks: QueueMarks::default(),
             phase: ConnectionPhase::Handshake(deadline),
@@ -136,6 +144,20 @@ impl Http3Connection {
             path_responses: 0,
             datagrams_at_retirement: 0,
         }
+    }
+
+    /// Decides whether a short datagram is processed. quinn-proto sends 1,200 bytes to each new
+    /// address, so a client that forges addresses could have its 30 bytes amplified 40 times.
+    pub(crate) fn admits_short_datagram(&mut self, source: SocketAddr, now: Instant) -> bool {
+        if source == self.address || source == self.quic.remote_address() {
+            return true;
+        }
+        let restored_at = self.burst_restored_at.unwrap_or(now).max(now) + NEW_ADDRESS_INTERVAL;
+        let is_admitted = restored_at <= now + NEW_ADDRESS_INTERVAL * NEW_ADDRESS_BURST;
+        if is_admitted {
+            self.burst_restored_at = Some(restored_at);
+        }
+        is_admitted
     }
 
     /// Handles the events of quinn-proto.

@@ -304,6 +304,7 @@ impl QuicEndpoint {
     /// Passes a datagram to quinn-proto; returns the client if it is a new one.
     fn handle(&mut self, path: DatagramPath, bytes: BytesMut) -> Option<Incoming> {
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
+        let is_short = bytes.len() < FIRST_DATAGRAM_BYTES;
         let (now, ecn) = (self.context.now, EcnCodepoint::from_bits(path.ecn));
         let mut reply = Vec::new();
         let event = self
@@ -314,7 +315,11 @@ impl QuicEndpoint {
             DatagramEvent::Response(transmit) => self.reply(&transmit, reply),
             DatagramEvent::ConnectionEvent(handle, event) => {
                 let key = (*self.by_handle.get(handle.0)?)?;
-                self.connections.find_mut(key)?.quic.handle_event(event);
+                let connection = self.connections.find_mut(key)?;
+                if is_short && !connection.admits_short_datagram(path.remote, now) {
+                    return None;
+                }
+                connection.quic.handle_event(event);
                 self.touch(key);
                 if has_long_header {
                     self.report_failure(path.remote);

@@ -125,3 +125,19 @@ fn client_that_retires_ids_without_end_is_closed() {
     assert!(retired > 1000, "closed after {retired}");
     assert_eq!(stats(&world).exceeded_limits.read(), 1);
 }
+
+#[test]
+fn short_packets_from_forged_addresses_are_not_amplified() {
+    const PING: &[u8] = &[1];
+    let mut world = world();
+    let flooder = Flooder::connect(&mut world);
+    let victims = [1, 2].map(|seed| RawClient::new(seed).join(&world).1);
+    for victim in victims.repeat(100) {
+        let address = world.network().udp.peers[victim].address;
+        world.network().udp.peers[flooder.at].source = address;
+        flooder.send(&mut world, PING);
+    }
+    // A challenge for each change of the address would be 240,000 bytes.
+    let received = received_by(&world, victims[0]) + received_by(&world, victims[1]);
+    assert!((1200..60_000).contains(&received), "{received} bytes");
+}
