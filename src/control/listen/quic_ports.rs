@@ -194,7 +194,7 @@ impl QuicPorts {
         let is_served = known.is_some() && before == Some(listener.slot);
         let (layout, group) = match known {
             Some(known) => known,
-            None => self.bind(address, by_worker.len())?,
+            None => self.bind(address, count_sets(address), by_worker.len())?,
         };
         let port = QuicPort {
             layout,
@@ -231,6 +231,7 @@ impl QuicPorts {
     fn bind(
         &self,
         address: SocketAddr,
+        sets: u32,
         workers: usize,
     ) -> io::Result<(PortLayout, Arc<SocketGroup>)> {
         // The sockets of another process would take part in the numbering. Our own on another
@@ -239,17 +240,6 @@ impl QuicPorts {
         if !own.any(|own| own.port() == address.port() && own.is_ipv4() == address.is_ipv4()) {
             reuseport::bind(address, false)?;
         }
-        let sets = reuseport::probe().map_or_else(
-            |error| {
-                tracing::warn!(
-                    %error,
-                    "the kernel does not accept a BPF program for UDP sockets: HTTP/3 connections \
-                     on {address} end when a client changes its address, and at an upgrade"
-                );
-                1
-            },
-            |()| SETS,
-        );
         let group = (0..sets as usize * workers)
             .map(|_| reuseport::bind(address, true).map(Arc::new))
             .collect::<io::Result<Arc<SocketGroup>>>()?;
@@ -286,5 +276,54 @@ impl PortLayout {
     fn own(&self, group: &SocketGroup) -> Range<u32> {
         let count = group.len() as u32 / self.sets;
         self.set * count..(self.set + 1) * count
+    }
+}
+
+/// Returns the number of sets for a new address. Without the program the kernel spreads packets
+/// over all sockets, so there must be none that nobody reads.
+fn count_sets(address: SocketAddr) -> u32 {
+    let Err(error) = reuseport::probe() else {
+        return SETS;
+    };
+    tracing::warn!(
+        %error,
+        "the kernel does not accept a BPF program for UDP sockets: HTTP/3 connections on \
+         {address} end when a client changes its address, and at an upgrade"
+    );
+    1
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use super::*;
+
+    #[test]
+    fn new_process_takes_the_next_set_or_without_the_program_the_same_sockets() {
+        for (sets, taken) in [(SETS, 2..4), (1, 0..2)] {
+            let unused = UdpSocket::bind("127.0.0.1:0").unwrap();
+            let address = unused.local_addr().unwrap();
+            drop(unused);
+            let old = QuicPorts {
+                reader: 1,
+                ..QuicPorts::default()
+            };
+            let (layout, group) = old.bind(address, sets, 2).unwrap();
+            assert_eq!(group.len(), 2 * sets as usize);
+
+            let handed: Vec<OwnedFd> = group.iter().map(|fd| fd.try_clone().unwrap()).collect();
+            let mut new = QuicPorts::inherit(&[layout], BTreeMap::from([(address, handed)]));
+            new.reader = 2;
+            new.steer(true);
+            for (number, fd) in group.iter().enumerate() {
+                let expected = if taken.contains(&number) {
+                    Some(new.reader)
+                } else {
+                    (number < 2).then_some(old.reader)
+                };
+                assert_eq!(datagrams::reader(fd.as_fd()), expected, "{sets} sets");
+            }
+        }
     }
 }

@@ -71,6 +71,8 @@ pub(super) struct UdpNetwork {
     pub(super) peers: Vec<PeerPlace>,
     /// The mark on the sockets.
     pub(super) reader: u32,
+    /// True if the kernel has refused the program, and chooses sockets by the client's port alone.
+    pub(super) lacks_program: bool,
     sockets: Vec<WorkerSocket>,
     listener: Option<ListenerSlot>,
 }
@@ -110,7 +112,7 @@ pub(super) fn open(network: &mut Network, table: &Table, by_worker: &mut [Vec<Li
             secret: SECRET,
             number: number as u32,
             sockets: 4 * count,
-            is_steered: true,
+            is_steered: !network.udp.lacks_program,
         };
         sockets.push(ListenSocket {
             listener: slot,
@@ -199,7 +201,8 @@ pub(super) fn perform(network: &mut Network, step: UdpStep) {
             let count = network.udp.sockets.len();
             let named = destination_id(&bytes).map(|id| SECRET.decode(id) as usize);
             let by_port = usize::from(path.remote.port()) % count;
-            let at = named.filter(|number| *number < count).unwrap_or(by_port);
+            let obeyed = named.filter(|number| *number < count && !network.udp.lacks_program);
+            let at = obeyed.unwrap_or(by_port);
             network.udp.sockets[at].waiting.push_back((path, bytes));
             end_wait(network, at);
         }

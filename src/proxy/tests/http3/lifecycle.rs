@@ -163,3 +163,20 @@ fn operator_closes_a_connection_and_the_socket_serves_on() {
     assert_eq!(caller.closing_code(&mut world), NO_ERROR);
     QuicCaller::connect(&mut world).download(&mut world, 10);
 }
+
+#[test]
+fn without_the_program_a_worker_ignores_the_connections_of_another() {
+    let mut world = world_with(2, 1, "tls = {}");
+    world.network().udp.lacks_program = true;
+    world.publish(&load(&site(1, HTTP3, "")));
+    world.run_for(millis(1));
+    let caller = QuicCaller::connect(&mut world);
+    caller.download(&mut world, 10);
+    // An odd port leads to the other worker, whose stateless reset would end the connection.
+    caller.rebind(&world, "198.51.100.7:20001");
+    let id = caller.request(&mut world, "/moved");
+    world.run_for(millis(100));
+    assert_eq!((caller.error(), world.seen_by(1).len()), (None, 1));
+    caller.rebind(&world, "198.51.100.7:20002");
+    assert_eq!(caller.response(&mut world, id).status(), Some(200));
+}
