@@ -227,12 +227,12 @@ pub(super) fn complete(root: &mut Value<'_>) {
 
 /// Adds the listeners `http` and `https` to a configuration that has a site for them, but no http
 /// listener. A listener with TLS that serves no site would need a certificate, so it is left out.
+/// A section named `https` without an address only adds its keys to that listener.
 pub(super) fn add_listeners(root: &mut Value<'_>) {
     let listeners = root.get("listener").map_or(&[][..], Value::items);
-    if listeners
-        .iter()
-        .any(|listener| listener.get("protocol").and_then(Value::text) != Some("tcp"))
-    {
+    if listeners.iter().any(|listener| {
+        listener.get("protocol").and_then(Value::text) != Some("tcp") && !extends_https(listener)
+    }) {
         return;
     }
     let sites = root.get("site").map_or(&[][..], Value::items);
@@ -240,17 +240,47 @@ pub(super) fn add_listeners(root: &mut Value<'_>) {
         return;
     };
     let start = first.place.start as usize;
+    let needs_https = sites.iter().any(|site| is_for(site, &["https"]));
+    let Data::Table(keys) = &mut root.data else {
+        return;
+    };
     let mut added = vec![listener_at(start, "http", 80)];
-    if sites.iter().any(|site| is_for(site, &["https"])) {
+    if let Some(written) = https_extension(keys) {
+        complete_https(written);
+    } else if needs_https {
         let mut https = listener_at(start, "https", 443);
-        if let Data::Table(keys) = &mut https.data {
-            let tls = Value::new(start, Data::Table(Vec::new()));
-            keys.push(TableEntry::new("tls".into(), start, tls));
-        }
+        complete_https(&mut https);
         added.push(https);
     }
-    if let Data::Table(keys) = &mut root.data {
-        append(keys, "listener", added);
+    append(keys, "listener", added);
+}
+
+fn extends_https(listener: &Value<'_>) -> bool {
+    listener.get("name").and_then(Value::text) == Some("https") && listener.get("address").is_none()
+}
+
+/// Returns the section that adds keys to the listener `https`.
+fn https_extension<'k, 'v>(keys: &'k mut [TableEntry<'v>]) -> Option<&'k mut Value<'v>> {
+    let entry = keys.iter_mut().find(|entry| entry.key == "listener")?;
+    let Data::List(listeners) = &mut entry.value.data else {
+        return None;
+    };
+    listeners.iter_mut().find(|it| extends_https(it))
+}
+
+/// Adds the addresses of the listener `https` and its TLS, unless the section has them.
+fn complete_https(listener: &mut Value<'_>) {
+    let start = listener.place.start as usize;
+    let Data::Table(keys) = &mut listener.data else {
+        return;
+    };
+    for (key, data) in [
+        ("address", all_addresses(start, 443)),
+        ("tls", Data::Table(Vec::new())),
+    ] {
+        if keys.iter().all(|entry| entry.key != key) {
+            keys.push(TableEntry::new(key.into(), start, Value::new(start, data)));
+        }
     }
 }
 
@@ -264,15 +294,19 @@ fn is_for(site: &Value<'_>, listeners: &[&str]) -> bool {
 
 /// Returns the section of a listener for all IPv4 and IPv6 addresses.
 fn listener_at<'v>(start: usize, name: &'static str, port: u16) -> Value<'v> {
-    let addresses = ["0.0.0.0", "[::]"]
-        .map(|all| Value::new(start, Data::Text(format!("{all}:{port}").into())));
     let keys = [
         ("name", Data::Text(name.into())),
-        ("address", Data::List(addresses.into())),
+        ("address", all_addresses(start, port)),
     ];
     let entries =
         keys.map(|(key, data)| TableEntry::new(key.into(), start, Value::new(start, data)));
     Value::new(start, Data::Table(entries.into()))
+}
+
+fn all_addresses<'v>(start: usize, port: u16) -> Data<'v> {
+    let addresses = ["0.0.0.0", "[::]"]
+        .map(|all| Value::new(start, Data::Text(format!("{all}:{port}").into())));
+    Data::List(addresses.into())
 }
 
 /// Adds sections to a list of sections, which may be missing.
