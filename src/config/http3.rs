@@ -16,9 +16,10 @@ section! {
         /// back.
         concurrent_streams_max: u32 = 100, in 1..=10_000;
         /// How much of a request body a client may send before the backend has taken it. It does
-        /// not grow, so an upload moves at most this much in each round trip: raise it if distant
-        /// clients upload large files.
-        initial_window: Bytes = Bytes(64 * KIB), in 16 * KIB..=16 * MIB;
+        /// not grow, so an upload moves at most this much in each round trip: 5 MB/s at 50 ms by
+        /// default. Keep it well below connection_window, or one stalled upload blocks the other
+        /// requests of its connection.
+        initial_window: Bytes = Bytes(256 * KIB), in 16 * KIB..=16 * MIB;
         /// The same for all requests of a connection together.
         connection_window: Bytes = Bytes(MIB), in 64 * KIB..=64 * MIB;
         /// The Alt-Svc header, from which browsers learn of HTTP/3. A response that has one from

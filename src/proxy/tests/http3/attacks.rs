@@ -186,8 +186,8 @@ fn uploads_to_a_stalled_backend_stop_at_the_windows() {
     caller.open(&mut world, Dir::Bi, &upload, true);
     world.run_for(millis(1000));
     let sent = world.network().udp.peers[caller.at].bytes.0;
-    // The kernels on both sides of the backend's connection hold most of it.
-    assert!((64 << 10..600 << 10).contains(&sent), "{sent} bytes");
+    // The kernels on both sides of the backend's connection hold what exceeds the window.
+    assert!((256 << 10..800 << 10).contains(&sent), "{sent} bytes");
     assert!(world.buffers() <= 8, "{}", world.buffers());
 }
 

@@ -49,6 +49,20 @@ fn uploads_larger_than_all_windows_arrive() {
 }
 
 #[test]
+fn upload_over_a_round_trip_of_50_ms_is_not_held_back_by_the_default_window() {
+    let mut world = world();
+    world.network().udp.rule.delay = 25_000;
+    let caller = QuicCaller::connect(&mut world);
+    let head = request_frame("POST", "a.test", "/up", &[]);
+    let upload = [head, data_frame(&vec![b'x'; 1_500_000])].concat();
+    let started = world.micros();
+    assert_eq!(caller.fetch(&mut world, &upload).body, b"/up 1500000");
+    // A window of 64 KiB needs more than 23 round trips.
+    let round_trips = (world.micros() - started) / 50_000;
+    assert!(round_trips < 20, "{round_trips}");
+}
+
+#[test]
 fn chunks_trailers_and_interim_responses_pass_in_both_directions() {
     let mut world = world();
     world.backend(1, |request, _| {
