@@ -31,6 +31,15 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// does the same.
 const CLOSING_MAX: Duration = Duration::from_millis(250);
 
+/// Number of datagrams after which a client may retire an id free of charge. quic-go does so after
+/// 5,000 at the earliest.
+const DATAGRAMS_PER_FREE_ID: u64 = 1000;
+
+/// Number of short datagrams from new addresses that a connection accepts at once, and the time
+/// after which it accepts another. A client behind NAT needs one for each change of its address.
+const NEW_ADDRESS_BURST: u32 = 8;
+const NEW_ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The state that the connections of an endpoint share.
 pub(crate) struct EndpointContext {
     pub(crate) now: Instant,
@@ -79,6 +88,8 @@ pub(crate) struct Http3Connection {
     session: Http3Session,
     /// The last address at which the client has proved to receive packets.
     address: SocketAddr,
+    /// The time at which it has all of [`NEW_ADDRESS_BURST`] again, if it has used any.
+    burst_restored_at: Option<Instant>,
     /// Our control stream, and the bytes that it has not taken.
     control: Option<StreamId>,
     control_bytes: Vec<u8>,
@@ -94,6 +105,8 @@ pub(crate) struct Http3Connection {
     /// Numbers of lost packets and of PATH_RESPONSE frames that were seen.
     lost: u64,
     path_responses: u64,
+    /// Number of datagrams that had arrived when the client last retired an id.
+    datagrams_at_retirement: u64,
 }
 
 fn request_id(index: u64) -> StreamId {
@@ -114,6 +127,7 @@ impl Http3Connection {
             key,
             handle,
             address: quic.remote_address(),
+            burst_restored_at: None,
             quic,
             marks: QueueMarks::default(),
             phase: ConnectionPhase::Handshake(deadline),
@@ -128,7 +142,22 @@ impl Http3Connection {
             ping_at: deadline,
             lost: 0,
             path_responses: 0,
+            datagrams_at_retirement: 0,
         }
+    }
+
+    /// Decides whether a short datagram is processed. quinn-proto sends 1,200 bytes to each new
+    /// address, so a client that forges addresses could have its 30 bytes amplified 40 times.
+    pub(crate) fn admits_short_datagram(&mut self, source: SocketAddr, now: Instant) -> bool {
+        if source == self.address || source == self.quic.remote_address() {
+            return true;
+        }
+        let restored_at = self.burst_restored_at.unwrap_or(now).max(now) + NEW_ADDRESS_INTERVAL;
+        let is_admitted = restored_at <= now + NEW_ADDRESS_INTERVAL * NEW_ADDRESS_BURST;
+        if is_admitted {
+            self.burst_restored_at = Some(restored_at);
+        }
+        is_admitted
     }
 
     /// Handles the events of quinn-proto.
@@ -162,6 +191,21 @@ impl Http3Connection {
             let blocked = self.blocked.iter();
             let events = blocked.map(|index| QuicEvent::Writable(self.key, *index));
             context.events.extend(events);
+        }
+    }
+
+    /// Charges for an id that replaces a retired one. quinn-proto queues these without a limit,
+    /// even for a client that acknowledges nothing.
+    pub(crate) fn charge_new_id(&mut self, context: &mut EndpointContext) {
+        // The first ids are issued during the handshake.
+        if self.phase != ConnectionPhase::Open {
+            return;
+        }
+        let datagrams = self.quic.stats().udp_rx.datagrams;
+        let before = std::mem::replace(&mut self.datagrams_at_retirement, datagrams);
+        if datagrams < before + DATAGRAMS_PER_FREE_ID {
+            let charged = self.session.ignored(context.micros);
+            self.settle(charged, context);
         }
     }
 
