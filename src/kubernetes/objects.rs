@@ -27,7 +27,7 @@ pub(crate) struct PlannedObject {
     pub(crate) owner: Option<ResourceId>,
 }
 
-/// A group, shard rule or certificate that a route or listener refers to.
+/// An object with its path, such as a group that a route refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NeededObject {
     pub(crate) path: ObjectPath,

@@ -310,3 +310,21 @@ TLSRoute a/r: {spec: {parentRefs: [{name: web}], hostnames: ['*.test'],
     );
     assert_eq!(service_of(&cluster.site(443, "*.b.test")["group"]), "two");
 }
+
+#[test]
+fn change_of_a_route_builds_only_the_site_of_its_host_again() {
+    let mut cluster = TestCluster::with_gateway();
+    for name in ["a", "b"] {
+        let hosts = format!("{name}.test");
+        cluster.apply(&route(name, &hosts, &rule("Exact", "/", "one")));
+    }
+    let before = cluster.applied.clone();
+    cluster.apply(&route("a", "a.test", &rule("Exact", "/new", "two")));
+    assert_eq!(cluster.routes("a.test"), ["/new two"]);
+    assert_eq!(cluster.routes("b.test"), ["/ one"]);
+    let sites = before
+        .iter()
+        .filter(|(path, _)| matches!(path, ObjectPath::Site(_)));
+    let kept = sites.map(|(path, site)| Arc::ptr_eq(site, &cluster.applied[path]));
+    assert_eq!(kept.collect::<Vec<_>>(), [false, true]);
+}

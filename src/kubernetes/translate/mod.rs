@@ -30,6 +30,7 @@ use self::gateways::ListenerParents;
 use self::ingresses::IngressPlan;
 use self::policies::Policies;
 use self::routes::RoutePlan;
+use self::sites::SiteCache;
 use self::sockets::PlannedSockets;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{PlannedObject, PlannedObjects};
@@ -54,6 +55,8 @@ pub(crate) struct Translator {
     ingresses: BTreeMap<ResourceId, IngressPlan>,
     /// The Ingresses that a Gateway has kept from one of their hosts in the last translation.
     excluded: BTreeSet<ResourceId>,
+    /// By the name of the `[[listener]]`.
+    sites: BTreeMap<Arc<str>, SiteCache>,
     rejections: Rejections,
     zone: Option<String>,
     /// True if the next translation may differ from the last.
@@ -97,6 +100,7 @@ impl Translator {
             routes: BTreeMap::new(),
             ingresses: BTreeMap::new(),
             excluded: BTreeSet::new(),
+            sites: BTreeMap::new(),
             rejections: Rejections::default(),
             is_outdated: true,
             moved: BTreeSet::new(),
@@ -220,7 +224,7 @@ impl Translator {
         self.excluded = excluded;
         parents.add_statuses(inputs, statuses);
         (inputs.policies).add_statuses(inputs.settings, &self.routes, statuses);
-        translation.objects = sockets.into_objects();
+        translation.objects = sockets.into_objects(&mut self.sites);
         translation
     }
 
@@ -349,9 +353,10 @@ impl Translator {
 impl PlannedObject {
     /// Reports whether both give the same object of the configuration.
     fn is_like(&self, other: &PlannedObject) -> bool {
-        self.settings == other.settings
-            && self.endpoints == other.endpoints
-            && self.routes == other.routes
+        std::ptr::eq(self, other)
+            || self.settings == other.settings
+                && self.endpoints == other.endpoints
+                && self.routes == other.routes
     }
 }
 

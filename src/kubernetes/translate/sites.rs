@@ -6,7 +6,7 @@
 //! those routes.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter;
 use std::sync::Arc;
 
@@ -37,6 +37,24 @@ pub(super) struct HostScope<'t> {
     /// The namespaces that the listener of the owner admits.
     allowed: Option<&'t AllowedNamespaces>,
     hosts: BTreeMap<&'t str, Vec<&'t Arc<MatchEntry>>>,
+}
+
+/// The sites that a port had in the last translation, by host. Building thousands of them again
+/// would take most of the time of a change.
+#[derive(Default)]
+pub(super) struct SiteCache(HashMap<Box<str>, CachedSite>);
+
+struct CachedSite {
+    entries: Vec<Arc<MatchEntry>>,
+    site: NeededObject,
+}
+
+impl CachedSite {
+    /// Reports whether this is the HTTP site of these entries. Without any, it depends on more.
+    fn is_made_of(&self, entries: &[&Arc<MatchEntry>]) -> bool {
+        let own = self.entries.iter().map(Arc::as_ptr);
+        !self.site.object.routes.is_empty() && own.eq(entries.iter().copied().map(Arc::as_ptr))
+    }
 }
 
 impl<'t> HostScope<'t> {
@@ -73,7 +91,7 @@ impl<'t> HostScope<'t> {
         entries
     }
 
-    fn site(&self, entries: Vec<&Arc<MatchEntry>>, objects: &mut PlannedObjects) -> PlannedObject {
+    fn site(&self, entries: &[&Arc<MatchEntry>], objects: &mut PlannedObjects) -> PlannedObject {
         let owner = entries.first().map(|entry| &entry.owner).or(self.owner);
         let mut site = PlannedObject::new(Value::Null, owner);
         if !self.mode.is_http() {
@@ -82,8 +100,6 @@ impl<'t> HostScope<'t> {
             site.settings = section(json!({"return": {"status": 404}}));
         } else {
             site.routes = reachable(entries);
-            let needs = site.routes.iter().flat_map(|route| &route.needs);
-            needs.for_each(|needed| needed.add_to(objects));
         }
         site
     }
@@ -138,12 +154,14 @@ impl<'t> HostScopes<'t> {
         objects: &mut PlannedObjects,
         listener: &str,
         terminates_tls: bool,
+        cache: &mut SiteCache,
     ) -> bool {
         for entries in self.0.values_mut().flat_map(|it| it.hosts.values_mut()) {
             // The sort is stable, so the rules of a route stay in their order.
             entries.sort_by_key(|entry| rank(entry));
         }
-        let (mut copied, mut has_sites) = (0, false);
+        let next = HashMap::with_capacity(cache.0.len());
+        let (mut before, mut copied) = (std::mem::replace(&mut cache.0, next), 0);
         for (hostname, scope) in &self.0 {
             for host in scope.hosts.keys() {
                 let is_own = self.0.len() == 1
@@ -158,22 +176,36 @@ impl<'t> HostScopes<'t> {
                 if entries.is_empty() && !wider_hosts(host).skip(1).any(|wider| self.has(&wider)) {
                     continue;
                 }
-                has_sites = true;
-                let mut site = scope.site(entries, objects);
-                site.settings.insert("listeners".into(), listener.into());
-                if !host.is_empty() {
-                    site.settings.insert("hosts".into(), (*host).into());
-                }
-                if terminates_tls && scope.mode == ListenerMode::TlsPassthrough {
-                    site.settings.insert("tls".into(), "passthrough".into());
-                }
-                let readable = if host.is_empty() { "default" } else { host };
-                let name = object_name(&[readable], &format!("{listener}/{host}"));
-                objects.insert(ObjectPath::Site(name), Arc::new(site));
+                let known = before.remove_entry(*host);
+                let known = known.filter(|(_, it)| scope.mode.is_http() && it.is_made_of(&entries));
+                let (key, cached) = known.unwrap_or_else(|| {
+                    let mut site = scope.site(&entries, objects);
+                    if terminates_tls && scope.mode == ListenerMode::TlsPassthrough {
+                        site.settings.insert("tls".into(), "passthrough".into());
+                    }
+                    let entries = entries.into_iter().cloned().collect();
+                    let site = place_site(site, listener, host);
+                    (Box::from(*host), CachedSite { entries, site })
+                });
+                let needs = cached.site.object.routes.iter().flat_map(|it| &it.needs);
+                needs.for_each(|needed| needed.add_to(objects));
+                objects.insert(cached.site.path.clone(), Arc::clone(&cached.site.object));
+                cache.0.insert(key, cached);
             }
         }
-        has_sites
+        !cache.0.is_empty()
     }
+}
+
+/// Gives a site its listener, its host and its name.
+fn place_site(mut site: PlannedObject, listener: &str, host: &str) -> NeededObject {
+    site.settings.insert("listeners".into(), listener.into());
+    if !host.is_empty() {
+        site.settings.insert("hosts".into(), host.into());
+    }
+    let readable = if host.is_empty() { "default" } else { host };
+    let name = object_name(&[readable], &format!("{listener}/{host}"));
+    site.at(ObjectPath::Site(name))
 }
 
 /// Returns the keys that lead relayed connections to the backends of an entry; without one, they
@@ -216,13 +248,13 @@ fn rank(entry: &MatchEntry) -> impl Ord {
 
 /// Returns the entries without those whose requests earlier ones take. The Gateway API permits
 /// them, and a site does not.
-fn reachable(entries: Vec<&Arc<MatchEntry>>) -> Vec<Arc<MatchEntry>> {
+fn reachable(entries: &[&Arc<MatchEntry>]) -> Vec<Arc<MatchEntry>> {
     if let [only] = entries[..] {
         return vec![Arc::clone(only)];
     }
     let mut taken = HashSet::new();
     let mut kept = Vec::new();
-    for entry in entries {
+    for &entry in entries {
         let conditions = &entry.conditions;
         let (method, others) = (conditions.method.as_deref(), conditions.others());
         let mut paths = wider_paths(&conditions.path);

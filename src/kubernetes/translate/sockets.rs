@@ -10,7 +10,7 @@ use weir_document::{KUBERNETES_PREFIX, ObjectPath};
 
 use super::TranslationInputs;
 use super::listeners::{GatewayListener, ListenerMode};
-use super::sites::{HostScope, HostScopes};
+use super::sites::{HostScope, HostScopes, SiteCache};
 use crate::kinds::ResourceId;
 use crate::objects::{MatchEntry, NeededObject, PlannedObject, PlannedObjects, section};
 use crate::status::Objection;
@@ -112,10 +112,12 @@ impl<'t> PlannedSockets<'t> {
         }
     }
 
-    pub(super) fn into_objects(self) -> PlannedObjects {
+    pub(super) fn into_objects(self, sites: &mut BTreeMap<Arc<str>, SiteCache>) -> PlannedObjects {
         let mut objects = PlannedObjects::new();
+        sites.retain(|name, _| self.all.contains_key(name));
         for (name, socket) in self.all {
-            socket.add_to(&mut objects, &name, self.inputs.settings);
+            let cache = sites.entry(Arc::clone(&name)).or_default();
+            socket.add_to(&mut objects, &name, self.inputs.settings, cache);
         }
         objects
     }
@@ -133,7 +135,13 @@ impl<'t> PlannedSocket<'t> {
         self.client_auth.is_some()
     }
 
-    fn add_to(mut self, objects: &mut PlannedObjects, name: &Arc<str>, all: &KubernetesConfig) {
+    fn add_to(
+        mut self,
+        objects: &mut PlannedObjects,
+        name: &Arc<str>,
+        all: &KubernetesConfig,
+        cache: &mut SiteCache,
+    ) {
         if self.scopes.modes().next().is_none() {
             return;
         }
@@ -143,7 +151,7 @@ impl<'t> PlannedSocket<'t> {
             "proxy_protocol_from": texts(&all.proxy_protocol_from),
             "tls": self.tls(objects),
         }));
-        let has_sites = (self.scopes).add_sites(objects, name, settings.contains_key("tls"));
+        let has_sites = (self.scopes).add_sites(objects, name, settings.contains_key("tls"), cache);
         if self.scopes.modes().any(ListenerMode::is_http) {
             settings.extend(section(
                 json!({"trusted_proxies": texts(&all.trusted_proxies)}),
