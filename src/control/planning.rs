@@ -238,20 +238,7 @@ impl TablePlanner {
             open.clear();
         }
         yield_to_workers();
-        let mut refused = Vec::new();
-        for warning in warnings {
-            if refused.len() < REFUSED_LOGGED_MAX
-                || !matches!(warning, PlanWarning::BackendRefused(_))
-            {
-                tracing::warn!(%epoch, "{warning}");
-            }
-            if let PlanWarning::BackendRefused(backend) = warning {
-                refused.push(backend);
-            }
-        }
-        if let more @ 1.. = refused.len().saturating_sub(REFUSED_LOGGED_MAX) {
-            tracing::warn!(%epoch, "{more} more backends are not used because of their addresses");
-        }
+        let refused = log_warnings(warnings, epoch);
         refuse_paths(&table, &open, &own, config)?;
         let mut handed = std::mem::take(&mut self.handed);
         for OpenListener { address, .. } in &open {
@@ -375,6 +362,24 @@ impl TablePlanner {
         self.published.push_back(epoch);
         Ok(epoch)
     }
+}
+
+/// Logs the warnings of a plan, and returns the backends that it leaves out.
+fn log_warnings(warnings: Vec<PlanWarning>, epoch: Epoch) -> Vec<RefusedBackend> {
+    let mut refused = Vec::new();
+    for warning in warnings {
+        if refused.len() < REFUSED_LOGGED_MAX || !matches!(warning, PlanWarning::BackendRefused(_))
+        {
+            tracing::warn!(%epoch, "{warning}");
+        }
+        if let PlanWarning::BackendRefused(backend) = warning {
+            refused.push(backend);
+        }
+    }
+    if let more @ 1.. = refused.len().saturating_sub(REFUSED_LOGGED_MAX) {
+        tracing::warn!(%epoch, "{more} more backends are not used because of their addresses");
+    }
+    refused
 }
 
 /// Identifies the file to which a path leads by its device and inode number.

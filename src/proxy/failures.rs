@@ -81,11 +81,10 @@ impl FailureCounts {
             None => "an unknown address".to_owned(),
         };
         if !request.is_empty() {
+            // What follows the path often carries secrets.
+            let end = memchr::memchr3(b'?', b';', b'#', request).unwrap_or(request.len());
             let mut escaped = Vec::new();
-            escape::combined(
-                &mut escaped,
-                &request[..request.len().min(REQUEST_BYTES_MAX)],
-            );
+            escape::combined(&mut escaped, &request[..end.min(REQUEST_BYTES_MAX)]);
             example += &format!(" ({})", String::from_utf8_lossy(&escaped));
         }
         self.count(FailedRequests {

@@ -53,7 +53,7 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
     let mut client = proxy.client();
     let me = client.stream().local_addr().unwrap();
     let answer = client.ask(
-        "POST /old?a=\"b\" HTTP/1.1\r\nHost: shop\r\nContent-Length: 1\r\n\
+        "POST /\"old\"?a=b HTTP/1.1\r\nHost: shop\r\nContent-Length: 1\r\n\
          Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     );
     assert!(answer.text().contains("length-and-chunked"));
@@ -62,7 +62,7 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
     for (key, value) in [
         ("refusal", "length-and-chunked"),
         ("method", "POST"),
-        ("target", "/old?a=\"b\""),
+        ("target", "/\"old\"?a=b"),
         ("host", "shop"),
         ("request_id", answer.field("x-request-id").unwrap()),
     ] {
@@ -70,7 +70,7 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
     }
     let warning = format!(
         "WARN listener web: client refused: length-and-chunked (client_bad_request), for example \
-         {me} (POST shop/old?a=\\\"b\\\")"
+         {me} (POST shop/\\\"old\\\")"
     );
     eventually(&warning, || proxy.stderr().contains(&warning));
 }
