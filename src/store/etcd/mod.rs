@@ -8,9 +8,7 @@
 //! that it is this node's change. So the outcome is unknown only while no member responds at all;
 //! `head_watch` learns it later.
 //!
-//! After a start or an outage, a node waits for a moment before its first commit, and without a
-//! local copy before it adopts a state: etcd may be back with an old one, and the nodes that know a
-//! newer one need time to say so (`restoring`).
+//! After a start or an outage, a node waits for a moment before it relies on etcd (`settling`).
 //!
 //! Each node limits the rate of its writes, but not of its reads, because etcd writes nothing to
 //! its log for a read.
@@ -27,6 +25,7 @@ mod rate_limit;
 mod reading;
 mod registration;
 mod restoring;
+mod settling;
 mod signature;
 pub mod simulated;
 mod transaction;
@@ -49,6 +48,7 @@ use self::members::{EtcdError, EtcdMembers};
 use self::messages::{RangeResponse, TxnResponse};
 use self::reading::{ReadError, SeenState};
 use self::registration::NodeRegistration;
+use self::settling::{ReadOutcome, Settling};
 pub use self::signature::SigningKeys;
 use self::transaction::PreparedCommit;
 use self::turns::CommitTurns;
@@ -61,14 +61,7 @@ use super::{
 /// Maximum number of times that a commit is sent to each member while no response arrives.
 const SENDS_MAX: usize = 3;
 
-/// Time for which a node must have been able to read etcd, without finding it emptied, before it
-/// relies on its state. Meanwhile every node that follows the store marks its revision, if etcd
-/// lacks it. On a busy machine with two cores, the mark was in etcd 17 ms (at most 59 ms) after the
-/// node had noticed the loss, and 60 ms (252 ms) with 330 other writes a second. When etcd had
-/// restarted without its data, it was there 627 ms after the first response at most.
-const SETTLED_AFTER: Duration = Duration::from_secs(2);
-
-/// Interval at which a node without a copy reads etcd meanwhile, so that it notices an outage.
+/// Interval at which a node without a copy reads etcd at its start, so that it notices an outage.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// A store in etcd; clones share it.
@@ -93,19 +86,11 @@ struct Shared {
     waiting_key: String,
     /// Time at which this node last marked the revision that it knows (`restoring`).
     marked: Mutex<Option<Instant>>,
-    /// `None` if the last read has failed.
-    steady: Mutex<Option<SteadyStore>>,
+    settling: Mutex<Settling>,
     faults: Arc<StoreFaults>,
     /// Makes `head_watch` read immediately.
     wanted: Notify,
     stats: Arc<StoreStats>,
-}
-
-/// The time since which every read has succeeded, and the store has not been emptied.
-#[derive(Clone, Copy)]
-struct SteadyStore {
-    since: Instant,
-    is_empty: bool,
 }
 
 impl Etcd {
@@ -129,7 +114,7 @@ impl Etcd {
                 served: Arc::default(),
                 feed: watch::Sender::new(StoreFeed::default()),
                 marked: Mutex::default(),
-                steady: Mutex::default(),
+                settling: Mutex::default(),
                 faults: Arc::default(),
                 wanted: Notify::new(),
                 stats: Arc::new(stats),
@@ -275,17 +260,23 @@ impl Shared {
         self.turns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn settling(&self) -> std::sync::MutexGuard<'_, Settling> {
+        self.settling.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Reads new changes and publishes them to followers.
     async fn refresh(&self) -> Result<(), ReadError> {
         let known = self.lock().clone();
         self.stats.reads.inc();
         let read = reading::newest(self, &known).await;
-        self.note_read(match &read {
-            Ok(seen) => Some(seen.store == 0),
-            Err(ReadError::Emptied(_)) => Some(true),
-            Err(ReadError::Untrusted(_)) => Some(false),
-            Err(ReadError::Failed(_)) => None,
-        });
+        let newest = self.lock().content.revision;
+        let outcome = match &read {
+            Err(ReadError::Failed(_)) => ReadOutcome::Failed,
+            Ok(SeenState { store: 0, .. }) | Err(ReadError::Emptied(_)) => ReadOutcome::Empty,
+            Ok(seen) if seen.content.revision > newest => ReadOutcome::Advanced,
+            Ok(_) | Err(ReadError::Untrusted(_)) => ReadOutcome::Unchanged,
+        };
+        self.settling().record(outcome, Instant::now());
         match read {
             Ok(seen) => {
                 self.take(seen).await;
@@ -303,29 +294,17 @@ impl Shared {
         }
     }
 
-    /// Records whether a read has found the store empty; `None` if it has failed.
-    fn note_read(&self, found_empty: Option<bool>) {
-        let mut steady = self.steady.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = steady.filter(|before| before.is_empty || found_empty != Some(true));
-        *steady = found_empty.map(|is_empty| SteadyStore {
-            since: before.map_or_else(Instant::now, |before| before.since),
-            is_empty,
-        });
-    }
-
-    /// Returns how long this node must wait before it relies on the state of etcd.
-    fn unsettled(&self) -> Duration {
-        let steady = *self.steady.lock().unwrap_or_else(PoisonError::into_inner);
-        let passed = steady.map_or(Duration::ZERO, |steady| steady.since.elapsed());
-        SETTLED_AFTER.saturating_sub(passed)
-    }
-
-    /// Reads etcd until it has been the same for [`SETTLED_AFTER`].
+    /// Reads etcd until this node may rely on its state.
     async fn look_until_settled(&self) -> Result<(), StoreError> {
         loop {
             let head = self.read_head().await?;
-            self.note_read(Some(head.kvs.is_empty()));
-            let left = self.unsettled();
+            let outcome = if head.kvs.is_empty() {
+                ReadOutcome::Empty
+            } else {
+                ReadOutcome::Unchanged
+            };
+            self.settling().record(outcome, Instant::now());
+            let left = self.settling().wait(Instant::now());
             if left.is_zero() {
                 return Ok(());
             }
@@ -390,10 +369,12 @@ impl Shared {
         if self.lock().head_at.is_none() {
             self.refresh().await.map_err(ReadError::into_error)?;
         }
-        tokio::time::sleep(self.unsettled()).await;
-        // If another node commits meanwhile, this node keeps its token for the next attempt.
-        let turn = self.turns().pace.next_turn(Instant::now());
-        let turn = turn.max(self.turns().wait(expected, Instant::now()));
+        // The wait ends if another node commits meanwhile, because the caller must serve that
+        // revision. This node then keeps its token for the next attempt.
+        let now = Instant::now();
+        let paced = self.turns().pace.next_turn(now);
+        let yielded = self.turns().wait(expected, now);
+        let turn = paced.max(yielded).max(self.settling().wait(now));
         if !turn.is_zero() {
             let mut feed = self.feed.subscribe();
             let overtaken = feed.wait_for(|feed| feed.content.revision > expected);

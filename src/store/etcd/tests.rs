@@ -8,6 +8,7 @@ use weir_fixtures::etcd::EtcdServer;
 use super::client::EtcdClient;
 use super::layout::Mark;
 use super::messages::{RangeResponse, Txn, TxnOp};
+use super::settling::SETTLED_AFTER;
 use super::*;
 use crate::Embedded;
 
@@ -531,4 +532,22 @@ async fn node_that_has_lost_a_commit_gets_the_turn_after_the_next_one() {
     assert!(yields(&busy, second));
     let third = commit(&slow, vec![write("b", "1")]).await;
     assert!(!yields(&busy, third) && !yields(&slow, third));
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn commit_that_waits_after_an_outage_does_not_delay_the_revision_of_another_node() {
+    let server = EtcdServer::start();
+    let (busy, back) = (store(&server, "busy").await, store(&server, "back").await);
+    let first = commit(&busy, vec![write("a", "1")]).await;
+    (back.shared.settling()).record(ReadOutcome::Failed, Instant::now());
+    assert_eq!(back.newest().await, Ok(first));
+    let begun = Instant::now();
+    let (lost, second) = tokio::join!(back.commit(first, vec![write("b", "1")]), async {
+        commit(&busy, vec![write("a", "2")]).await;
+        back.newest().await.unwrap()
+    });
+    assert_eq!(lost, Err(StoreError::Conflict { now: second }));
+    commit(&back, vec![write("b", "1")]).await;
+    assert!(begun.elapsed() < SETTLED_AFTER * 9 / 10);
 }
