@@ -18,6 +18,10 @@ use rustix::time::{ClockId, clock_gettime};
 /// connections, so the requests that it delays are not among the slowest.
 const AT_A_TIME: Duration = Duration::from_micros(50);
 
+/// The same while work queues up. A pause takes longer than [`AT_A_TIME`], so with that the control
+/// thread would fall behind at 800 changes a second.
+const WITH_BACKLOG: Duration = Duration::from_micros(200);
+
 /// Maximum ratio of a pause to the work after it: after a long pause, the thread works for at least
 /// a sixteenth of that time. A worker that never sleeps gives the CPU back only at the next tick,
 /// so without this limit a change of ten thousand backends would take a second.
@@ -34,6 +38,7 @@ const SHORTEST: Duration = Duration::from_nanos(1);
 
 thread_local! {
     static REST: Cell<LastPause> = const { Cell::new(LastPause::NEVER) };
+    static SLICE: Cell<Duration> = const { Cell::new(AT_A_TIME) };
 }
 
 /// The last pause of a thread.
@@ -53,7 +58,7 @@ impl LastPause {
 
     /// Reports whether the next pause is due for a thread that has used this much CPU time.
     fn is_over(self, worked: Duration) -> bool {
-        worked.saturating_sub(self.worked) >= AT_A_TIME.max(self.lasted / PAUSE_TO_WORK_MAX)
+        worked.saturating_sub(self.worked) >= SLICE.get().max(self.lasted / PAUSE_TO_WORK_MAX)
     }
 }
 
@@ -67,6 +72,11 @@ pub fn yield_to_workers() {
         let lasted = began.elapsed();
         REST.set(LastPause { worked, lasted });
     }
+}
+
+/// Makes this thread pause less often while further work waits for it.
+pub fn set_backlog(has_backlog: bool) {
+    SLICE.set(if has_backlog { WITH_BACKLOG } else { AT_A_TIME });
 }
 
 /// Returns the same items, with a [`yield_to_workers`] now and then.
@@ -164,6 +174,15 @@ mod tests {
         }
         assert_eq!(text.into_text(), vec![b'x'; 50 * BYTES_AT_A_TIME]);
         assert!(sleeps() > before);
+    }
+
+    #[test]
+    fn work_lasts_longer_only_while_there_is_a_backlog() {
+        set_backlog(true);
+        assert!(!LastPause::NEVER.is_over(AT_A_TIME));
+        assert!(LastPause::NEVER.is_over(WITH_BACKLOG));
+        set_backlog(false);
+        assert!(LastPause::NEVER.is_over(AT_A_TIME));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::io;
 
 use weir_config::Config;
 use weir_document::Document;
+use weir_runtime::yield_cpu::set_backlog;
 use weir_store::{Content, Revision};
 
 use super::batch::ChangeBatch;
@@ -58,7 +59,9 @@ impl Changes {
         tokio::select! {
             () = self.supervisor.changed() => {}
             requests = self.queue.next(), if is_current && takes_requests => {
+                set_backlog(requests.len() > 1);
                 self.begin(ChangeOrigin::Api(ChangeBatch::new(requests))).await;
+                set_backlog(false);
             }
             () = self.store.changed(), if is_current && mode == ChangeMode::Open => {
                 if let Some(content) = self.store.newer_than(self.revision, &self.handle) {
