@@ -383,6 +383,9 @@ impl Shared {
         let known = self.lock().clone();
         if known.content.revision != expected {
             self.stats.conflicts.inc();
+            if turn.is_zero() {
+                self.ask_for_turn().await;
+            }
             // Publish the known state now if that has not happened yet, because the caller
             // continues from it.
             self.tell(None).await;
@@ -399,6 +402,16 @@ impl Shared {
             Err(_) => self.stats.write_failures.inc(),
         }
         sent
+    }
+
+    /// Leaves the `waiting` key, as a failed transaction does. A node with a large batch may be
+    /// overtaken every time before it has sent one.
+    async fn ask_for_turn(&self) {
+        self.turns().pace.wait_for_one(Instant::now());
+        let key = self.waiting_key.clone();
+        let put = (self.members).ask(async |mut client| client.put(key, Vec::new(), None).await);
+        // The key is only advice.
+        let _ = put.await;
     }
 
     /// Commits the revision after `known`, or finds out which commit was first. `is_anew` writes a

@@ -532,6 +532,14 @@ async fn node_that_has_lost_a_commit_gets_the_turn_after_the_next_one() {
     assert!(yields(&busy, second));
     let third = commit(&slow, vec![write("b", "1")]).await;
     assert!(!yields(&busy, third) && !yields(&slow, third));
+    // It also loses if it has read the commit of the winner before it could send its own.
+    assert_eq!(busy.newest().await, Ok(third));
+    let fourth = commit(&busy, vec![write("a", "3")]).await;
+    assert_eq!(slow.newest().await, Ok(fourth));
+    let lost = slow.commit(third, vec![write("b", "2")]).await;
+    assert_eq!(lost, Err(StoreError::Conflict { now: fourth }));
+    let fifth = commit(&busy, vec![write("a", "4")]).await;
+    assert!(yields(&busy, fifth));
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! Lets the nodes take turns when all of them have changes. Time is an argument.
 //!
 //! A node that loses a commit must read and validate that of the winner before it tries again, so a
-//! busy winner would win every time. Therefore a failed transaction leaves a `waiting` key, and a
-//! node that finds new ones lets as many revisions pass before its next commit. The keys are only
-//! advice: no commit depends on them.
+//! busy winner would win every time. Therefore the loser leaves a `waiting` key, and a node that
+//! finds new ones lets as many revisions pass before its next commit. The keys are only advice: no
+//! commit depends on them.
 
 use std::time::{Duration, Instant};
 
