@@ -209,9 +209,9 @@ impl Node {
     }
 
     /// Whether every connection is served by this revision or by a later one.
-    pub(super) fn serves_since(&self, revision: u64, hash: u64) -> bool {
+    pub(super) fn serves_since(&self, revision: u64, hashes: &[u64]) -> bool {
         let mut processes = self.processes.iter();
-        processes.all(|process| process.serves_since(revision, hash))
+        processes.all(|process| process.serves_since(revision, hashes))
     }
 
     /// Returns the configurations that the processes serve.

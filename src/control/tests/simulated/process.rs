@@ -178,10 +178,11 @@ impl Process {
         workers.min().unwrap_or_default()
     }
 
-    /// Whether every worker serves this revision, a later one, or an earlier one with the same
-    /// content, which an old process is not sent again.
-    pub(super) fn serves_since(&self, revision: u64, hash: u64) -> bool {
-        let is_same = self.present.content_hash() == hash && self.served() >= self.present.epoch;
+    /// Whether every worker serves this revision, a later one, or an earlier one with the content
+    /// of one of those (`hashes`), which an old process is not sent again.
+    pub(super) fn serves_since(&self, revision: u64, hashes: &[u64]) -> bool {
+        let hash = self.present.content_hash();
+        let is_same = hashes.contains(&hash) && self.served() >= self.present.epoch;
         is_same || self.served().revision() >= revision
     }
 

@@ -65,6 +65,8 @@ struct Place {
     registered_until: Duration,
     /// The generation that is registered.
     registered: u64,
+    /// True if the registered process has announced that it stops.
+    has_left: bool,
     /// Since when the node has been able to read the store; `None` if it could not.
     readable_since: Option<Duration>,
     /// Seconds by which the node's wall clock is ahead.
@@ -147,6 +149,7 @@ impl World {
                 away: false,
                 registered_until: Duration::ZERO,
                 registered: 0,
+                has_left: false,
                 readable_since: None,
                 ahead: 3600 * (world.chance.below(4) / 3),
                 served: 0,
@@ -306,6 +309,7 @@ impl World {
         if let Some(life) = &mut place.life {
             life.circle.leave(clock);
         }
+        place.has_left = true;
         if !place.away {
             place.registered_until = now;
         }
@@ -478,6 +482,7 @@ impl World {
             return;
         }
         (place.registered_until, place.registered) = (now + LEASE, place.generation);
+        place.has_left = false;
         let others = self.places.iter().enumerate();
         let others = others.filter(|(other, it)| *other != node && now < it.registered_until);
         let others = others.map(|(other, place)| Registered {

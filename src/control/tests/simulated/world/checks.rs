@@ -36,15 +36,18 @@ impl World {
                 continue;
             }
             self.tally.waited += 1;
+            let later = self.contents.range(wait.revision..).map(|(_, hash)| *hash);
+            let hashes: Vec<u64> = later.chain([wait.hash]).collect();
             for (name, place) in self.names.iter().zip(&self.places) {
                 let served = place
                     .life
                     .as_ref()
                     .map_or(0, |life| life.served().revision());
                 let life = place.life.as_ref();
-                let is_served = life.is_none_or(|life| life.serves_since(wait.revision, wait.hash));
-                // No node may know of one that has been cut off from the store for long.
-                let is_registered = self.now < place.registered_until;
+                let is_served = life.is_none_or(|life| life.serves_since(wait.revision, &hashes));
+                // No node may know of one that has been cut off from the store for long, or since
+                // before it left and started again.
+                let is_registered = self.now < place.registered_until && !place.has_left;
                 // A node whose copy could not be written may begin with an older one.
                 let has_gone_back = served < place.served;
                 assert!(
