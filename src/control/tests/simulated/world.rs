@@ -76,6 +76,14 @@ struct Place {
     demand: u64,
 }
 
+impl Place {
+    /// Returns the generation with which the node has started. Real ones are microseconds, so no
+    /// process begins with that of an earlier one.
+    fn first_generation(&self) -> u64 {
+        1_000_000 * self.generation + self.begun.as_millis() as u64
+    }
+}
+
 pub(super) struct World {
     chance: SeededRng,
     network: SimulatedNetwork<Vec<u8>>,
@@ -163,9 +171,10 @@ impl World {
     /// Starts a node with the content on its disk.
     fn start(&mut self, node: usize) {
         let place = &mut self.places[node];
+        place.begun = self.now;
         let birth = Birth {
             name: Arc::clone(&self.names[node]),
-            generation: place.generation,
+            generation: place.first_generation(),
             address: address(node),
             seeds: vec![address(0), address(1)],
             max: self.max,
@@ -179,7 +188,6 @@ impl World {
         }
         place.life = Some(life);
         place.readable_since = None;
-        place.begun = self.now;
         place.stalled_until = self.now;
         self.note(&[1, node as u64]);
     }
@@ -481,7 +489,7 @@ impl World {
         if place.away {
             return;
         }
-        (place.registered_until, place.registered) = (now + LEASE, place.generation);
+        (place.registered_until, place.registered) = (now + LEASE, place.first_generation());
         place.has_left = false;
         let others = self.places.iter().enumerate();
         let others = others.filter(|(other, it)| *other != node && now < it.registered_until);
