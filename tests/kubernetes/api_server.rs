@@ -64,7 +64,7 @@ impl ApiServer {
         fs::write(self.file(name), text).unwrap();
     }
 
-    /// Starts the server on the data under a prefix in etcd, without rights for weir. Of the
+    /// Starts the server on the data under a prefix in etcd, and installs weir's rights. Of the
     /// Gateway API it gets three kinds, so weir must do without the others.
     pub fn start(&mut self, prefix: &str) {
         let etcd = self.etcd.endpoints().replace(['[', ']', '"'], "");
@@ -104,10 +104,6 @@ impl ApiServer {
             files.join(" ")
         ));
         self.kubectl("wait --for=condition=Established --timeout=120s crd --all");
-    }
-
-    /// Installs weir's rights and classes.
-    pub fn admit_weir(&self) {
         self.kubectl("apply --server-side -f own/base.yaml");
     }
 

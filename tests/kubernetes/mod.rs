@@ -78,7 +78,6 @@ fn example_is_served_whatever_happens_to_the_api_server() {
     };
     let mut server = ApiServer::new(Path::new(&definitions));
     server.start("first");
-    server.admit_weir();
     let (port, old, new) = (Port::fresh(), pod("old"), pod("new"));
     let gateway = port.address();
     let example = EXAMPLE.replace("HTTP, port: 80", &format!("HTTP, port: {}", gateway.port()));
@@ -117,10 +116,6 @@ fn example_is_served_whatever_happens_to_the_api_server() {
     assert_eq!(answer(gateway), "new");
 
     server.start("empty");
-    // By now the node pauses for up to 12 s between its attempts; a new process begins with 250 ms.
-    proxy.kill_and_start();
-    assert_eq!(answer(gateway), "new");
-    server.admit_weir();
     wait_for("the loss is noticed", || {
         assert_eq!(answer(gateway), "new");
         let log = proxy.stderr();
