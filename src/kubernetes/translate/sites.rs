@@ -176,8 +176,9 @@ impl<'t> HostScopes<'t> {
                 if entries.is_empty() && !wider_hosts(host).skip(1).any(|wider| self.has(&wider)) {
                     continue;
                 }
-                let known = before.remove_entry(*host);
-                let known = known.filter(|(_, it)| scope.mode.is_http() && it.is_made_of(&entries));
+                let known = before
+                    .remove_entry(*host)
+                    .filter(|(_, it)| scope.mode.is_http() && it.is_made_of(&entries));
                 let (key, cached) = known.unwrap_or_else(|| {
                     let mut site = scope.site(&entries, objects);
                     if terminates_tls && scope.mode == ListenerMode::TlsPassthrough {
