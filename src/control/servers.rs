@@ -49,6 +49,20 @@ pub enum NoServer {
     Refused(ChangeError),
 }
 
+/// Returns the operation that adds a server.
+#[must_use]
+pub fn server_put(path: &ObjectPath, address: &str, weight: u16) -> Operation {
+    let mut value = Section::from_iter([("address".to_owned(), Value::from(address))]);
+    if u64::from(weight) != WEIGHT_DEFAULT {
+        value.insert("weight".into(), weight.into());
+    }
+    Operation::Put {
+        path: path.clone(),
+        value,
+        place: None,
+    }
+}
+
 impl Handle {
     /// Returns the server that the running table would choose next.
     ///
@@ -91,17 +105,8 @@ impl Handle {
         weight: u16,
         mut conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
-        let weight = u64::from(weight);
-        let mut value = Section::from_iter([("address".to_owned(), Value::from(address))]);
-        if weight != WEIGHT_DEFAULT {
-            value.insert("weight".into(), weight.into());
-        }
         conditions.absent.push(path.clone());
-        let op = Operation::Put {
-            path: path.clone(),
-            value,
-            place: None,
-        };
+        let op = server_put(path, address, weight);
         let added = self.change(vec![op], conditions).await;
         if !matches!(added, Err(ChangeError::Exists(_))) {
             return added;
@@ -111,7 +116,8 @@ impl Handle {
             let has = value
                 .get("weight")
                 .map_or(Some(WEIGHT_DEFAULT), Value::as_u64);
-            value.get("address").and_then(Value::as_str) == Some(address) && has == Some(weight)
+            let has_address = value.get("address").and_then(Value::as_str) == Some(address);
+            has_address && has == Some(weight.into())
         });
         if same {
             Ok(AppliedChange {

@@ -226,8 +226,7 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
             "  this node only: without a [store] in etcd, make the change on each node",
         );
     }
-    // A revert leaves no change that could be lost.
-    if reply.body["saved"] == false && !request.target.starts_with("/v1/trial/revert") {
+    if reply.body["saved"] == false {
         let path = request.target.split('?').next().unwrap_or_default();
         let mut states = ["/drain", "/maint", "/ready"].into_iter();
         // A route may have such a name, too.
@@ -308,11 +307,16 @@ fn harmless(text: &str) -> String {
     for letter in text.chars() {
         match letter {
             '\n' | '\t' => out.push(letter),
-            _ if letter.is_control() => out.push_str(&format!("\\u{:04x}", u32::from(letter))),
+            _ if controls_terminal(letter) => out.push_str(&format!("\\u{:04x}", u32::from(letter))),
             _ => out.push(letter),
         }
     }
     out
+}
+
+/// Reports whether a character is a control code, or reverses the direction of the text after it.
+fn controls_terminal(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Reads a certificate and its private key, which may be in the same file.
@@ -396,6 +400,7 @@ mod tests {
         );
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), body);
         assert_eq!(harmless("a\tb\r\n\u{e4}"), "a\tb\\u000d\n\u{e4}");
+        assert_eq!(harmless("/a\u{202e}b"), "/a\\u202eb");
     }
 
     #[test]

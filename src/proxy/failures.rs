@@ -15,7 +15,7 @@ use weir_base::id::{BackendIndex, ListenerSlot};
 use weir_base::slab::Key;
 use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
-use weir_telemetry::access_log::{AccessRecord, escape};
+use weir_telemetry::access_log::AccessRecord;
 use weir_tls::PeerMistake;
 
 use crate::connections::streams::{NOT_HTTP2, REFUSED};
@@ -65,7 +65,8 @@ impl FailureCounts {
         });
     }
 
-    /// Counts a client that a listener has refused; `request` shows what the client wanted.
+    /// Counts a client that a listener has refused; `request` shows what the client wanted, in
+    /// printable ASCII.
     #[cold]
     pub(super) fn add_client(
         &mut self,
@@ -73,7 +74,7 @@ impl FailureCounts {
         fault: Fault,
         reason: FailureReason,
         client: Option<SocketAddr>,
-        request: &[u8],
+        request: &str,
     ) {
         let mut example = match client {
             Some(UNIX_CLIENT) => UNIX.to_owned(),
@@ -81,11 +82,7 @@ impl FailureCounts {
             None => "an unknown address".to_owned(),
         };
         if !request.is_empty() {
-            // What follows the path often carries secrets.
-            let end = memchr::memchr3(b'?', b';', b'#', request).unwrap_or(request.len());
-            let mut escaped = Vec::new();
-            escape::combined(&mut escaped, &request[..end.min(REQUEST_BYTES_MAX)]);
-            example += &format!(" ({})", String::from_utf8_lossy(&escaped));
+            example += &format!(" ({request:.REQUEST_BYTES_MAX$})");
         }
         self.count(FailedRequests {
             place: FailurePlace::Listener(listener),
@@ -232,7 +229,8 @@ pub(super) fn refuse_connection<D: Driver>(
 ) {
     let client = parts.conns.address(key);
     let refused = &mut parts.listeners.refused;
-    refused.add_client(listener, fault, reason, client, name.as_bytes());
+    let printable = name.escape_default().to_string();
+    refused.add_client(listener, fault, reason, client, &printable);
     if let Some(client) = client {
         let epoch = parts.listeners.table(listener).map(|table| table.epoch);
         let record = AccessRecord {
@@ -282,7 +280,7 @@ pub(super) fn note_unannounced_end<D: Driver>(parts: &mut Parts<D>, relays: &Rel
             Fault::ClientAborted,
             NO_CLOSE_NOTIFY,
             client,
-            b"",
+            "",
         );
     } else {
         let failures = &mut parts.upstreams.failures;

@@ -224,7 +224,8 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             let (listener, fault) = (listener_of(parts, key)?, Fault::TlsFailed);
             let reason = FailureReason::specific(reason, "");
             let refused = &mut parts.listeners.refused;
-            refused.add_client(listener, fault, reason, Some(client), name.as_bytes());
+            let printable = name.escape_default().to_string();
+            refused.add_client(listener, fault, reason, Some(client), &printable);
         }
         QuicEvent::Moved(connection, address) => {
             let carrier = carrier_of(parts, connection)?;
@@ -251,7 +252,7 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             let listener = quic::carrier(&parts.conns, carrier)?.listener;
             let client = parts.conns.address(carrier);
             let refused = &mut parts.listeners.refused;
-            refused.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, b"");
+            refused.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, "");
             quic::leave(&mut parts.conns, carrier);
         }
         QuicEvent::Closed(connection) => parts.close_client(carrier_of(parts, connection)?, None),

@@ -8,7 +8,7 @@ use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
-use weir_http::{MaskedHead, RefusalReason};
+use weir_http::{MaskedHead, RefusalReason, masked_target};
 use weir_runtime::driver::Driver;
 
 use crate::authentication::Authentications;
@@ -134,7 +134,8 @@ impl<D: Driver> Parts<D> {
                 [b'/', ..] => texts.host,
                 _ => b"",
             };
-            let request = [texts.method, b" ", host, texts.target].concat();
+            let (method, host) = (texts.method.escape_ascii(), host.escape_ascii());
+            let request = format!("{method} {host}{}", masked_target(texts.target));
             let line = request.trim_ascii();
             // Who tries a port by hand, such as by `echo | openssl s_client`, sends an empty line.
             if refusal != RefusalCause::Request(RefusalReason::EmptyLines) || !line.is_empty() {
@@ -197,7 +198,7 @@ impl<D: Driver> Parts<D> {
             && let Some(listener) = carrier.listener()
         {
             let refused = &mut self.listeners.refused;
-            refused.add_client(listener, Fault::ClientBadRequest, REASON, client, b"");
+            refused.add_client(listener, Fault::ClientBadRequest, REASON, client, "");
         }
     }
 

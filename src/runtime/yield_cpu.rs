@@ -142,38 +142,43 @@ mod tests {
         }
     }
 
+    /// Reports whether the thread has paused since the last call, and makes the next pause due.
+    fn has_paused() -> bool {
+        !REST.replace(LastPause::NEVER).lasted.is_zero()
+    }
+
     #[test]
     fn long_work_is_interrupted_by_sleeps() {
         let before = sleeps();
         for _ in 0..10 {
-            REST.set(LastPause::NEVER);
             work(AT_A_TIME);
             yield_to_workers();
+            assert!(has_paused());
         }
-        assert!(sleeps() >= before + 10);
+        // The kernel does not count a sleep whose timer has expired before the thread has left its
+        // CPU, which happens on a busy machine.
+        assert!(sleeps() > before);
     }
 
     #[test]
     fn long_iteration_is_interrupted_and_complete() {
-        REST.set(LastPause::NEVER);
-        let before = sleeps();
+        work(AT_A_TIME);
         let items = 0..100 * ITEMS_AT_A_TIME;
-        let slow = items.clone().inspect(|_| work(AT_A_TIME / 50));
-        assert!(yielding(slow).eq(items));
-        assert!(sleeps() > before);
+        let mut pauses = 0;
+        let counted = yielding(items.clone()).inspect(|_| pauses += usize::from(has_paused()));
+        assert!(counted.eq(items));
+        assert_eq!(pauses, 100);
     }
 
     #[test]
     fn long_write_is_interrupted_and_complete() {
-        REST.set(LastPause::NEVER);
-        let before = sleeps();
+        work(AT_A_TIME);
         let mut text = YieldingWriter::default();
-        for _ in 0..100 {
-            work(AT_A_TIME / 50);
+        for number in 0..100 {
             io::Write::write_all(&mut text, &[b'x'; BYTES_AT_A_TIME / 2]).unwrap();
+            assert_eq!(has_paused(), number % 2 == 1);
         }
         assert_eq!(text.into_text(), vec![b'x'; 50 * BYTES_AT_A_TIME]);
-        assert!(sleeps() > before);
     }
 
     #[test]

@@ -70,9 +70,15 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
     }
     let warning = format!(
         "WARN listener web: client refused: length-and-chunked (client_bad_request), for example \
-         {me} (POST shop/\\\"old\\\")"
+         {me} (POST shop/\\\"old\\\"?<3 bytes>)"
     );
     eventually(&warning, || proxy.stderr().contains(&warning));
+    proxy
+        .client()
+        .ask("GET http://user:secret@shop/ HTTP/1.1\r\nHost: shop\r\n\r\n");
+    eventually("the password is masked", || {
+        proxy.stderr().contains("(GET <18 bytes>@shop/)")
+    });
 }
 
 #[test]

@@ -250,6 +250,18 @@ impl ChangeParams {
         conditions
     }
 
+    /// Refuses to put a change on trial that a restart would give to all clients.
+    pub(super) async fn check_trial(
+        &self,
+        sources: &ApiContext,
+        ops: &[Operation],
+    ) -> Result<(), Response> {
+        match self.trial {
+            Some(_) => trial::check_file(sources, ops).await,
+            None => Ok(()),
+        }
+    }
+
     /// Makes a change, and waits for it if requested.
     pub(super) async fn change(
         &self,
@@ -257,14 +269,24 @@ impl ChangeParams {
         ops: Vec<Operation>,
         conditions: ChangeConditions,
     ) -> Result<Made, Response> {
-        if self.trial.is_some() {
-            trial::check_file(sources, &ops).await?;
-        }
+        self.check_trial(sources, &ops).await?;
         let removed = removed_by(&ops);
         let set_keys = keys_set_by(&ops);
         let done = sources.node.handle.change(ops, conditions).await;
         let made = self.made(sources, done, &removed).await?;
         Ok(Made { set_keys, ..made })
+    }
+
+    /// Returns the response to a change that was refused. It would have removed these objects.
+    pub(super) fn refused(&self, refusal: &ChangeError, removed: &[ObjectPath]) -> Response {
+        match (refusal, &self.matching) {
+            // With `If-Match: *`, a missing object is a failed precondition.
+            (ChangeError::Absent(path), Matching::MustExist) => problem(
+                StatusCode::PRECONDITION_FAILED,
+                &format!("{path} does not exist"),
+            ),
+            _ => refused(refusal, removed),
+        }
     }
 
     /// Waits for an applied change, if requested, and returns it. For a failed change, returns the
@@ -275,14 +297,7 @@ impl ChangeParams {
         done: Result<AppliedChange, ChangeError>,
         removed: &[ObjectPath],
     ) -> Result<Made, Response> {
-        // With `If-Match: *`, a missing object is a failed precondition.
-        let done = done.map_err(|refusal| match (&refusal, &self.matching) {
-            (ChangeError::Absent(path), Matching::MustExist) => problem(
-                StatusCode::PRECONDITION_FAILED,
-                &format!("{path} does not exist"),
-            ),
-            _ => refused(&refusal, removed),
-        })?;
+        let done = done.map_err(|refusal| self.refused(&refusal, removed))?;
         let not_waited_for = match self.wait {
             Some((whom, within)) => {
                 let everywhere = whom == WaitFor::Cluster;
@@ -293,6 +308,7 @@ impl ChangeParams {
         Ok(Made {
             trial: (self.trial.and(done.after.document.running_trial()))
                 .map(|trial| crate::status::trial(sources, trial)),
+            saved: done.after.process.contains_key("store"),
             done,
             not_waited_for,
             set_keys: Vec::new(),

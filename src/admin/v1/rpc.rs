@@ -11,8 +11,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use weir_control::change::{AppliedChange, ChangeError};
-use weir_control::servers::NoServer;
-use weir_document::{ObjectError, ObjectPath, Section};
+use weir_control::servers::{NoServer, server_put};
+use weir_document::{ObjectError, ObjectPath, Operation, Section};
 
 use super::extract::{ChangeParams, JsonObject, OptionalJsonObject};
 use super::objects::{shown, tagged};
@@ -68,6 +68,10 @@ pub(super) async fn add_server(
         Ok(path) => path,
         Err(refusal) => return respond(&sources, &params, None, Err(refusal)).await,
     };
+    let put = [server_put(&path, &address, weight)];
+    if let Err(refusal) = params.check_trial(&sources, &put).await {
+        return refusal;
+    }
     let conditions = params.conditions(std::slice::from_ref(&path));
     let added = handle
         .add_server_at(&path, &address, weight, conditions)
@@ -84,26 +88,17 @@ pub(super) async fn remove_server(
     params: ChangeParams,
     JsonObject(body): JsonObject,
 ) -> Response {
-    let named: Named = match read(body) {
-        Ok(named) => named,
-        Err(refusal) => return *refusal,
+    let path = match named_server(&sources, &params, body).await {
+        Ok(path) => path,
+        Err(refusal) => return refusal,
     };
-    let path = sources
-        .node
-        .handle
-        .find_server(named.group.as_deref(), &named.server_id)
-        .await;
-    let removed = match path {
-        Ok(path) => {
-            let conditions = params.conditions(std::slice::from_ref(&path));
-            sources
-                .node
-                .handle
-                .remove_server_at(&path, conditions)
-                .await
-        }
-        Err(refusal) => Err(refusal),
-    };
+    let delete = [Operation::Delete { path: path.clone() }];
+    if let Err(refusal) = params.check_trial(&sources, &delete).await {
+        return refusal;
+    }
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    let handle = &sources.node.handle;
+    let removed = handle.remove_server_at(&path, conditions).await;
     respond(&sources, &params, None, removed).await
 }
 
@@ -131,36 +126,33 @@ async fn verdict(
     body: Section,
     passed: bool,
 ) -> Response {
-    let named: Named = match read(body) {
-        Ok(named) => named,
-        Err(refusal) => return *refusal,
+    let path = match named_server(sources, params, body).await {
+        Ok(path) => path,
+        Err(refusal) => return refusal,
     };
-    let path = sources
-        .node
-        .handle
-        .find_server(named.group.as_deref(), &named.server_id)
-        .await;
-    let (path, judged) = match path {
-        Ok(path) => {
-            let conditions = params.conditions(std::slice::from_ref(&path));
-            let judged = sources
-                .node
-                .handle
-                .judge_server_at(&path, passed, conditions)
-                .await;
-            (Some(path), judged)
-        }
-        Err(refusal) => (None, Err(refusal)),
-    };
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    let handle = &sources.node.handle;
+    let judged = handle.judge_server_at(&path, passed, conditions).await;
     match params.made(sources, judged, &[]).await {
         Ok(mut made) => {
             // Nodes without a common store send these results to each other.
             made.this_node_only = false;
-            let body = path.as_ref().map(|path| shown(&made.done.after, path));
-            made.answer(StatusCode::OK, &body)
+            made.answer(StatusCode::OK, &shown(&made.done.after, &path))
         }
         Err(refusal) => refusal,
     }
+}
+
+/// Returns the path of the server that a body names.
+async fn named_server(
+    sources: &ApiContext,
+    params: &ChangeParams,
+    body: Section,
+) -> Result<ObjectPath, Response> {
+    let Named { group, server_id } = read(body).map_err(|refusal| *refusal)?;
+    let handle = &sources.node.handle;
+    let path = handle.find_server(group.as_deref(), &server_id).await;
+    path.map_err(|refusal| params.refused(&refusal, &[]))
 }
 
 /// Responds to GET, which has the arguments in the query.

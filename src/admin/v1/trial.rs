@@ -141,7 +141,9 @@ async fn end(sources: &Arc<ApiContext>, params: &ChangeParams, result: TrialResu
     };
     let ops = vec![Operation::EndTrial { id: trial.id, end }];
     match params.change(sources, ops, params.conditions(&[])).await {
-        Ok(made) => {
+        Ok(mut made) => {
+            // A revert leaves no change that could be lost.
+            made.saved |= !result.is_kept();
             let ended = made.done.after.document.last_trial().unwrap_or(&trial);
             made.answer(StatusCode::OK, &status::trial(sources, ended))
         }

@@ -27,6 +27,8 @@ pub(super) struct Made {
     pub(super) not_waited_for: Vec<String>,
     /// The keys that the change has set.
     pub(super) set_keys: Vec<SetKey>,
+    /// Whether the change outlasts a reload and a restart.
+    pub(super) saved: bool,
     /// True if this node is in a cluster whose other nodes do not get the change.
     pub(super) this_node_only: bool,
     /// The trial that the change has begun.
@@ -39,7 +41,6 @@ struct Waited<'b, B> {
     body: &'b B,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     not_waited_for: &'b [String],
-    /// Whether the change outlasts a reload and a restart.
     saved: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     this_node_only: bool,
@@ -54,8 +55,7 @@ impl Made {
     /// Responds with the epoch of the change.
     pub(super) fn answer(&self, status: StatusCode, body: &impl Serialize) -> Response {
         let after = &self.done.after;
-        let saved = after.process.contains_key("store");
-        let file_differs = if saved {
+        let file_differs = if self.saved {
             Vec::new()
         } else {
             (after.file).lines_that_differ(&after.document, &self.set_keys)
@@ -63,7 +63,7 @@ impl Made {
         let body = Waited {
             body,
             not_waited_for: &self.not_waited_for,
-            saved,
+            saved: self.saved,
             this_node_only: self.this_node_only,
             file_differs: &file_differs,
             trial: self.trial.as_ref(),

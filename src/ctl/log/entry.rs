@@ -11,6 +11,8 @@ use weir_cli::{LogArgs, Since, StatusFilter};
 use weir_telemetry::access_log::text_line::TextLine;
 use weir_telemetry::access_log::timestamp::Timestamp;
 
+use crate::controls_terminal;
+
 /// The beginning of each line.
 const TIME_KEY: &[u8] = b"{\"time\":\"";
 
@@ -291,7 +293,7 @@ impl Columns {
     fn row(&mut self, cells: [String; COLUMNS.len()]) -> String {
         let mut line = String::new();
         for (cell, width) in cells.iter().zip(&mut self.widths) {
-            let cell = cell.replace(char::is_control, "?");
+            let cell = cell.replace(controls_terminal, "?");
             *width = cell.chars().count().max(*width);
             line.push_str(&format!("{cell:width$}  "));
         }

@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use crate::controls_terminal;
+
 /// Rows below a header.
 pub(in super::super) struct Table {
     rows: Vec<Vec<String>>,
@@ -57,7 +59,7 @@ pub(in super::super) fn text(value: &Value) -> String {
 
 /// Escapes a text if it has characters that would end the line.
 pub(in super::super) fn in_one_line(text: &str) -> String {
-    if text.contains(char::is_control) {
+    if text.contains(controls_terminal) {
         text.escape_debug().to_string()
     } else {
         text.to_owned()
