@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::Moment;
-use super::messages::{LIMITS_MAX, QuotaMessage, SlotAssignment, SlotReport, UNKNOWN};
+use super::messages::{LIMITS_MAX, QuotaMessage, Round, SlotAssignment, SlotReport, UNKNOWN};
 use super::shared_limit::{SharedLimit, Supply};
 use super::{ASK_AGAIN, LIMITS_SHARED_MAX, NodeKey};
 
@@ -72,14 +72,15 @@ struct QuotaFollower {
 }
 
 impl SlotAssigner {
-    /// Creates the state of a node that has assigned slots since `begun`.
-    pub(super) fn new(begun: Moment) -> SlotAssigner {
+    /// Creates the state of a node that has assigned slots since `begun`. Its own `session` keeps
+    /// the numbers of its followers apart from those that it has given before.
+    pub(super) fn new(session: u64, begun: Moment) -> SlotAssigner {
         SlotAssigner {
             begun,
             expected: BTreeSet::new(),
             followers: BTreeMap::new(),
             responding: 0,
-            last: 0,
+            last: session << 32,
             round: 1,
             round_at: begun,
             open_at: begun,
@@ -116,7 +117,7 @@ impl SlotAssigner {
         from: &NodeKey,
         session: u64,
         sequence: u64,
-        round: u64,
+        round: Round,
         limits: Vec<SlotReport>,
         now: Moment,
     ) {
@@ -149,11 +150,15 @@ impl SlotAssigner {
         let Some(follower) = self.followers.get_mut(name) else {
             return;
         };
+        if round.is_foreign_to(follower.number) {
+            // The next assignment makes the follower begin a new session.
+            return;
+        }
         // A follower that reports round 0 has received nothing from this node.
-        if round > 0 {
+        if round.number > 0 {
             follower.heard_at = now;
         }
-        follower.confirmed = follower.confirmed.max(round);
+        follower.confirmed = follower.confirmed.max(round.number);
         let mut is_new = false;
         for report in limits {
             let is_full = self.limits.len() >= LIMITS_SHARED_MAX;
@@ -235,7 +240,12 @@ impl SlotAssigner {
             }
         }
         let messages = all.into_iter().flat_map(|(name, assignments)| {
-            let session = self.followers.get(&name).map_or(0, |it| it.session);
+            let known = self.followers.get(&name);
+            let (session, follower) = known.map_or((0, 0), |it| (it.session, it.number));
+            let round = Round {
+                follower,
+                number: self.round,
+            };
             let parts = assignments
                 .chunks(LIMITS_MAX)
                 .map(<[_]>::to_vec)
@@ -244,7 +254,7 @@ impl SlotAssigner {
                 .map(|limits| {
                     let assign = QuotaMessage::Assign {
                         session,
-                        round: self.round,
+                        round,
                         limits,
                     };
                     (Arc::clone(&name), assign)

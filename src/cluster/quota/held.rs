@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::super::Moment;
-use super::messages::{LIMITS_MAX, QuotaMessage, SlotAssignment, SlotReport};
+use super::messages::{LIMITS_MAX, QuotaMessage, Round, SlotAssignment, SlotReport};
 use super::recent_need::RecentNeed;
 use super::{ASK_AGAIN, Limit, LimitedSlots, NodeKey, QuotaTotals};
 
@@ -31,9 +31,8 @@ pub(super) struct HeldSlots {
     heard_at: Moment,
     session: u64,
     sequence: u64,
-    /// The newest round that the assigning node has begun in this session; 0 if it was not heard
-    /// from.
-    round: u64,
+    /// The newest round that the assigning node has begun in this session.
+    round: Round,
     /// Time of the last report; `None` if one is due.
     reported_at: Option<Moment>,
     limits: BTreeMap<u64, HeldLimit>,
@@ -96,14 +95,18 @@ impl HeldSlots {
         }
     }
 
-    /// Turns to another assigning node. The slots stay.
+    /// Begins a new session with this assigning node. The slots stay.
     pub(super) fn follow(&mut self, assigner: &NodeKey, now: Moment) {
         (self.assigner, self.heard_at) = (Some(assigner.clone()), now);
         self.session += 1;
-        (self.round, self.reported_at) = (0, None);
+        (self.round, self.reported_at) = (Round::default(), None);
         for limit in self.limits.values_mut() {
             (limit.number, limit.last_report) = (0, None);
         }
+    }
+
+    pub(super) fn session(&self) -> u64 {
+        self.session
     }
 
     pub(super) fn assigner(&self) -> Option<&NodeKey> {
@@ -112,7 +115,7 @@ impl HeldSlots {
 
     /// Returns when the assigning node last answered, if that is too long ago.
     pub(super) fn silent_since(&self, now: Moment) -> Option<Moment> {
-        let patience = match self.round {
+        let patience = match self.round.number {
             0 => FIRST_ANSWERS_WITHIN,
             _ => ANSWERS_WITHIN,
         };
@@ -124,7 +127,7 @@ impl HeldSlots {
         QuotaMessage::Report {
             session: self.session,
             sequence: 0,
-            round: 0,
+            round: Round::default(),
             limits: Vec::new(),
         }
     }
@@ -134,7 +137,7 @@ impl HeldSlots {
         &mut self,
         from: &NodeKey,
         session: u64,
-        round: u64,
+        round: Round,
         limits: Vec<SlotAssignment>,
         now: Moment,
         slots: &mut dyn LimitedSlots,
@@ -142,9 +145,15 @@ impl HeldSlots {
         if self.assigner.as_ref() != Some(from) || session != self.session {
             return;
         }
-        self.heard_at = now;
+        if self.round.is_foreign_to(round.follower) {
+            return self.follow(from, now);
+        }
+        self.round = Round {
+            number: self.round.number.max(round.number),
+            ..round
+        };
         // Makes a report due, which shows the assigning node that this node is alive.
-        (self.round, self.reported_at) = (self.round.max(round), None);
+        (self.heard_at, self.reported_at) = (now, None);
         for SlotAssignment {
             key,
             number,
@@ -177,7 +186,7 @@ impl HeldSlots {
         for (key, limit) in &mut self.limits {
             due.extend(limit.report_if_due(*key, now, slots));
         }
-        let pause = match self.round {
+        let pause = match self.round.number {
             0 => ASK_AGAIN,
             _ => REPEAT_EVERY,
         };

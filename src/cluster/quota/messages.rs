@@ -51,6 +51,30 @@ pub struct SlotAssignment {
     pub(super) slots: Option<u32>,
 }
 
+/// A round, as a follower is told of it. The default stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Round {
+    /// The number under which the assigning node keeps account of the follower. A session has only one:
+    /// an assigning node that begins anew does not know which assignments are still on their way,
+    /// nor which reports they have made stale.
+    pub(super) follower: u64,
+    pub(super) number: u64,
+}
+
+impl Round {
+    /// Reports whether this is a round of another account than `follower`.
+    pub(super) fn is_foreign_to(self, follower: u64) -> bool {
+        self != Round::default() && self.follower != follower
+    }
+
+    fn read(from: &mut WireReader<'_>) -> Result<Round, MalformedValue> {
+        Ok(Round {
+            follower: from.u64()?,
+            number: from.u64()?,
+        })
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuotaMessage {
     /// From a node to the one that assigns the slots.
@@ -61,7 +85,7 @@ pub enum QuotaMessage {
         /// Numbers the reports of the node.
         sequence: u64,
         /// The newest round that the node has heard of in this session.
-        round: u64,
+        round: Round,
         limits: Vec<SlotReport>,
     },
     /// From the node that assigns the slots.
@@ -69,7 +93,7 @@ pub enum QuotaMessage {
         /// The session of the receiver.
         session: u64,
         /// The round that the receiver is to confirm.
-        round: u64,
+        round: Round,
         limits: Vec<SlotAssignment>,
     },
 }
@@ -85,7 +109,7 @@ impl QuotaMessage {
                 limits,
             } => {
                 to.push(0);
-                for number in [session, sequence, round] {
+                for number in [session, sequence, &round.follower, &round.number] {
                     to.extend_from_slice(&number.to_be_bytes());
                 }
                 for limit in limits {
@@ -101,7 +125,7 @@ impl QuotaMessage {
                 limits,
             } => {
                 to.push(1);
-                for number in [session, round] {
+                for number in [session, &round.follower, &round.number] {
                     to.extend_from_slice(&number.to_be_bytes());
                 }
                 for limit in limits {
@@ -122,7 +146,7 @@ impl QuotaMessage {
             0 => Ok(QuotaMessage::Report {
                 session: from.u64()?,
                 sequence: from.u64()?,
-                round: from.u64()?,
+                round: Round::read(from)?,
                 limits: read_all(from, |from| {
                     Ok(SlotReport {
                         key: from.u64()?,
@@ -135,7 +159,7 @@ impl QuotaMessage {
             }),
             1 => Ok(QuotaMessage::Assign {
                 session: from.u64()?,
-                round: from.u64()?,
+                round: Round::read(from)?,
                 limits: read_all(from, |from| {
                     Ok(SlotAssignment {
                         key: from.u64()?,

@@ -141,14 +141,15 @@ impl Quotas {
             // If this node has become the oldest and already assigns slots to itself, it continues.
             if self.held.assigner() != Some(&oldest) {
                 self.held.follow(&oldest, now);
-                self.assigner = (oldest == me).then(|| SlotAssigner::new(now));
+                let session = self.held.session();
+                self.assigner = (oldest == me).then(|| SlotAssigner::new(session, now));
             }
             self.oldest = Some(oldest);
         } else if self.assigner.is_none()
             && let Some(since) = self.held.silent_since(now)
         {
             self.held.follow(&me, now);
-            self.assigner = Some(SlotAssigner::new(since));
+            self.assigner = Some(SlotAssigner::new(self.held.session(), since));
         }
         // A node that is gone may have registered since the registered nodes were read.
         let is_unread = |seen_at: &Moment| others.read_at.is_some_and(|read| read <= *seen_at);

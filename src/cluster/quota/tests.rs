@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::wire::WireReader;
+use super::messages::Round;
 use super::*;
 use weir_fixtures::simulated::{NetworkFaults, SeededRng, SimulatedNetwork, for_seeds};
 
@@ -535,7 +536,10 @@ fn node_begins_with_its_part_although_the_oldest_never_answers() {
     assert!(requests.count() > 50);
     let answer = QuotaMessage::Assign {
         session: 0,
-        round: 1,
+        round: Round {
+            follower: 1,
+            number: 1,
+        },
         limits: Vec::new(),
     };
     let LoneNode {

@@ -24,3 +24,28 @@ fn requests_never_exceed_the_maximum_although_nodes_get_later_generations() {
         assert!(excess < all / 4, "{excess} of {all} moments prove nothing");
     });
 }
+
+/// With a later generation the oldest node begins to assign anew, while reports and assignments
+/// from before are still on their way.
+#[test]
+fn requests_never_exceed_the_maximum_although_the_assigning_node_begins_anew() {
+    for_seeds("cluster::quota", 24, |seed| {
+        let mut world = World::new(3, 20, seed);
+        for node in world.nodes[1..].iter_mut().flatten() {
+            node.member.generation += 1000;
+        }
+        world.run(SOON);
+        world.network.weather.delay_ms_max = 400;
+        for _ in 0..100 {
+            let busy = world.draw(3);
+            world.demand(&[0, 1, 2].map(|node| if node == busy { 30 } else { 0 }));
+            let time = Duration::from_millis(100 + world.draw(1500));
+            world.run(time);
+            if let Some(node) = &mut world.nodes[0] {
+                node.member.generation += 1;
+            }
+        }
+        let [excess, all] = world.excess;
+        assert!(excess < all / 4, "{excess} of {all} moments prove nothing");
+    });
+}
