@@ -20,8 +20,8 @@
 //! worker, and own all slots between them. Each backend is checked by the configured number of
 //! nodes, and all nodes know its true state.
 //!
-//! `WEIR_SEEDS=1000 cargo test --release --lib control::simulated` runs more seeds than the few of
-//! every test run; a seed that fails is printed with the command to run it again.
+//! `WEIR_SEEDS=1000 cargo test --release -p weir-control cluster_keeps` runs more seeds than the
+//! few of every test run; a seed that fails is printed with the command to run it again.
 
 mod node;
 mod process;
@@ -32,7 +32,7 @@ use std::cell::Cell;
 use self::world::World;
 use weir_fixtures::simulated::for_seeds;
 
-const NAME: &str = "control::simulated";
+const NAME: &str = "cluster_keeps";
 
 /// Numbers of events in a run. A test verifies that enough of them occur.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

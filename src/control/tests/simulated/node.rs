@@ -271,11 +271,8 @@ impl Node {
         }
     }
 
-    /// Checks the backends assigned to this node, and publishes its findings.
-    pub(super) fn observe(&mut self, up: &[bool], now: Moment) {
-        let there = self.circle.present(Topic::Findings);
-        let serves = self.circle.state().phase == NodePhase::Serving;
-        self.observers.look_around(&there, serves, now);
+    /// Checks the backends and polls the agents that are assigned to this node.
+    pub(super) fn check_backends(&mut self, up: &[bool], now: Moment) {
         for (key, up) in (0..).zip(up) {
             if self.checks(key) {
                 let found = if *up {
@@ -294,6 +291,13 @@ impl Node {
                     .found(agent_of(key), Finding::Said(word), now);
             }
         }
+    }
+
+    /// Chooses the nodes that check each backend, and queues the findings for the other nodes.
+    pub(super) fn share_findings(&mut self, now: Moment) {
+        let there = self.circle.present(Topic::Findings);
+        let serves = self.circle.state().phase == NodePhase::Serving;
+        self.observers.look_around(&there, serves, now);
         self.observers.step(now);
         self.circle.say_facts(&mut self.observers.findings);
         self.observers.check();

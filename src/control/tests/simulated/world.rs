@@ -34,6 +34,9 @@ const CALM: NetworkFaults = NetworkFaults {
 /// Interval between two steps of a node.
 const STEP: Duration = Duration::from_millis(50);
 
+/// Interval between two health checks of a backend.
+const CHECK_EVERY_MS: u128 = 1000;
+
 /// Longest duration of a request.
 const LONGEST_MS: u64 = 4000;
 
@@ -468,7 +471,10 @@ impl World {
             ..
         } = &mut self.places[node];
         let Some(life) = life else { return };
-        life.observe(&self.up, clock);
+        if now.as_millis().is_multiple_of(CHECK_EVERY_MS) {
+            life.check_backends(&self.up, clock);
+        }
+        life.share_findings(clock);
         life.serve();
         life.processes_turn(worker, &mut self.chance);
         *served = life.served().revision().max(*served);

@@ -71,10 +71,7 @@ impl World {
             || self.places.iter().any(|place| place.away);
         let exceeds = slots > self.max;
         if is_missing_some || exceeds && self.now < self.excess_until {
-            // It takes one round trip to count the slots, and one to take back the excess.
-            let delays = Duration::from_millis(4 * self.network.weather.delay_ms_max);
-            let end = self.now + EXCESS_ENDS_WITHIN + delays;
-            self.excess_until = self.excess_until.max(end);
+            self.excess_until = self.now + EXCESS_ENDS_WITHIN;
         }
         assert!(
             self.now < self.excess_until || !exceeds && under_way <= self.max,
