@@ -20,8 +20,8 @@ use weir_base::id::{
 };
 use weir_base::ticks::Timeout;
 pub use weir_config::{
-    BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
-    ProxyProtocol, RouteAction,
+    BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, ObjectList,
+    Protocol, ProxyProtocol, RouteAction,
 };
 use weir_config::{GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Retry, SiteConfig};
 pub use weir_config::{OnDown, Reuse};
@@ -59,7 +59,7 @@ pub struct Table {
     /// Listeners by [`ListenerSlot`]; `None` if a slot is no longer in use.
     pub listeners: Vec<Option<Arc<Listener>>>,
     /// Groups by [`GroupIndex`]: those of the configuration in its order, then subsets of them.
-    pub groups: Vec<Arc<Group>>,
+    pub groups: ObjectList<Group>,
     /// Shard rules by [`ShardIndex`].
     pub shards: Vec<Arc<ShardRule>>,
     /// The limits and actions of overload protection.
@@ -127,7 +127,7 @@ pub struct Listener {
     pub address: Address,
     pub config: Arc<ListenerConfig>,
     /// The sites that it serves, in no particular order.
-    pub sites: Arc<[Arc<Site>]>,
+    pub sites: ObjectList<Site>,
     /// Finds the site of a request.
     pub hosts: HostMap,
     /// The settings for requests that belong to no site.

@@ -5,8 +5,13 @@
 
 use std::sync::Arc;
 
+use weir_config::ObjectList;
+
 use crate::site::Site;
 use crate::table::{Group, Table};
+
+static NO_GROUPS: ObjectList<Group> = ObjectList::new();
+static NO_SITES: ObjectList<Site> = ObjectList::new();
 
 /// A position at which two tables have different groups.
 #[derive(Clone, Copy)]
@@ -20,13 +25,6 @@ pub struct ChangedGroup<'t> {
 }
 
 impl<'t> ChangedGroup<'t> {
-    fn is_change(&self) -> bool {
-        match (self.before, self.after) {
-            (Some(before), Some(after)) => !Arc::ptr_eq(before, after),
-            _ => true,
-        }
-    }
-
     /// Leaves out subsets; returns `None` if nothing remains.
     fn of_whole_groups(self) -> Option<ChangedGroup<'t>> {
         let whole = ChangedGroup {
@@ -54,65 +52,27 @@ impl Table {
         &'t self,
         before: Option<&'t Table>,
     ) -> impl Iterator<Item = ChangedGroup<'t>> + Clone {
-        let former: &[Arc<Group>] = before.map_or(&[], |table| &table.groups);
-        (0..self.groups.len().max(former.len()))
-            .map(|index| ChangedGroup {
-                index,
-                before: former.get(index),
-                after: self.groups.get(index),
-            })
-            .filter(ChangedGroup::is_change)
-    }
-
-    /// Returns the sites that only this table or only the table `before` has.
-    pub fn changed_sites<'t>(&'t self, before: &'t Table) -> impl Iterator<Item = &'t Arc<Site>> {
-        (0..self.listeners.len().max(before.listeners.len())).flat_map(|at| {
-            let (former, present) = changed_part(before.sites_at(at), self.sites_at(at));
-            former.iter().chain(present)
+        let former = before.map_or(&NO_GROUPS, |table| &table.groups);
+        self.groups.differences(former).map(|index| ChangedGroup {
+            index,
+            before: former.get(index),
+            after: self.groups.get(index),
         })
     }
 
-    fn sites_at(&self, listener: usize) -> &[Arc<Site>] {
+    /// Returns at least the sites that only this table or only the table `before` has.
+    pub fn changed_sites<'t>(&'t self, before: &'t Table) -> impl Iterator<Item = &'t Arc<Site>> {
+        (0..self.listeners.len().max(before.listeners.len())).flat_map(|at| {
+            let (former, present) = (before.sites_at(at), self.sites_at(at));
+            let removed = former.objects_not_in(present);
+            removed.chain(present.objects_not_in(former))
+        })
+    }
+
+    fn sites_at(&self, listener: usize) -> &ObjectList<Site> {
         match self.listeners.get(listener) {
             Some(Some(listener)) => &listener.sites,
-            _ => &[],
-        }
-    }
-}
-
-/// Returns the parts of two successive lists without the objects that both have at their beginning
-/// or end. If one was added or removed in the middle, only that one is left.
-pub fn changed_part<'t, T>(
-    before: &'t [Arc<T>],
-    after: &'t [Arc<T>],
-) -> (&'t [Arc<T>], &'t [Arc<T>]) {
-    let (start, end) = weir_config::shared_ends(before, after);
-    (
-        &before[start..before.len() - end],
-        &after[start..after.len() - end],
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn changed_part_has_only_what_differs() {
-        let [a, b, c, new] = ["a", "b", "c", "new"].map(Arc::new);
-        let list =
-            |all: &[&Arc<&'static str>]| -> Vec<_> { all.iter().copied().cloned().collect() };
-        let before = list(&[&a, &b, &c]);
-        for (after, removed, added) in [
-            (list(&[&a, &b, &c]), vec![], vec![]),
-            (list(&[&a, &new, &b, &c]), vec![], vec!["new"]),
-            (list(&[&a, &c]), vec!["b"], vec![]),
-            (list(&[&new, &b, &c]), vec!["a"], vec!["new"]),
-            (list(&[]), vec!["a", "b", "c"], vec![]),
-        ] {
-            let (former, present) = changed_part(&before, &after);
-            let names = |part: &[Arc<&'static str>]| part.iter().map(|it| **it).collect::<Vec<_>>();
-            assert_eq!((names(former), names(present)), (removed, added));
+            _ => &NO_SITES,
         }
     }
 }

@@ -88,9 +88,12 @@ impl NamedObject for SiteConfig {
 }
 
 /// Replaces each object that is equal to the one with its name in `before` by that one.
-fn share<T: NamedObject>(objects: &mut [Arc<T>], before: &[Arc<T>]) {
+fn share<'o, T: NamedObject + 'o>(
+    objects: impl Iterator<Item = &'o mut Arc<T>>,
+    before: impl IntoIterator<Item = &'o Arc<T>>,
+) {
     let known: HashMap<Option<&str>, &Arc<T>> = before
-        .iter()
+        .into_iter()
         .map(|object| (object.name(), object))
         .collect();
     for object in objects {
@@ -175,11 +178,11 @@ impl Config {
     /// Returns the same configuration, which shares all equal objects with `before`.
     #[must_use]
     pub fn sharing(mut self, before: &Config) -> Config {
-        share(&mut self.certificates, &before.certificates);
-        share(&mut self.groups, &before.groups);
-        share(&mut self.listeners, &before.listeners);
-        share(&mut self.shards, &before.shards);
-        share(&mut self.sites, &before.sites);
+        share(self.certificates.iter_mut(), &before.certificates);
+        share(self.groups.iter_mut(), &before.groups);
+        share(self.listeners.iter_mut(), &before.listeners);
+        share(self.shards.iter_mut(), &before.shards);
+        share(self.sites.iter_mut(), &before.sites);
         if let Derived(Some(index)) = &mut self.index {
             let sites = self.sites.iter();
             index.sites = sites
@@ -269,13 +272,12 @@ impl ChangedConfig<'_> {
             return None;
         }
         self.index.room = self.index.room.after_group(before, &group)?;
-        if known.is_some() {
-            self.config.groups[at] = Arc::new(group);
-        } else {
+        if known.is_none() {
             let positions = &mut self.index.positions.groups;
             positions.insert(Arc::clone(&group.name), at);
-            self.config.groups.push(Arc::new(group));
         }
+        self.index.set_group(at, &group);
+        self.config.groups.put(at, Arc::new(group));
         self.touched.insert(DestinationRef::Group(GroupRef(at)));
         Some(())
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use imbl::HashMap;
+use imbl::{HashMap, OrdSet};
+use weir_base::address::Address;
 
-use super::Config;
 use super::chains::Chains;
 use super::compiled::TableSpace;
 use super::listener::DestinationRef;
@@ -16,6 +16,7 @@ use super::route::{HostPattern, RouteAction};
 use super::site::SiteConfig;
 use super::site_defaults::KnownDefaults;
 use super::unreachable::LOOKUPS_MAX;
+use super::{BackendAddress, Config, GroupConfig, HostAddress};
 
 /// An index of a configuration. Copies share what they have in common.
 #[derive(Clone, Debug)]
@@ -33,6 +34,9 @@ pub struct ObjectIndex {
     pub(super) uses: HashMap<DestinationRef, usize>,
     /// The groups of which a shard rule or a route requires labels.
     pub(super) labelled: Arc<BTreeSet<GroupRef>>,
+    /// The positions of the groups that have a backends file, or backends with names or unix
+    /// sockets. Each table needs a look at these.
+    pub(super) external: OrdSet<usize>,
     pub(super) rate_zones: RateZones,
     pub(super) room: TableSpace,
     /// As in [`Reader`], but including objects that were removed since everything was read.
@@ -69,6 +73,7 @@ impl ObjectIndex {
             served: vec![0; config.listeners.len()],
             uses: HashMap::new(),
             labelled: Arc::new(labelled.collect()),
+            external: OrdSet::new(),
             rate_zones: RateZones::beside_sites(config),
             room,
             regex_bytes: reader.regex_bytes,
@@ -77,6 +82,9 @@ impl ObjectIndex {
         for (at, certificate) in config.certificates.iter().enumerate() {
             let name = certificate.name.clone().unwrap_or_default();
             index.positions.certificates.insert(name, at);
+        }
+        for (at, group) in config.groups.iter().enumerate() {
+            index.set_group(at, group);
         }
         for site in &config.sites {
             index.add_site(site, config);
@@ -88,6 +96,20 @@ impl ObjectIndex {
             index.add_use(destination);
         }
         Some(index)
+    }
+
+    pub(super) fn set_group(&mut self, position: usize, group: &GroupConfig) {
+        let has_only_ip_addresses = group.backends.iter().all(|backend| {
+            matches!(
+                backend.address,
+                BackendAddress::Host(HostAddress::Socket(Address::Ip(_)))
+            )
+        });
+        if has_only_ip_addresses && group.backends_file.is_none() {
+            self.external.remove(&position);
+        } else {
+            self.external.insert(position);
+        }
     }
 
     pub(super) fn add_site(&mut self, site: &Arc<SiteConfig>, config: &Config) {

@@ -177,14 +177,14 @@ impl Config {
     #[must_use]
     pub fn with_members(&self, members: &Members) -> Config {
         let mut with = self.clone();
-        for (group, own) in with.groups.iter_mut().zip(&self.groups) {
+        for (at, own) in self.external_groups() {
             let file = own.backends_file.as_ref();
             let Some(found) = file.and_then(|path| members.get(path)) else {
                 continue;
             };
             let own = Own::new(own);
             let fitting = found.iter().filter(|member| own.clash(member).is_none());
-            let group = Arc::make_mut(group);
+            let group = Arc::make_mut(&mut with.groups[at]);
             group.backends.extend_from_file(fitting.cloned());
         }
         with

@@ -111,7 +111,7 @@ pub use logs::{
 pub use manual::{manual, reference};
 pub use members::{Clash, Members, MembersForm, load_members};
 pub use mirror::MirrorConfig;
-pub use object_list::{ObjectList, shared_ends};
+pub use object_list::{ObjectList, Objects};
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use print::sections_to_toml;
 pub use problem::{ConfigErrors, Problem};
@@ -462,14 +462,22 @@ impl Config {
         &self.shards[shard.0]
     }
 
-    fn backends(&self) -> impl Iterator<Item = &BackendConfig> {
-        self.groups.iter().flat_map(|group| group.backends.iter())
+    /// Returns at least the groups that depend on DNS or files, with their positions.
+    fn external_groups(&self) -> impl Iterator<Item = (usize, &GroupConfig)> {
+        let known = self.index.iter().flat_map(|index| &index.external).copied();
+        let all = (0..self.groups.len()).take_while(|_| self.index.is_none());
+        known.chain(all).map(|at| (at, &*self.groups[at]))
+    }
+
+    fn external_backends(&self) -> impl Iterator<Item = &BackendConfig> {
+        let groups = self.external_groups();
+        groups.flat_map(|(_, group)| group.backends.iter())
     }
 
     /// Returns every distinct name (host, port) of a configured backend, for the resolver.
     pub fn backend_names(&self) -> impl Iterator<Item = (&str, u16)> {
         let names = self
-            .backends()
+            .external_backends()
             .filter_map(|backend| match &backend.address {
                 BackendAddress::Host(HostAddress::Name { host, port }) => Some((&**host, *port)),
                 _ => None,
@@ -480,7 +488,7 @@ impl Config {
     /// Returns every distinct name of SRV records, for the resolver.
     pub fn service_names(&self) -> impl Iterator<Item = &str> {
         let names = self
-            .backends()
+            .external_backends()
             .filter_map(|backend| match &backend.address {
                 BackendAddress::Service(name) => Some(&**name),
                 BackendAddress::Host(_) => None,
@@ -491,9 +499,8 @@ impl Config {
     /// Returns every distinct backends file.
     #[must_use]
     pub fn backends_files(&self) -> BTreeSet<PathBuf> {
-        self.groups
-            .iter()
-            .filter_map(|group| group.backends_file.clone())
+        self.external_groups()
+            .filter_map(|(_, group)| group.backends_file.clone())
             .collect()
     }
 }

@@ -14,13 +14,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
-use weir_config::{Config, OwnInterfaces};
+use weir_config::{Config, ObjectList, OwnInterfaces};
 use weir_link::ListenSocket;
 use weir_link::control_side::PublishError;
 use weir_planner::compile::{
@@ -86,6 +87,31 @@ impl fmt::Display for PlanError {
 
 impl std::error::Error for PlanError {}
 
+/// The addresses of the network interfaces. Reading them takes longer than a small change,
+/// especially beside many containers.
+struct MachineAddresses {
+    addresses: Vec<IpAddr>,
+    read_at: Instant,
+}
+
+impl MachineAddresses {
+    const AGE_MAX: Duration = Duration::from_millis(100);
+
+    fn read() -> MachineAddresses {
+        MachineAddresses {
+            addresses: net::machine_addresses(),
+            read_at: Instant::now(),
+        }
+    }
+
+    fn recent(&mut self) -> Vec<IpAddr> {
+        if self.read_at.elapsed() >= Self::AGE_MAX {
+            *self = MachineAddresses::read();
+        }
+        self.addresses.clone()
+    }
+}
+
 /// The planner: the present table and the state needed to make the next.
 pub(crate) struct TablePlanner {
     registry: Registry,
@@ -93,6 +119,7 @@ pub(crate) struct TablePlanner {
     own: OwnInterfaces,
     /// The addresses of the store's members.
     store: watch::Receiver<Vec<SocketAddr>>,
+    machine: MachineAddresses,
     /// The guarded addresses with which the present table was planned.
     guarded: Vec<IpAddr>,
     /// The cluster, if the node is part of one.
@@ -127,6 +154,7 @@ impl TablePlanner {
             registry: Registry::new(workers).with_seed(client_seed),
             own,
             store,
+            machine: MachineAddresses::read(),
             guarded: Vec::new(),
             cluster: None,
             published: VecDeque::with_capacity(REMEMBERED_EPOCHS),
@@ -195,8 +223,9 @@ impl TablePlanner {
 
     /// Reports whether there is a guarded address that the present table was planned without.
     /// Link-local addresses do not count, because they come and go with containers.
-    pub(crate) fn has_new_address(&self) -> bool {
-        let addresses = self.guarded_addresses(&net::machine_addresses());
+    pub(crate) fn has_new_address(&mut self) -> bool {
+        self.machine = MachineAddresses::read();
+        let addresses = self.guarded_addresses(&self.machine.addresses);
         addresses.iter().any(|address| {
             let is_local = matches!(address, IpAddr::V6(it) if it.is_unicast_link_local());
             !is_local && !self.guarded.contains(address)
@@ -218,7 +247,7 @@ impl TablePlanner {
         publisher.check_room().map_err(PlanError::Publish)?;
         self.release(publisher);
         let mut registry = self.registry.clone();
-        let machine = net::machine_addresses();
+        let machine = self.machine.recent();
         let guarded = self.guarded_addresses(&machine);
         let own = self
             .own
@@ -294,7 +323,7 @@ impl TablePlanner {
         self.tables
             .retain(|epoch, _| Some(*epoch) == newest || held.binary_search(epoch).is_ok());
         let tables: Vec<_> = self.tables.values().filter_map(Weak::upgrade).collect();
-        let groups: Vec<_> = tables.iter().map(|table| &table.groups[..]).collect();
+        let groups: Vec<_> = tables.iter().map(|table| &table.groups).collect();
         !self.registry.is_full() && has_room_beside(&groups, Group::memory_bytes)
     }
 
@@ -390,7 +419,7 @@ fn file_at(path: &Path) -> Option<(u64, u64)> {
 
 /// Reports whether memory permits another table, given the groups of those in use, the newest last.
 /// A group that several tables share counts once.
-fn has_room_beside<G>(tables: &[&[Arc<G>]], bytes_of: impl Fn(&G) -> usize) -> bool {
+fn has_room_beside<G>(tables: &[&ObjectList<G>], bytes_of: impl Fn(&G) -> usize) -> bool {
     let mut counted = HashSet::new();
     let mut sizes = tables.iter().rev().map(|groups| {
         let own = groups
@@ -486,6 +515,7 @@ mod tests {
 
     #[test]
     fn discovery_waits_while_replaced_tables_take_too_much_memory() {
+        let one_group = |megabytes: usize| ObjectList::from_iter([Arc::new(megabytes << 20)]);
         for (megabytes, tables, has_room) in [
             (80, 4, true),
             (100, 4, false),
@@ -493,12 +523,10 @@ mod tests {
             (1000, 4, false),
             (1000, 3, true),
         ] {
-            let groups: Vec<_> = (0..tables).map(|_| [Arc::new(megabytes << 20)]).collect();
-            let tables: Vec<_> = groups.iter().map(|groups| &groups[..]).collect();
-            let found = has_room_beside(&tables, |bytes| *bytes);
+            let groups: Vec<_> = (0..tables).map(|_| one_group(megabytes)).collect();
+            let found = has_room_beside(&Vec::from_iter(&groups), |bytes| *bytes);
             assert_eq!(found, has_room, "{megabytes}");
         }
-        let shared = [Arc::new(1000 << 20)];
-        assert!(has_room_beside(&[&shared[..]; 9], |bytes| *bytes));
+        assert!(has_room_beside(&[&one_group(1000); 9], |bytes| *bytes));
     }
 }

@@ -194,7 +194,7 @@ impl Supervisor {
             self.upkeep.trim_soon(now);
         }
         self.upkeep.run_due(self.handle.health(), now);
-        if self.upkeep.notice_new_address(&tables.planner, now) {
+        if self.upkeep.notice_new_address(&mut tables.planner, now) {
             let directives = &self.changes.directives;
             directives.send_modify(|it| it.new_addresses += 1);
         }

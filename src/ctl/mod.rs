@@ -307,7 +307,9 @@ fn harmless(text: &str) -> String {
     for letter in text.chars() {
         match letter {
             '\n' | '\t' => out.push(letter),
-            _ if controls_terminal(letter) => out.push_str(&format!("\\u{:04x}", u32::from(letter))),
+            _ if controls_terminal(letter) => {
+                out.push_str(&format!("\\u{:04x}", u32::from(letter)))
+            }
             _ => out.push(letter),
         }
     }

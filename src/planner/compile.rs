@@ -215,8 +215,10 @@ pub fn plan_with_pauses(
         whole: outdated_groups.has_moved,
         subsets: false,
     };
-    let has_same_rules = outdated_shards.is_empty() && outdated_sites.is_empty();
-    if !has_same_rules || subsets.groups != config.groups.len() {
+    if !outdated_shards.is_empty()
+        || sites::require_labels(&outdated_sites, config)
+        || !subsets.come_after(config.groups.len())
+    {
         let required = shards.required_labels().chain(sites.required_labels());
         has_moved.subsets = subsets.follow(required, config.groups.len());
     }
@@ -237,7 +239,7 @@ pub fn plan_with_pauses(
     let table = Table {
         epoch,
         listeners: listeners.table(listener_slots),
-        groups: groups.all.groups.clone(),
+        groups: groups.table.clone(),
         shards: shards.table(),
         client_limits: Some(Arc::clone(&registry.client_limits)),
         overload: config.overload.clone(),

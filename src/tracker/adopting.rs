@@ -14,6 +14,10 @@ use crate::table::TrackedTable;
 /// Number of backends processed between two pauses.
 const PAUSE_EVERY: u32 = 64;
 
+/// The interval of default checks follows the number of backends in steps of this size, because a
+/// new interval concerns every group.
+const BACKENDS_STEP: usize = 250;
+
 impl TrackedTable {
     /// Returns the groups to look into. A table does not contain the reason for maintenance, so
     /// groups with backends in maintenance are among them.
@@ -63,7 +67,8 @@ impl TrackedTable {
             .map(|it| it.compiled.backends.len())
             .sum::<usize>();
         let mut has_new_intervals = false;
-        if count != self.backends.len() {
+        let count = count.next_multiple_of(BACKENDS_STEP);
+        if count != self.backends.len().next_multiple_of(BACKENDS_STEP) {
             for group in self.groups.values_mut() {
                 has_new_intervals |= group.spread_default_checks(count);
             }

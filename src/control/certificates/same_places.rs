@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use weir_balance::table_changes::changed_part;
-use weir_config::{Config, GroupConfig, GroupTls, SiteConfig};
+use weir_config::{Config, GroupTls, SiteConfig};
 
 use super::CertificatePlaces;
 
@@ -31,19 +30,19 @@ impl CertificatePlaces {
 
 /// Reports whether the groups that differ have the same TLS settings.
 fn has_same_groups(before: &Config, after: &Config) -> bool {
-    let (former, present) = changed_part(&before.groups, &after.groups);
-    tls_of(former) == tls_of(present)
+    tls_of(before, after) == tls_of(after, before)
 }
 
-fn tls_of(groups: &[Arc<GroupConfig>]) -> Vec<&GroupTls> {
-    let settings = groups.iter().flat_map(|group| group.all_tls());
+/// Returns the TLS settings of the groups that `other` lacks.
+fn tls_of<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTls> {
+    let groups = config.groups.objects_not_in(&other.groups);
+    let settings = groups.flat_map(|group| group.all_tls());
     settings.map(|(_, tls)| tls).collect()
 }
 
 /// Reports whether the sites that differ have the same hosts over TLS, with the same settings.
 fn has_same_hosts(before: &Config, after: &Config) -> bool {
-    let (former, present) = changed_part(&before.sites, &after.sites);
-    let (former, present) = (over_tls(former, before), over_tls(present, after));
+    let (former, present) = (over_tls(before, after), over_tls(after, before));
     former.len() == present.len()
         && former.into_iter().zip(present).all(|(one, other)| {
             (&one.hosts, &one.certificate) == (&other.hosts, &other.certificate)
@@ -51,9 +50,11 @@ fn has_same_hosts(before: &Config, after: &Config) -> bool {
         })
 }
 
-fn over_tls<'c>(sites: &'c [Arc<SiteConfig>], config: &Config) -> Vec<&'c SiteConfig> {
-    let sites = sites.iter().map(|site| &**site);
+/// Returns the sites with TLS that `other` lacks.
+fn over_tls<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c SiteConfig> {
+    let sites = config.sites.objects_not_in(&other.sites);
     sites
+        .map(|site| &**site)
         .filter(|site| {
             let mut listeners = config.listeners_of(site);
             site.certificate.is_some() || listeners.any(|(_, listener)| listener.tls.is_some())

@@ -499,7 +499,7 @@ fn a_part_of_a_group_is_kept_with_the_whole() {
     let mut world = World::new(&lines);
     world.publish_behind(TO_A_PART, &lines);
     let table = Arc::clone(world.table.as_ref().unwrap());
-    let [_, part] = &*table.groups else {
+    let [_, part] = Vec::from_iter(&table.groups)[..] else {
         panic!("a whole and a part");
     };
     world.pass(3 * SECOND, |address| !is_second(address));

@@ -13,7 +13,7 @@ use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, OwnInterfaces, TableSpace,
+    HostAddress, ObjectList, OwnInterfaces, TableSpace,
 };
 use weir_hashing::hash_key;
 
@@ -38,14 +38,16 @@ pub(super) struct CompiledGroups {
     pub(super) hash_seed: u64,
     own: OwnInterfaces,
     resolved: Resolved,
+    /// The groups of the table: those of the configuration, then all subsets.
+    pub(super) table: ObjectList<Group>,
+    /// The space that they take.
+    space: TableSpace,
     pub(super) all: Arc<AllGroups>,
 }
 
-/// What follows from all groups together.
+/// What is special about some of the groups.
 #[derive(Default)]
 pub(super) struct AllGroups {
-    /// The groups of the table: those of the configuration, then all subsets.
-    pub(super) groups: Vec<Arc<Group>>,
     pub(super) warnings: Vec<PlanWarning>,
     /// The positions of groups whose backends get another path than clients have sent.
     pub(super) replacing_paths: Vec<usize>,
@@ -94,7 +96,7 @@ impl CompiledGroups {
         context: &mut PlanContext<'_>,
     ) {
         self.outdate(&mut outdated, has_moved, subsets, context);
-        if outdated.is_empty() {
+        if outdated.is_empty() && !has_moved.whole {
             return;
         }
         let mut members = self.members_with_room(&outdated, subsets, rule_bytes, context);
@@ -103,7 +105,10 @@ impl CompiledGroups {
             self.list.outdate(&mut outdated, |_, _, _| true);
             members = self.members_with_room(&outdated, subsets, rule_bytes, context);
         }
+        let mut are_plain = !has_moved.whole && !has_moved.subsets;
+        self.space = self.space_beside(&outdated);
         for former in outdated.former() {
+            are_plain &= former.compiled.is_plain();
             context.registry.retire_group(&former.compiled.whole);
             for subset in former.compiled.subsets.iter() {
                 context.registry.retire_group(subset);
@@ -112,10 +117,28 @@ impl CompiledGroups {
         for group in members {
             let position = group.at.0;
             let compiled = plan_group(group, subsets, context);
+            self.space.backends += compiled.space.backends;
+            self.space.bytes += compiled.space.bytes;
+            are_plain &= compiled.is_plain();
+            if are_plain {
+                self.table.put(position, Arc::clone(&compiled.whole));
+            }
             self.list.set(position, compiled);
         }
         forget_unnamed(&outdated, context);
-        self.all = Arc::new(self.sum_up());
+        if !are_plain {
+            self.sum_up();
+        }
+    }
+
+    /// Returns the space that the groups take which are not outdated.
+    fn space_beside(&self, outdated: &OutdatedGroups) -> TableSpace {
+        let mut space = self.space;
+        for former in outdated.former() {
+            space.backends -= former.compiled.space.backends;
+            space.bytes -= former.compiled.space.bytes;
+        }
+        space
     }
 
     /// Adds the groups that are the same in the configuration, but not in the table.
@@ -173,14 +196,8 @@ impl CompiledGroups {
             .keys()
             .map(|at| GroupMembers::find(GroupRef(*at), context))
             .collect();
-        let mut taken = TableSpace {
-            backends: 0,
-            bytes: rule_bytes,
-        };
-        for group in self.list.compiled() {
-            taken.backends += group.space.backends;
-            taken.bytes += group.space.bytes;
-        }
+        let mut taken = self.space_beside(outdated);
+        taken.bytes += rule_bytes;
         let of_groups = groups.iter().flat_map(|group| {
             let labels = subsets.labels_of(group.at);
             labels.map(|labels| (group.at, &**labels))
@@ -194,19 +211,27 @@ impl CompiledGroups {
         groups
     }
 
-    fn sum_up(&self) -> AllGroups {
+    /// Goes through all groups, to list them anew.
+    fn sum_up(&mut self) {
         let mut all = AllGroups::default();
-        let mut subsets = Vec::new();
+        let (mut table, mut subsets) = (ObjectList::new(), Vec::new());
         for (at, group) in self.list.compiled().enumerate() {
-            all.groups.push(Arc::clone(&group.whole));
+            table.push(Arc::clone(&group.whole));
             subsets.extend(group.subsets.iter().cloned());
             all.warnings.extend(group.warnings.iter().cloned());
             all.replacing_paths
                 .extend(group.replaces_path.then_some(at));
             all.are_cut |= group.is_cut;
         }
-        all.groups.extend(subsets);
-        all
+        table.extend(subsets);
+        (self.table, self.all) = (table, Arc::new(all));
+    }
+}
+
+impl CompiledGroup {
+    /// Reports whether the group has no subsets, and adds nothing to [`AllGroups`].
+    fn is_plain(&self) -> bool {
+        self.subsets.is_empty() && self.warnings.is_empty() && !self.replaces_path && !self.is_cut
     }
 }
 

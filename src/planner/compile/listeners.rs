@@ -11,7 +11,7 @@ use weir_balance::table::{Listener, OwnPaths};
 use weir_balance::trial::ListenerTrial;
 use weir_base::address::Address;
 use weir_base::id::ListenerSlot;
-use weir_config::{Config, ListenerConfig, SiteConfig, is_trial_name};
+use weir_config::{Config, ListenerConfig, ObjectList, SiteConfig, is_trial_name};
 use weir_tls::{ServerTls, SharedTls};
 use weir_trial::LiveTrial;
 
@@ -47,7 +47,7 @@ pub(super) struct ListenerChanges {
 /// The sites of a listener.
 #[derive(Clone, Default)]
 struct ServedSites {
-    sites: Arc<[Arc<Site>]>,
+    sites: ObjectList<Site>,
     hosts: HostMap,
     count: SiteCounts,
     trial: Option<ListenerTrial>,
@@ -84,7 +84,7 @@ impl ServedSites {
     /// the last one takes the place of a site that is removed.
     fn after(&self, changes: &[ServedChange<'_>]) -> ServedSites {
         let (mut hosts, mut count) = (self.hosts.clone(), self.count);
-        let mut sites = self.sites.to_vec();
+        let mut sites = self.sites.clone();
         for (former, now) in changes {
             if let Some(former) = former {
                 count.of(former).for_each(|counter| *counter -= 1);
@@ -128,7 +128,7 @@ impl ServedSites {
             sites[place as usize] = Arc::clone(now);
         }
         ServedSites {
-            sites: sites.into(),
+            sites,
             hosts,
             count,
             trial: None,
@@ -140,7 +140,7 @@ impl ServedSites {
         if on_trial.is_empty() {
             return self;
         }
-        let (mut sites, mut positions) = (self.sites.to_vec(), BTreeMap::new());
+        let (mut sites, mut positions) = (self.sites.clone(), BTreeMap::new());
         for site in on_trial {
             let present = self.hosts.owner_of(&site.config.hosts);
             positions.extend(present.map(|present| (present, sites.len() as u32)));
@@ -149,7 +149,7 @@ impl ServedSites {
         }
         let live = Arc::clone(live);
         ServedSites {
-            sites: sites.into(),
+            sites,
             trial: Some(ListenerTrial { live, positions }),
             ..self
         }
@@ -327,7 +327,7 @@ fn listener_at(
         address: address.clone(),
         config: Arc::clone(listener),
         hosts: served.hosts.clone(),
-        sites: Arc::clone(&served.sites),
+        sites: served.sites.clone(),
         site_defaults: Arc::clone(&context.config.site_defaults),
         relay_to: listener
             .destination

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::Vector;
-use weir_config::{ObjectList, shared_ends};
+use weir_config::ObjectList;
 
 /// The objects of one kind in the order of the configuration.
 #[derive(Clone)]
@@ -68,28 +68,29 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
         next: &ObjectList<C>,
         name: fn(&C) -> &Arc<str>,
     ) -> Outdated<C, T> {
-        let (start, end) = shared_ends(&self.source, next);
-        self.source.clone_from(next);
+        let source = std::mem::replace(&mut self.source, next.clone());
+        let shifted = source.shifted_end(next);
+        let (former_end, end) = (source.len() - shifted, next.len() - shifted);
+        let differences = source.differences(next);
         let mut outdated = Outdated {
             changed: BTreeMap::new(),
             removed: Vec::new(),
-            has_moved: self.entries.len() > next.len()
-                || self.entries.len() < next.len() && end > 0,
+            has_moved: source.len() > next.len() || shifted > 0,
         };
-        if start == self.entries.len() && start == next.len() {
-            return outdated;
-        }
-        let mut middle = self.entries.split_off(start);
-        let rest = middle.split_off(middle.len() - end);
-        let names = middle.iter().zip(&next[start..]);
-        outdated.has_moved |= names
-            .into_iter()
-            .any(|(old, new)| name(&old.config) != name(new));
-        let mut known: BTreeMap<Arc<str>, ListEntry<C, T>> = middle
-            .into_iter()
-            .map(|entry| (Arc::clone(name(&entry.config)), entry))
+        let mut known: BTreeMap<&Arc<str>, ListEntry<C, T>> = differences
+            .clone()
+            .take_while(|position| *position < former_end)
+            .map(|position| (name(&source[position]), self.entries[position].clone()))
             .collect();
-        for (position, config) in next.iter().enumerate().take(next.len() - end).skip(start) {
+        let rest = (shifted > 0).then(|| self.entries.split_off(former_end));
+        if end < former_end {
+            self.entries.truncate(end);
+        }
+        for position in differences.take_while(|position| *position < end) {
+            let config = &next[position];
+            outdated.has_moved |= source
+                .get(position)
+                .is_some_and(|it| name(it) != name(config));
             let (kept, former) = match known.remove(name(config)) {
                 Some(entry) if Arc::ptr_eq(&entry.config, config) || entry.config == *config => {
                     (entry.compiled, None)
@@ -100,14 +101,18 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
                 let former = former.and_then(ListEntry::into_former);
                 outdated.changed.insert(position, former);
             }
-            self.entries.push_back(ListEntry {
+            let entry = ListEntry {
                 config: Arc::clone(config),
                 compiled: kept,
-            });
+            };
+            match self.entries.get_mut(position) {
+                Some(known) => *known = entry,
+                None => self.entries.push_back(entry),
+            }
         }
         let removed = known.into_values().filter_map(ListEntry::into_former);
         outdated.removed.extend(removed);
-        self.entries.append(rest);
+        self.entries.append(rest.unwrap_or_default());
         outdated
     }
 

@@ -154,6 +154,13 @@ impl CompiledSites {
     }
 }
 
+/// Reports whether one of these sites requires labels of backends, or did so before.
+pub(super) fn require_labels(outdated: &OutdatedSites, config: &Config) -> bool {
+    let mut present = outdated.changed.keys().map(|at| &config.sites[*at]);
+    present.any(|site| site.required_labels().next().is_some())
+        || outdated.former().any(|site| site.compiled.requires_labels)
+}
+
 /// Returns the port to which requests without TLS are redirected; `None` without a listener for
 /// them.
 fn https_port(config: &Config) -> Option<u16> {

@@ -31,8 +31,6 @@ type IndicesByLabels = BTreeMap<Arc<[Arc<str>]>, GroupIndex>;
 /// The index of each subset in the table, where subsets come after all whole groups.
 #[derive(Clone, Default)]
 pub(super) struct GroupSubsets {
-    /// Number of whole groups.
-    pub(super) groups: usize,
     indices: BTreeMap<GroupRef, IndicesByLabels>,
 }
 
@@ -40,10 +38,7 @@ impl GroupSubsets {
     /// Returns the subsets of a table with this number of whole groups, given by what rules require
     /// of the backends of each group.
     fn of<'r>(required: impl Iterator<Item = (GroupRef, &'r [Arc<str>])>, groups: usize) -> Self {
-        let mut subsets = GroupSubsets {
-            groups,
-            ..GroupSubsets::default()
-        };
+        let mut subsets = GroupSubsets::default();
         for (group, labels) in required {
             let known = subsets.indices.entry(group).or_default();
             if !known.contains_key(labels) {
@@ -66,6 +61,12 @@ impl GroupSubsets {
     ) -> bool {
         let former = std::mem::replace(self, GroupSubsets::of(required, groups));
         former.indices != self.indices
+    }
+
+    /// Reports whether the indices are right for a table with this number of whole groups.
+    pub(super) fn come_after(&self, groups: usize) -> bool {
+        let mut indices = self.indices.values().flat_map(BTreeMap::values);
+        indices.next().is_none_or(|first| first.index() == groups)
     }
 
     /// Returns the index of a group, or of its subset with these labels.

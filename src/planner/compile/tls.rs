@@ -1,7 +1,7 @@
 //! Compiles TLS with backends, and that of sites with their clients.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use weir_balance::handshake::{SiteHandshake, TlsBySite};
 use weir_balance::site::Site;
@@ -9,7 +9,7 @@ use weir_balance::table::BackendTls;
 use weir_base::address::Address;
 use weir_config::{
     BackendAddress, BackendConfig, CheckKind, CheckTls, GroupConfig, GroupProtocol, GroupTls,
-    HostAddress, ListenerConfig, ListenerTls, SiteTls,
+    HostAddress, ListenerConfig, ListenerTls, ObjectList, SiteTls,
 };
 use weir_tls::{ClientTls, ServerTls, SharedTls, VerifiedName};
 
@@ -17,7 +17,7 @@ use weir_tls::{ClientTls, ServerTls, SharedTls, VerifiedName};
 /// Sites with equal settings share them.
 pub(super) fn by_site(
     listener: &ListenerConfig,
-    sites: &[Arc<Site>],
+    sites: &ObjectList<Site>,
     shared: &SharedTls,
 ) -> Option<TlsBySite> {
     let of_listener = listener.tls.as_ref()?;

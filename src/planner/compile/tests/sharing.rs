@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use weir_balance::table::Group;
-use weir_config::{GroupConfig, HostPattern, SiteConfig};
+use weir_config::{GroupConfig, HostPattern, ObjectList, SiteConfig};
 use weir_tls::{Certificate, CertificateOrigin, CertificateSet, CertificateSource, TlsFiles};
 
 use super::*;
@@ -144,6 +144,10 @@ impl Draft {
             },
             20 => next.hash_seed = one % 2,
             21 | 22 => next.names[one % 3] = other % 4,
+            23 | 24 => next.groups.swap(group, one % self.groups.len()),
+            25 => next.sites.swap(site, one % self.sites.len()),
+            26 => next.shards.reverse(),
+            27 => next.listeners.reverse(),
             _ => next.has_certificate = !self.has_certificate,
         }
         next
@@ -279,17 +283,20 @@ fn host_of(number: usize) -> String {
 
 /// Uses the objects of `former` wherever they are equal, as the control side does.
 fn shared(mut config: Config, former: &Config) -> Config {
-    fn share<T: PartialEq>(now: &mut [Arc<T>], former: &[Arc<T>]) {
+    fn share<'o, T: PartialEq + 'o>(
+        now: impl Iterator<Item = &'o mut Arc<T>>,
+        former: impl IntoIterator<Item = &'o Arc<T>> + Copy,
+    ) {
         for object in now {
-            if let Some(same) = former.iter().find(|former| *former == object) {
+            if let Some(same) = former.into_iter().find(|former| *former == object) {
                 *object = Arc::clone(same);
             }
         }
     }
-    share(&mut config.groups, &former.groups);
-    share(&mut config.listeners, &former.listeners);
-    share(&mut config.shards, &former.shards);
-    share(&mut config.sites, &former.sites);
+    share(config.groups.iter_mut(), &former.groups);
+    share(config.listeners.iter_mut(), &former.listeners);
+    share(config.shards.iter_mut(), &former.shards);
+    share(config.sites.iter_mut(), &former.sites);
     config
 }
 
@@ -430,11 +437,23 @@ fn registered(registry: &Registry) -> Vec<String> {
         .collect()
 }
 
+#[test]
+fn groups_that_only_change_places_change_them_in_the_table_too() {
+    let (mut draft, mut registry) = (Draft::new(), Registry::new(1));
+    for epoch in [1, 2].map(Epoch) {
+        let config = load(&draft.text());
+        let table = plan(&config, &draft.resolved(), epoch, &mut registry).table;
+        let names = table.groups.iter().map(|group| &group.name);
+        assert!(names.eq(config.groups.iter().map(|group| &group.name)));
+        draft.groups.swap(0, 1);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
     fn next_table_equals_one_compiled_from_nothing(
-        changes in prop::collection::vec((0..25_usize, 0..8_usize, 0..60_usize, 0..60_usize), 1..40)
+        changes in prop::collection::vec((0..30_usize, 0..8_usize, 0..60_usize, 0..60_usize), 1..40)
     ) {
         let mut draft = Draft::new();
         let mut registry = Registry::new(1);
@@ -512,7 +531,7 @@ const SINGLE_CHANGES: [SingleChange; 5] = [
         site.hosts = vec![HostPattern::Exact(site.name.to_string())];
         config.sites.push(site.into());
     }),
-    ("site removed", |config| drop(config.sites.remove(7))),
+    ("site removed", |config| config.sites.remove(7)),
 ];
 
 #[test]
@@ -546,7 +565,7 @@ fn one_change_keeps_all_other_objects_and_costs_a_fraction_of_them() {
     }
 }
 
-fn new_objects<T>(now: &[Arc<T>], former: &[Arc<T>]) -> usize {
+fn new_objects<T>(now: &ObjectList<T>, former: &ObjectList<T>) -> usize {
     let former: BTreeSet<_> = former.iter().map(Arc::as_ptr).collect();
     let new = now
         .iter()
