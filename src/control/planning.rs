@@ -362,7 +362,13 @@ impl TablePlanner {
         } = prepared;
         publisher.check_room().map_err(PlanError::Publish)?;
         let (epoch, published) = (table.epoch, Arc::downgrade(&table));
-        let view = TableMetadata::new(Arc::clone(&table), registry.clone(), refused);
+        let before = self.view.load_full();
+        let view = TableMetadata::new(
+            Arc::clone(&table),
+            registry.clone(),
+            refused,
+            before.as_deref(),
+        );
         if let Some(log) = log {
             self.labels.follow(&view.table, log);
         }

@@ -6,9 +6,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use weir_balance::table::Table;
+use weir_balance::table::{Group, Table};
 use weir_planner::compile::RefusedBackend;
 use weir_planner::registry::{BackendEntry, ListenerEntry, Registry, RouteEntry};
+use weir_runtime::yield_cpu::yielding;
 use xxhash_rust::xxh3::Xxh3;
 
 /// A table with the names and counters of its objects.
@@ -17,8 +18,10 @@ pub struct TableMetadata {
     pub table: Arc<Table>,
     /// Backends that the table leaves out because of their addresses.
     pub refused: Vec<RefusedBackend>,
+    /// A hash that two tables share only if they have the same backends. The hash of the
+    /// configuration is not enough for this, because it does not include discovered backends.
+    pub backends_hash: u64,
     registry: Registry,
-    backends_hash: OnceLock<u64>,
     listeners: OnceLock<Vec<ListenerEntry>>,
     routes: OnceLock<Vec<RouteEntry>>,
     backends: OnceLock<Vec<BackendEntry>>,
@@ -26,24 +29,29 @@ pub struct TableMetadata {
 
 impl TableMetadata {
     /// Creates the metadata of `table`, planned with `registry` and without the `refused` backends.
+    /// `before` is that of the last table.
     #[must_use]
-    pub fn new(table: Arc<Table>, registry: Registry, refused: Vec<RefusedBackend>) -> Self {
+    pub fn new(
+        table: Arc<Table>,
+        registry: Registry,
+        refused: Vec<RefusedBackend>,
+        before: Option<&TableMetadata>,
+    ) -> Self {
+        let mut backends_hash = before.map_or(0, |before| before.backends_hash);
+        for change in table.changed_groups(before.map(|before| &*before.table)) {
+            for group in change.before.into_iter().chain(change.after) {
+                backends_hash ^= hash_of(group);
+            }
+        }
         TableMetadata {
             table,
             refused,
             registry,
-            backends_hash: OnceLock::new(),
+            backends_hash,
             listeners: OnceLock::new(),
             routes: OnceLock::new(),
             backends: OnceLock::new(),
         }
-    }
-
-    /// Returns a hash that two tables share only if they have the same backends. The hash of the
-    /// configuration is not enough for this, because it does not include discovered backends.
-    #[must_use]
-    pub fn backends_hash(&self) -> u64 {
-        *self.backends_hash.get_or_init(|| hash_of(&self.table))
     }
 
     /// Returns the listeners that have counters.
@@ -67,20 +75,17 @@ impl TableMetadata {
     }
 }
 
-/// Returns the xxh3 hash of everything that a choice among backends depends on.
-fn hash_of(table: &Table) -> u64 {
+/// Returns the xxh3 hash of what a choice among the backends of a group depends on. Their states are
+/// left out, because these change without a new table.
+fn hash_of(group: &Group) -> u64 {
     let mut hasher = Xxh3::new();
-    for group in table.whole_groups() {
-        feed(&mut hasher, group.name.as_bytes());
-        feed(&mut hasher, &(group.backends.len() as u64).to_le_bytes());
-        for backend in &group.backends {
-            feed(&mut hasher, backend.id.as_bytes());
-            feed(&mut hasher, backend.address.to_string().as_bytes());
-            feed(&mut hasher, &backend.weight.to_le_bytes());
-            feed(&mut hasher, &[backend.state as u8]);
-            for label in &backend.labels {
-                feed(&mut hasher, label.as_bytes());
-            }
+    feed(&mut hasher, group.name.as_bytes());
+    for backend in yielding(group.backends.iter()) {
+        feed(&mut hasher, backend.id.as_bytes());
+        feed(&mut hasher, backend.address.to_string().as_bytes());
+        feed(&mut hasher, &backend.weight.to_le_bytes());
+        for label in &backend.labels {
+            feed(&mut hasher, label.as_bytes());
         }
     }
     hasher.digest()

@@ -375,13 +375,18 @@ impl Registry {
         address: Address,
         backlog: u32,
     ) -> (ListenerSlot, ListenerState) {
-        let identity = (Arc::clone(name), address);
-        let workers = self.workers;
+        // The limit on connections applies to all addresses of the listener together.
+        let sibling = self
+            .listeners
+            .iter()
+            .find(|(_, it, _)| it.identity.0 == *name);
+        let gate = sibling.map_or_else(Arc::default, |(_, it, _)| Arc::clone(&it.state.gate));
+        let (identity, workers) = ((Arc::clone(name), address), self.workers);
         let (slot, state) = self
             .listeners
             .claim(identity, self.epoch, |_| ListenerState {
                 stats: PerWorker::new(workers),
-                gate: Arc::default(),
+                gate,
                 backlog,
             });
         (ListenerSlot(slot), state.clone())

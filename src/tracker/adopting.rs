@@ -20,14 +20,21 @@ const BACKENDS_STEP: usize = 250;
 
 impl TrackedTable {
     /// Returns the groups to look into. A table does not contain the reason for maintenance, so
-    /// groups with backends in maintenance are among them.
+    /// groups with backends in maintenance are among them. So are those with states that were set
+    /// beside the last table, because the new one may have the former states again.
     pub(crate) fn changes<'t>(
         &mut self,
         before: Option<&'t Table>,
         table: &'t Table,
     ) -> Vec<ChangedGroup<'t>> {
         let mut changes: Vec<_> = table.changed_groups(before).collect();
-        for index in std::mem::take(&mut self.in_maintenance) {
+        let mut indexes = std::mem::take(&mut self.in_maintenance);
+        if !self.restated.is_empty() {
+            let groups = table.groups.iter().enumerate();
+            let restated = groups.filter(|(_, group)| self.restated.contains(&group.slot));
+            indexes.extend(restated.map(|(index, _)| index));
+        }
+        for index in indexes {
             let former = before.and_then(|table| table.groups.get(index));
             let group = table.groups.get(index);
             if let (Some(one), Some(other)) = (former, group)
@@ -91,9 +98,10 @@ impl TrackedTable {
             self.groups.insert(compiled.slot, group);
             self.unjudged
                 .extend((!has_same_rules).then_some(compiled.slot));
+            let may_skip = has_same_rules && !self.restated.contains(&compiled.slot);
             for backend in &compiled.backends {
                 let before = left.get_mut(backend.slot.index()).and_then(Option::take);
-                if !has_same_rules || !before.is_some_and(|before| is_unchanged(backend, before)) {
+                if !may_skip || !before.is_some_and(|before| is_unchanged(backend, before)) {
                     self.track(backend, compiled, configured(compiled, backend), old, now);
                 }
                 if backend.state == BackendState::Maint {
@@ -107,6 +115,7 @@ impl TrackedTable {
         for backend in left.into_iter().flatten() {
             self.remove(backend.slot);
         }
+        self.restated.clear();
         has_new_intervals
     }
 

@@ -318,6 +318,9 @@ impl HealthTracker {
         terms: DrainTerms,
         now: Moment,
     ) {
+        let named = self.table.named(Some(group), id);
+        let groups: Vec<_> = named.map(|backend| backend.entry.group).collect();
+        self.table.restated.extend(groups);
         self.table.update_named(group, id, now, |backend, context| {
             backend.drains.terms = terms;
             backend.configure(configured.clone(), context);

@@ -34,6 +34,8 @@ pub struct TrackedTable {
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
     /// Indexes of the groups that have backends in maintenance.
     pub(crate) in_maintenance: BTreeSet<usize>,
+    /// Groups in which the state of a backend was set since the last table.
+    pub(crate) restated: BTreeSet<GroupSlot>,
     /// Backends whose state may change without any event, just because time passes.
     pub(crate) changing: BTreeSet<BackendSlot>,
     /// Groups in which a backend has changed since they were last judged.

@@ -115,7 +115,7 @@ fn epoch(sources: &ApiContext, progress: &PublishProgress) -> state::Epoch {
         hash: format!("{:016x}", snapshot.content_hash()),
         backends_hash: view
             .as_ref()
-            .map(|view| format!("{:016x}", view.backends_hash())),
+            .map(|view| format!("{:016x}", view.backends_hash)),
     }
 }
 

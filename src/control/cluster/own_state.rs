@@ -34,7 +34,7 @@ impl OwnState {
             },
             epoch: snapshot.epoch,
             hash: snapshot.content_hash(),
-            backends_hash: view.as_ref().map_or(0, |view| view.backends_hash()),
+            backends_hash: view.as_ref().map_or(0, |view| view.backends_hash),
             certificates_hash: certificates
                 .first_chunk()
                 .map_or(0, |first| u64::from_be_bytes(*first)),
@@ -56,7 +56,10 @@ fn load(view: &TableMetadata, workers: usize) -> NodeLoad {
     let open = listeners
         .flat_map(|entry| entry.stats.iter().take(workers))
         .map(|worker| worker.connections_open.read());
-    let in_flight = view.backends().iter().map(|entry| entry.load.in_flight());
+    let in_flight = view
+        .table
+        .whole_groups()
+        .map(|group| group.load.in_flight());
     NodeLoad {
         connections: open.fold(0, u32::saturating_add),
         in_flight: in_flight.fold(0, u32::saturating_add),

@@ -275,7 +275,6 @@ fn plan_listener(
     context: &mut PlanContext<'_>,
 ) -> CompiledListener {
     let (mut listeners, mut warnings) = (Vec::new(), Vec::new());
-    let mut gate = None;
     for address in &config.addresses {
         let registry = &mut *context.registry;
         let name = &config.name;
@@ -295,9 +294,6 @@ fn plan_listener(
                 backlog: state.backlog,
             });
         }
-        // The limit on connections applies to all addresses of the listener together.
-        let gate = Arc::clone(gate.get_or_insert(Arc::clone(&state.gate)));
-        let state = ListenerState { gate, ..state };
         let listener = listener_at(config, address, (slot, state), &served, subsets, context);
         listeners.push(Arc::new(listener));
     }

@@ -624,6 +624,10 @@ fn addresses_of_a_listener_have_sockets_of_their_own_and_one_limit() {
     let second = plan_of(2, "\"127.0.0.1:81\", \"127.0.0.1:82\"");
     assert_eq!((second.open.len(), second.closed.len()), (1, 1));
     assert_eq!(second.open[0].address, addresses(&["127.0.0.1:82"])[0]);
+    // The connections of all addresses count together, whichever comes first.
+    let third = plan_of(3, "\"127.0.0.1:83\", \"127.0.0.1:81\"");
+    let mut listeners = third.table.listeners.iter().flatten();
+    assert!(listeners.all(|listener| Arc::ptr_eq(&listener.gate, gates[0])));
 }
 
 #[test]

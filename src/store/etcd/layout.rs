@@ -2,7 +2,7 @@
 //!
 //! | key below the prefix | value |
 //! |---|---|
-//! | `head` | revision, hash of its content, base of the changes |
+//! | `head` | revision, hash of its content (`digest`), base of the changes |
 //! | `change/REVISION` | the writes of that revision |
 //! | `hash/REVISION` | the hash of the content at one of the last revisions |
 //! | `part/ID/NUMBER` | a piece of a base, or of a large change |
@@ -26,12 +26,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use sha2::{Digest as _, Sha256};
-use weir_runtime::yield_cpu::yielding;
 
 use super::super::{Content, Revision, StoreError, Write, other_format};
 use super::signature::{self, SigningKeys};
@@ -56,7 +52,7 @@ pub(super) const HASHES_KEPT: u64 = 8192;
 pub(super) const PARTS_BYTES_MAX: usize = 256 * PART_BYTES;
 
 /// The format of the content in etcd.
-pub(super) const FORMAT: u32 = 4;
+pub(super) const FORMAT: u32 = 5;
 
 /// Maximum size of the keys and records of a state. As JSON the state may be twice as large, and
 /// must fit into a base.
@@ -312,10 +308,8 @@ fn too_large() -> StoreError {
 }
 
 /// Rejects a state that is larger than any node reads or writes.
-pub(super) fn check_size(content: &Content) -> Result<(), StoreError> {
-    let records = content.records.iter();
-    let bytes: usize = records.map(|(key, record)| key.len() + record.len()).sum();
-    if bytes <= CONTENT_BYTES_MAX && content.records.len() <= RECORDS_MAX {
+pub(super) fn check_size(bytes: usize, records: usize) -> Result<(), StoreError> {
+    if bytes <= CONTENT_BYTES_MAX && records <= RECORDS_MAX {
         Ok(())
     } else {
         Err(too_large())
@@ -341,28 +335,6 @@ pub(super) fn apply(
         };
     }
     content.revision = revision;
-}
-
-/// Returns a hash that two states share only if they have the same content, even if an attacker has
-/// chosen the content. Takes milliseconds for thousands of backends.
-pub(super) fn hash_of(content: &Content) -> String {
-    let mut hasher = Sha256::new();
-    for (key, record) in yielding(content.records.iter()) {
-        for part in [key.as_bytes(), record] {
-            hasher.update((part.len() as u64).to_le_bytes());
-            hasher.update(part);
-        }
-    }
-    STANDARD.encode(hasher.finalize())
-}
-
-/// Does the same as [`hash_of`] on another thread, because the control loop must not wait for it.
-pub(super) async fn hashed(content: &Arc<Content>) -> Result<String, StoreError> {
-    let content = Arc::clone(content);
-    let hashing = tokio::task::spawn_blocking(move || hash_of(&content));
-    hashing
-        .await
-        .map_err(|error| StoreError::Failed(error.to_string()))
 }
 
 /// A revision of a store that a running node knows, although etcd has lost it.

@@ -15,6 +15,7 @@
 
 mod client;
 mod codec;
+mod digest;
 mod head_watch;
 mod kept;
 mod layout;
@@ -40,6 +41,7 @@ use tokio::sync::{Notify, watch};
 use weir_config::StoreConfig;
 use weir_telemetry::stats::StoreStats;
 
+use self::digest::ContentDigest;
 use self::kept::Kept;
 use self::layout::{
     Base, CHANGE_BYTES, ChangeRecord, ContentParts, Head, KeyLayout, PART_BYTES, Writes,
@@ -156,9 +158,11 @@ impl Etcd {
                 let verified = &self.shared.stats.verified_unix_millis;
                 verified.set(origin.verified_unix_millis);
             }
+            let digest = ContentDigest::default().follow(&known).await?;
             let seen = SeenState {
                 store: origin.store,
-                hash: layout::hashed(&known).await?,
+                hash: digest.hash(),
+                digest,
                 content: Arc::clone(&known),
                 ..SeenState::default()
             };
@@ -447,7 +451,7 @@ impl Shared {
                     self.note_full(false);
                     let waiting = transaction::waiting_nodes(&answer);
                     self.turns()
-                        .committed(made.content.revision, &waiting, Instant::now());
+                        .committed(made.digest.content.revision, &waiting, Instant::now());
                     let at = answer.header.map(|header| header.revision);
                     return Ok(self.adopt_committed(&made, at).await);
                 }
@@ -484,7 +488,8 @@ impl Shared {
     async fn adopt_committed(&self, made: &PreparedCommit, head_at: Option<i64>) -> Revision {
         let seen = SeenState {
             store: made.head.store,
-            content: Arc::clone(&made.content),
+            content: Arc::clone(&made.digest.content),
+            digest: made.digest.clone(),
             hash: made.head.hash.clone(),
             head_at,
             base: made.head.base.clone(),
@@ -492,7 +497,7 @@ impl Shared {
         };
         self.take(seen).await;
         self.wanted.notify_one();
-        made.content.revision
+        made.digest.content.revision
     }
 
     /// Handles a failed comparison: either this commit had already arrived, or another node was
@@ -510,7 +515,7 @@ impl Shared {
         // After a conflict the caller continues from the present state.
         let refreshed = self.refresh().await;
         if ours {
-            return Ok(made.content.revision);
+            return Ok(made.digest.content.revision);
         }
         refreshed.map_err(ReadError::into_error)?;
         let now = self.lock().content.revision;
@@ -532,7 +537,7 @@ impl Shared {
         let encoded = layout::encoded(&texts)?;
         let mut content = Arc::clone(&known.content);
         layout::apply(&mut content, revision, texts.clone());
-        layout::check_size(&content)?;
+        let digest = known.digest.follow(&content).await?;
         let writes = if encoded.len() <= CHANGE_BYTES {
             Writes::Writes(texts)
         } else {
@@ -552,15 +557,14 @@ impl Shared {
             0 => token.max(1),
             store => store,
         };
-        let hash = layout::hashed(&content).await?;
         Ok(PreparedCommit {
-            head: Head::new(store, revision, hash, base),
+            head: Head::new(store, revision, digest.hash(), base),
             change: ChangeRecord {
                 revision: revision.0,
                 token,
                 writes,
             },
-            content,
+            digest,
             cleans: is_due.then(|| format!("{place}-")),
             is_anew,
         })

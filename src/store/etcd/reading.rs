@@ -14,9 +14,10 @@ use weir_runtime::clock::unix_time;
 use super::super::{Content, Reachability, Revision, StoreError};
 use super::Shared;
 use super::client::{Error, EtcdClient};
+use super::digest::ContentDigest;
 use super::layout::{
     Base, ChangeRecord, ContentParts, Head, KeyLayout, Mark, PART_BYTES, PARTS_BYTES_MAX,
-    TextRecords, Writes, apply, check_size, decoded, hashed, ignored,
+    TextRecords, Writes, apply, decoded, ignored,
 };
 use super::members::EtcdError;
 use super::messages::{KeyValue, Txn, TxnOp, TxnResponse};
@@ -42,6 +43,8 @@ pub(super) struct SeenState {
     pub(super) content: Arc<Content>,
     /// The hash of the records.
     pub(super) hash: String,
+    /// What the hash of the next state is computed from.
+    pub(super) digest: ContentDigest,
     /// etcd's revision of the head, which the next commit compares. None if the state was not read
     /// from etcd.
     pub(super) head_at: Option<i64>,
@@ -141,9 +144,9 @@ pub(super) async fn newest(etcd: &Shared, known: &SeenState) -> Result<SeenState
             ..known.clone()
         });
     }
-    let followed = follow(etcd, &known.content, &changes, &head).await?;
+    let followed = follow(etcd, known.digest.clone(), &changes, &head).await?;
     match followed {
-        Some(content) => Ok(seen(head, head_at, content)),
+        Some(digest) => Ok(seen(head, head_at, digest)),
         None => whole(etcd, known).await,
     }
 }
@@ -187,10 +190,11 @@ pub(super) fn trusted(
     Err(ignored(&why).into())
 }
 
-fn seen(head: Head, head_at: i64, content: Arc<Content>) -> SeenState {
+fn seen(head: Head, head_at: i64, digest: ContentDigest) -> SeenState {
     SeenState {
         store: head.store,
-        content,
+        content: Arc::clone(&digest.content),
+        digest,
         hash: head.hash,
         head_at: Some(head_at),
         base: head.base,
@@ -227,8 +231,9 @@ async fn whole(etcd: &Shared, known: &SeenState) -> Result<SeenState, ReadError>
         if now.base != head.base {
             continue;
         }
-        if let Some(content) = follow(etcd, &start, &changes, &now).await? {
-            return Ok(seen(now, head_at, content));
+        let start = known.digest.follow(&start).await?;
+        if let Some(digest) = follow(etcd, start, &changes, &now).await? {
+            return Ok(seen(now, head_at, digest));
         }
     }
     Err(ignored("the content of the store does not match its hash").into())
@@ -238,17 +243,17 @@ async fn whole(etcd: &Shared, known: &SeenState) -> Result<SeenState, ReadError>
 /// head's hash.
 async fn follow(
     etcd: &Shared,
-    start: &Arc<Content>,
+    mut digest: ContentDigest,
     changes: &[KeyValue],
     head: &Head,
-) -> Result<Option<Arc<Content>>, ReadError> {
-    let mut content = Arc::clone(start);
-    check_size(&content)?;
+) -> Result<Option<ContentDigest>, ReadError> {
+    let mut content = Arc::clone(&digest.content);
     for change in changes {
         let change = ChangeRecord::read(&change.value, &etcd.signing)?;
         if change.revision != content.revision.0 + 1 {
             return Ok(None);
         }
+        let is_large = matches!(change.writes, Writes::Parts(_));
         let writes = match change.writes {
             Writes::Writes(writes) => writes,
             Writes::Parts(place) => match parts(etcd, &place).await? {
@@ -257,12 +262,16 @@ async fn follow(
             },
         };
         apply(&mut content, Revision(change.revision), writes);
-        check_size(&content)?;
+        if is_large {
+            // This limits the size of the state before further parts are read.
+            digest = digest.follow(&content).await?;
+        }
         // Other tasks of this thread must not wait for all changes.
         tokio::task::yield_now().await;
     }
-    let is_whole = content.revision.0 == head.revision && hashed(&content).await? == head.hash;
-    Ok(is_whole.then_some(content))
+    let digest = digest.follow(&content).await?;
+    let is_whole = content.revision.0 == head.revision && digest.hash() == head.hash;
+    Ok(is_whole.then_some(digest))
 }
 
 /// Reads writes that are stored in parts; returns none if a part is missing or has another size.

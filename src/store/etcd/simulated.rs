@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::layout::{Head, Mark, apply, hash_of, texts};
+use super::digest::hash_of;
+use super::layout::{Head, Mark, apply, texts};
 use super::reading::{KnownRevisions, ReadError, SeenState, trusted};
 use super::restoring::{MARK_SECONDS, REVISIONS_SKIPPED};
 use crate::{Content, Revision, StoreError, Write};

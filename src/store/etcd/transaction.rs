@@ -2,20 +2,20 @@
 //! the change and the hash of the content. It fails if a node has marked a newer revision, which
 //! etcd has lost.
 
-use std::sync::Arc;
-
 use weir_runtime::clock::unix_time;
 
+use super::digest::ContentDigest;
 use super::layout::{ChangeRecord, HASHES_KEPT, Head, KeyLayout, Mark};
 use super::messages::{Compare, Txn, TxnOp, TxnResponse};
 use super::reading::reachable;
-use super::{Content, Shared, StoreError};
+use super::{Shared, StoreError};
 
 /// A commit that is ready to be sent.
 pub(super) struct PreparedCommit {
     pub(super) head: Head,
     pub(super) change: ChangeRecord,
-    pub(super) content: Arc<Content>,
+    /// The state after the commit.
+    pub(super) digest: ContentDigest,
     /// The prefix of the commit's parts, if it writes a new base. The commit then deletes all other
     /// parts and all earlier changes.
     pub(super) cleans: Option<String>,

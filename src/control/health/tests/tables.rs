@@ -79,6 +79,29 @@ fn operator_state_applies_to_its_backend_only() {
 }
 
 #[test]
+fn state_that_was_set_without_a_table_ends_with_a_table_that_has_another() {
+    let all = |own: &str, other: &str| group(&[(9001, other), (9002, own)], TCP);
+    for (in_table, expected) in [
+        ("", HealthStatus::Up),
+        ("state = \"drain\"", HealthStatus::Drain),
+    ] {
+        // The group is either the same in both tables, or only the backend is.
+        for other in ["", "weight = 2"] {
+            let mut world = World::new(&all(in_table, ""));
+            let maint = DeclaredState {
+                state: OperatorState::Maint,
+                ..DeclaredState::default()
+            };
+            let (id, terms) = ("127.0.0.1:9002", world.group().backends[1].drain);
+            world.tracker.set_state("app", id, &maint, terms, world.now);
+            assert_eq!(world.status(1), HealthStatus::Maint);
+            world.publish(&all(in_table, other));
+            assert_eq!(world.status(1), expected, "{in_table} {other}");
+        }
+    }
+}
+
+#[test]
 fn agent_is_polled_at_its_own_port() {
     let agents = "[group.agent]\nport = 9777\ninterval = \"1s\"\n";
     let with = |port: &str| group(&[(9001, ""), (9002, port)], agents);

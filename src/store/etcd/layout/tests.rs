@@ -123,20 +123,6 @@ fn more_records_than_any_configuration_has_are_refused_while_they_are_read() {
 }
 
 #[test]
-fn a_hash_sees_keys_records_and_where_they_end() {
-    let states = [
-        content(&[]),
-        content(&[("a", "b")]),
-        content(&[("ab", "")]),
-        content(&[("", "ab")]),
-        content(&[("a", "b"), ("c", "d")]),
-    ];
-    let hashes: std::collections::BTreeSet<String> =
-        states.iter().map(|state| hash_of(state)).collect();
-    assert_eq!(hashes.len(), states.len());
-}
-
-#[test]
 fn keys_sort_as_their_revisions_do() {
     let keys = KeyLayout("/weir/".to_owned());
     assert!(keys.change(9) < keys.change(10));

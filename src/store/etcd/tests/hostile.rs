@@ -25,7 +25,7 @@ pub(super) async fn forge(
         records: records.collect(),
     };
     head["revision"] = revision.into();
-    head["hash"] = layout::hash_of(&content).into();
+    head["hash"] = digest::hash_of(&content.into()).into();
     let key = KeyLayout("/test/".to_owned()).change(revision);
     client
         .put(key, change.to_string().into_bytes(), None)
