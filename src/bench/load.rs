@@ -99,6 +99,12 @@ pub(super) struct Slot {
 }
 
 impl Slot {
+    /// Returns the scheduled time of the request that waits for its connection or its response.
+    fn in_progress(&self) -> Option<u64> {
+        let is_waiting = matches!(self.state, State::Busy | State::Connecting);
+        self.due.filter(|_| is_waiting)
+    }
+
     fn new(index: u32) -> Slot {
         Slot {
             fd: None,
@@ -240,7 +246,7 @@ impl<D: Driver> Loader<D> {
         self.running = false;
         self.count_unsent(end);
         let patience = end + self.orders.timeout;
-        while self.now < patience && self.slots.iter().any(|it| it.state == State::Busy) {
+        while self.now < patience && self.slots.iter().any(|it| it.in_progress().is_some()) {
             self.turn(patience)?;
         }
         self.count_unfinished();
@@ -470,7 +476,7 @@ impl<D: Driver> Loader<D> {
 
     fn count_unfinished(&mut self) {
         for slot in &self.slots {
-            if let (State::Busy, Some(due)) = (slot.state, slot.due) {
+            if let Some(due) = slot.in_progress() {
                 self.counts.unfinished += 1;
                 if due >= self.counting.0 {
                     self.counts

@@ -103,8 +103,9 @@ enum ChangeOutcome {
 /// How the next configuration takes effect once it is stored.
 #[expect(clippy::large_enum_variant, reason = "a node has one of them")]
 enum PreparedChange {
-    /// Only the states of these backends differ. They are in effect already, because workers read
-    /// them beside the table.
+    /// Only the states of these backends differ, which workers read beside the table. Setting them
+    /// before the commit was rejected: a `ready` that is refused would send requests to a backend in
+    /// maintenance, and taking back a `maint` would begin a slow start.
     States(Vec<ObjectPath>),
     /// By a table that is ready to be published, and is based on these addresses and files.
     Table(PreparedTable, Resolved, ResolvedConfig),
@@ -123,7 +124,6 @@ impl Changes {
         };
         let epoch = self.next_epoch(origin)?;
         let prepared = if let Some(backends) = self.changed_states(origin, &next) {
-            self.tables.borrow().set_states(&next, &backends);
             PreparedChange::States(backends)
         } else {
             let mut lookup = self.lookup(origin, &next);
@@ -132,11 +132,7 @@ impl Changes {
             };
             self.bind(origin, &next, resolved, epoch)?
         };
-        let stored = self.commit(origin, &next, epoch).await;
-        if let (Err(_), PreparedChange::States(backends)) = (&stored, &prepared) {
-            self.tables.borrow().set_states(&self.present, backends);
-        }
-        match stored {
+        match self.commit(origin, &next, epoch).await {
             Ok(revision) => self.publish(origin, next, prepared, revision, epoch),
             Err(StoreError::Conflict { now }) => Ok(ChangeOutcome::Behind(now)),
             Err(error) => Err(ChangeError::Store(error.to_string())),
@@ -317,7 +313,8 @@ impl Changes {
         self.file.follow(&self.present.document);
         yield_to_workers();
         match prepared {
-            PreparedChange::States(_) => {
+            PreparedChange::States(backends) => {
+                self.tables.borrow().set_states(&self.present, &backends);
                 self.discovery.follow_states(self.present.served());
                 self.tables.borrow_mut().extend_to(epoch);
                 self.announce(epoch);

@@ -274,7 +274,11 @@ fn listener(verb: &ListenerCommand) -> RequestParts {
 
 fn shard(verb: &ShardCommand) -> RequestParts {
     match verb {
-        ShardCommand::Abort(named) => remove(&path(&["shards", &named.name, "handover"])),
+        ShardCommand::Abort(named) => {
+            let target = path(&["shards", &named.name, "handover"]);
+            let shape = ResponseFormat::Change("has its former placement");
+            (Method::DELETE, target, None, shape)
+        }
         ShardCommand::Add { name, keys, .. } => {
             write(&path(&["shards", name]), section(keys), "added")
         }

@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::date::time_text;
+use weir_base::date::{time_of, time_text};
 
-use super::{Document, Entry, ObjectPath, OperationError, Section};
+use super::map_entries::{self, MAP_KEY};
+use super::{Document, Entry, ObjectPath, Operation, OperationError, Section};
 
 /// The key of a shard rule that holds its handover.
 pub const HANDOVER_KEY: &str = "handover";
@@ -21,12 +22,13 @@ const PLACING: [&str; 7] = [
 ];
 
 /// Returns the document with the former placement recorded in every rule that starts a
-/// handover: its placement differs from `before`, and `handover` is set. `now` (since 1970) is
-/// the start.
+/// handover: its placement differs from `before`, and `handover` is set. `ops` have made
+/// the change, and `now` (since 1970) is the start.
 #[must_use]
 pub(super) fn with_handovers_since(
     mut document: Document,
     before: &Document,
+    ops: &[Operation],
     now: Duration,
 ) -> Document {
     let mut noted = Vec::new();
@@ -34,21 +36,61 @@ pub(super) fn with_handovers_since(
         let (ObjectPath::Shard(_), Some(old), Some(entry)) = (path, old, entry) else {
             continue;
         };
-        let asked = entry.value.get(HANDOVER_KEY).and_then(|said| said.as_str());
-        if let Some(window) = asked
-            && placing(&old.value) != placing(&entry.value)
-        {
-            let mut section = placing(&old.value);
-            section.insert("window".to_owned(), window.into());
+        let Some(window) = entry.value.get(HANDOVER_KEY).filter(|it| it.is_string()) else {
+            continue;
+        };
+        let keys = keys_set_by(ops, path);
+        let handover = if placing(&old.value) != placing(&entry.value) {
+            let running = running_placing(before, path, &keys, now);
+            let mut section = running.unwrap_or_else(|| placing(&old.value));
+            section.insert("window".to_owned(), window.clone());
             section.insert("since".to_owned(), time_text(now).into());
-            let mut value = entry.value.clone();
-            value.insert(HANDOVER_KEY.to_owned(), section.into());
-            let order = entry.order;
-            noted.push((path.clone(), Arc::new(Entry { order, value })));
-        }
+            Some(section.into())
+        } else if keys.is_empty() {
+            continue;
+        } else {
+            // The request is repeated, or the key has this destination anyway.
+            old.value.get(HANDOVER_KEY).cloned()
+        };
+        let mut entry = Entry::clone(entry);
+        match handover {
+            Some(section) => entry.value.insert(HANDOVER_KEY.to_owned(), section),
+            None => entry.value.remove(HANDOVER_KEY),
+        };
+        noted.push((path.clone(), Arc::new(entry)));
     }
     document.insert_entries(noted);
     document
+}
+
+/// Returns the keys in the map of a rule that these operations set one by one.
+fn keys_set_by<'o>(ops: &'o [Operation], rule: &ObjectPath) -> Vec<&'o str> {
+    let keys = ops.iter().filter_map(|op| match op {
+        Operation::SetMapEntry { path, key, .. } if path == rule => Some(&**key),
+        _ => None,
+    });
+    keys.collect()
+}
+
+/// Returns the former placement of a running handover, which these keys of the map now join. So
+/// the keys that were handed over before them keep their second choice.
+fn running_placing(
+    before: &Document,
+    rule: &ObjectPath,
+    keys: &[&str],
+    now: Duration,
+) -> Option<Section> {
+    let running = before.value(rule)?.get(HANDOVER_KEY)?.as_object()?;
+    let window = weir_config::duration(running.get("window")?.as_str()?).ok()?;
+    if keys.is_empty() || time_of(running.get("since")?.as_str()?)? + window <= now {
+        return None;
+    }
+    let mut former = placing(running);
+    let entries = former.get_mut(MAP_KEY)?.as_array_mut()?;
+    for key in keys {
+        map_entries::set(entries, key, before.map_entry(rule, key).as_ref());
+    }
+    Some(former)
 }
 
 /// Aborts a handover and restores the former placement of the rule.
@@ -89,7 +131,6 @@ pub(super) fn placing(value: &Section) -> Section {
 mod tests {
     use serde_json::json;
 
-    use super::super::Operation;
     use super::*;
 
     fn path() -> ObjectPath {
@@ -158,6 +199,35 @@ mod tests {
         let written = json!({"handover": {"key": null}});
         let kept = back(&patch(&after, &written, 90)).unwrap();
         assert_eq!(kept["key"], json!([{"host": true}, {"path": true}]));
+    }
+
+    #[test]
+    fn key_of_a_map_joins_a_running_handover_and_may_be_set_twice() {
+        let map = json!([{"key": ["x"], "group": "a"}, {"key": ["y"], "group": "a"}]);
+        let start = patch(&first(), &json!({"modulo": null, "map": map}), 0);
+        let moved = |document: &Document, key: &str, second| {
+            let set = Operation::SetMapEntry {
+                path: path(),
+                key: key.to_owned(),
+                destination: Some(section(&json!({"group": "b"}))),
+            };
+            let window = Operation::Patch {
+                path: path(),
+                value: section(&json!({"handover": "10m"})),
+            };
+            let changed = document.changed(&[set, window], Duration::from_secs(second));
+            changed.unwrap()
+        };
+        let one = moved(&start, "x", 60);
+        assert_eq!(moved(&one, "x", 61).value(&path()), one.value(&path()));
+        for (second, former_of_x) in [(659, "a"), (660, "b")] {
+            let both = moved(&one, "y", second);
+            let former = &both.value(&path()).unwrap()["handover"]["map"];
+            assert_eq!(
+                [&former[0]["group"], &former[1]["group"]],
+                [former_of_x, "a"]
+            );
+        }
     }
 
     #[test]

@@ -35,23 +35,30 @@ pub(super) fn set_map_entry(
         let mistake = ObjectError::new(rule, MAP_KEY, "is missing", fix);
         return Err(OperationError::Shape(mistake));
     };
-    let found = position(entries, key);
-    let Some(destination) = destination else {
-        let found = found.ok_or_else(|| OperationError::NoMapEntry(rule.clone(), key.into()))?;
-        remove(entries, found, key);
-        return Ok(());
-    };
-    let mut new = destination.clone();
-    new.insert("key".to_owned(), json!([key]));
-    match found {
-        Some(found) if keys(&entries[found]).len() == 1 => entries[found] = new.into(),
-        Some(found) => {
-            remove(entries, found, key);
-            entries.push(new.into());
-        }
-        None => entries.push(new.into()),
+    let was_there = set(entries, key, destination);
+    if was_there || destination.is_some() {
+        Ok(())
+    } else {
+        Err(OperationError::NoMapEntry(rule.clone(), key.into()))
     }
-    Ok(())
+}
+
+/// Does the same in the entries of a map. Returns whether the map had the key.
+pub(super) fn set(entries: &mut Vec<Value>, key: &str, destination: Option<&Section>) -> bool {
+    let found = position(entries, key);
+    let new = destination.cloned().map(|mut new| {
+        new.insert("key".to_owned(), json!([key]));
+        Value::from(new)
+    });
+    match (found, new) {
+        (Some(found), Some(new)) if keys(&entries[found]).len() == 1 => entries[found] = new,
+        (Some(found), new) => {
+            remove(entries, found, key);
+            entries.extend(new);
+        }
+        (None, new) => entries.extend(new),
+    }
+    found.is_some()
 }
 
 fn position(entries: &[Value], key: &str) -> Option<usize> {

@@ -360,7 +360,7 @@ impl Document {
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
         let changed = self.apply(ops)?.with_drains_since(self, now);
-        handover::with_handovers_since(changed, self, now).beside_trial_of(self)
+        handover::with_handovers_since(changed, self, ops, now).beside_trial_of(self)
     }
 
     /// Returns the document with the drain keys updated for every backend that differs from

@@ -180,7 +180,7 @@ impl ChangedRules {
             return Ok(false);
         }
         let corrupt = || CorruptRecord { key: key.into() };
-        let (path, block) = match key.split_once(BLOCK_MARK) {
+        let (path, block) = match key.rsplit_once(BLOCK_MARK) {
             Some((path, number)) => (path, Some(number.parse().map_err(|_| corrupt())?)),
             None => (key, None),
         };
@@ -270,6 +270,18 @@ mod tests {
         let bytes = writes.iter().map(|(_, it)| it.as_ref().unwrap().len());
         assert_eq!(writes.len(), 2);
         assert!(bytes.sum::<usize>() < 10_000, "{writes:?}");
+    }
+
+    #[test]
+    fn blocks_of_a_rule_with_the_name_map_are_read() {
+        let mut whole = Document::default();
+        let rule = Arc::new(entry(&[1; 1000], None));
+        whole.entries.insert("shards/map".parse().unwrap(), rule);
+        let records = written(&Document::default(), &whole);
+        let records = records.iter();
+        let records = records.map(|(key, record)| (&**key, record.as_deref().unwrap()));
+        let read = Document::from_records(records).unwrap();
+        assert_eq!(written(&read, &whole), []);
     }
 
     #[test]

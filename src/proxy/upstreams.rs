@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use connect::connect;
 pub(super) use connect::{FailedAttempt, HeldPermits, Upstream, hold};
-pub(super) use new_table::apply_table;
+pub(super) use new_table::{apply_table, close_in_maintenance};
 use pool::Pool;
 use private::PrivateConnections;
 use rustix::io::Errno;

@@ -237,6 +237,7 @@ impl<D: Driver> Worker<D> {
         self.link.give_back();
         let parts = &mut self.data_plane.parts;
         parts.upstreams.close_unneeded(&parts.conns);
+        upstreams::close_in_maintenance(&mut parts.upstreams, &mut parts.conns);
         if let Some(table) = self.link.current() {
             parts.upstreams.yield_connections(table, &mut parts.conns);
             self.data_plane.relays.end_where_down(parts, table);

@@ -187,7 +187,8 @@ fn one_entry_of_a_map_is_handed_over_and_removed_by_its_key() {
     assert_eq!(world.owner("z"), "404");
     let refused = ctl.refused("shard map remove s z");
     assert!(refused.contains("no entry for \"z\""), "{refused}");
-    ctl.run("shard abort s --wait");
+    let aborted = ctl.run("shard abort s --wait");
+    assert_eq!(aborted, "shards/s has its former placement, epoch 4\n");
     assert!(ctl.run("shard map show s z").ends_with("group = \"old\"\n"));
     // A key may have any characters.
     let api = world.proxy.api();

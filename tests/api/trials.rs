@@ -203,10 +203,10 @@ fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
         let refusal = proxy.ctl().refused(&format!("{command} --trial 1h"));
         assert!(refusal.contains("move the edit to a copy"), "{refusal}");
     }
-    let backend =
-        "[[group]]\nname = \"more\"\nbackends = [{ id = \"b\", address = \"127.0.0.1:9\" }]";
-    proxy.api().put("/v1/groups/more", json!({})).expect(201);
-    fs::write(&file, format!("{text}\n{backend}")).unwrap();
+    let more = "[[group]]\nname = \"more\"\nbackends = [{ id = \"b\", address = \"127.0.0.1:9\" }]";
+    fs::write(&file, format!("{text}\n{more}")).unwrap();
+    let without_b = json!({"backends": ["127.0.0.2:9"]});
+    proxy.api().put("/v1/groups/more", without_b).expect(201);
     let server = json!({"group": "more", "server_id": "b", "address": "127.0.0.1:9"});
     let added = proxy.api().post("/v1/rpc/add_server?trial=1h", server);
     assert!(added.expect(409).to_string().contains("move the edit"));

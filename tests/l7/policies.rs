@@ -97,6 +97,18 @@ fn reload_changes_backend_states_and_weights() {
 }
 
 #[test]
+fn maintenance_that_needs_no_table_ends_idle_connections_too() {
+    let one = Upstream::named("one");
+    let proxy = Settings::http_to(&[&one]).start();
+    assert_eq!(proxy.client().get("/").text(), "one");
+    assert!(one.open() > 0);
+    proxy
+        .ctl()
+        .json(&format!("backend maint app {}", one.address()));
+    eventually("idle connections end in maintenance", || one.open() == 0);
+}
+
+#[test]
 fn group_without_available_backends_gives_503() {
     let one = Upstream::named("one");
     let settings = Settings::http_to(&[]).member(&one, "state = \"maint\"");

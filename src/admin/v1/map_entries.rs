@@ -69,10 +69,12 @@ pub(super) async fn write(
     }));
     let conditions = params.conditions(std::slice::from_ref(&path));
     match params.change(&sources, ops, conditions).await {
-        Ok(made) => match shown(&made.done.after.document, &path, &key) {
-            Ok(entry) => made.answer(StatusCode::OK, &entry),
-            Err(error) => refused(&error, &[]),
-        },
+        Ok(made) => {
+            // A later change of the same epoch may have removed the entry.
+            let value = made.done.after.document.map_entry(&path, &key);
+            let entry = json!({"path": format!("{path}/map/{key}"), "value": value});
+            made.answer(StatusCode::OK, &entry)
+        }
         Err(refusal) => refusal,
     }
 }

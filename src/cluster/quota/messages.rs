@@ -51,7 +51,7 @@ pub struct SlotAssignment {
     pub(super) slots: Option<u32>,
 }
 
-/// A round, as a follower is told of it. The default stands for none.
+/// A round, as it is sent to one follower. The default stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Round {
     /// The number under which the assigning node keeps account of the follower. A session has only one:

@@ -199,8 +199,17 @@ async fn change_to_a_store_that_has_changed_meanwhile_is_a_conflict() {
     assert_eq!(published(&node.control), Epoch::of(1));
 }
 
+fn more_retries() -> Operation {
+    Operation::Patch {
+        path: ObjectPath::Group("app".into()),
+        value: [("retries".to_owned(), 7.into())].into_iter().collect(),
+    }
+}
+
 /// Starts a change that waits for the store until the guard is dropped.
-async fn stalled_change() -> (
+async fn stalled_change(
+    op: Operation,
+) -> (
     Asleep,
     tokio::sync::OwnedMutexGuard<()>,
     tokio::task::JoinHandle<Result<AppliedChange, ChangeError>>,
@@ -210,10 +219,6 @@ async fn stalled_change() -> (
     let mut node = start(|initial| behind(initial, &store)).await;
     let disk = Arc::clone(&store.disk).lock_owned().await;
     let (handle, users) = (node.control.handle.clone(), Arc::strong_count(&store.disk));
-    let op = Operation::Patch {
-        path: ObjectPath::Group("app".into()),
-        value: [("retries".to_owned(), 7.into())].into_iter().collect(),
-    };
     let waiting =
         tokio::spawn(async move { handle.change(vec![op], ChangeConditions::default()).await });
     run_until(&mut node.control, |_| {
@@ -225,7 +230,7 @@ async fn stalled_change() -> (
 
 #[tokio::test]
 async fn reload_during_a_change_runs_after_it() {
-    let (mut node, disk, waiting) = stalled_change().await;
+    let (mut node, disk, waiting) = stalled_change(more_retries()).await;
     let control = &mut node.control;
     control.signals.try_send(ControlSignal::Reload).unwrap();
     run_until(control, |it| {
@@ -244,8 +249,23 @@ async fn reload_during_a_change_runs_after_it() {
 }
 
 #[tokio::test]
+async fn state_of_a_backend_takes_effect_only_when_it_is_stored() {
+    let maint = Operation::Patch {
+        path: "groups/app/backends/127.0.0.1:9001".parse().unwrap(),
+        value: [("state".to_owned(), "maint".into())].into_iter().collect(),
+    };
+    let (mut node, disk, waiting) = stalled_change(maint).await;
+    let view = node.control.handle.view.load_full().unwrap();
+    let backend = &view.table.groups[0].backends[0];
+    assert!(!backend.is_out());
+    drop(disk);
+    beside(&mut node.control, waiting).await.unwrap().unwrap();
+    assert!(backend.is_out());
+}
+
+#[tokio::test]
 async fn signal_to_drain_does_not_wait_for_the_store() {
-    let (mut node, disk, waiting) = stalled_change().await;
+    let (mut node, disk, waiting) = stalled_change(more_retries()).await;
     let control = &mut node.control;
     control.signals.try_send(ControlSignal::Drain).unwrap();
     let draining = crate::publisher::LifecyclePhase::Draining;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use weir_balance::attempt::LocalGroup;
-use weir_balance::table::{BackendState, Table};
+use weir_balance::table::Table;
 use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot};
 use weir_runtime::driver::Driver;
 
@@ -30,7 +30,8 @@ pub(crate) fn apply_table<D: Driver>(
     let changes = table.changed_groups(before);
     for group in changes.clone().filter_map(|change| change.before) {
         for backend in &group.backends {
-            upstreams.pools[backend.slot.index()].is_used = false;
+            let pool = &mut upstreams.pools[backend.slot.index()];
+            (pool.is_used, pool.standing) = (false, None);
             closes[backend.slot.index()] = true;
         }
     }
@@ -38,6 +39,7 @@ pub(crate) fn apply_table<D: Driver>(
         for backend in &group.backends {
             let pool = &mut upstreams.pools[backend.slot.index()];
             pool.stats = Some(backend.stats.clone());
+            pool.standing = Some(backend.standing.clone());
             pool.is_used = true;
             let is_same = pool.tls == backend.tls && pool.http2 == group.http2;
             if !is_same {
@@ -46,21 +48,40 @@ pub(crate) fn apply_table<D: Driver>(
             }
             let is_limited = group.limits_connections(backend);
             pool.queue = is_limited.then(|| group.queue.waiting.clone());
-            let is_out = backend.standing.word().state() == BackendState::Maint;
-            closes[backend.slot.index()] = is_out || !is_same;
+            closes[backend.slot.index()] = pool.is_in_maintenance() || !is_same;
         }
     }
     find_limited(upstreams, before, table);
-    if closes.contains(&true) {
-        private::close_unused(upstreams, conns, &closes);
+    close_idle(upstreams, &closes, conns);
+    #[cfg(test)]
+    check(upstreams, table);
+}
+
+/// Closes the idle connections to backends in maintenance, which may begin without a new table.
+pub(crate) fn close_in_maintenance<D: Driver>(
+    upstreams: &mut Upstreams,
+    conns: &mut Connections<D>,
+) {
+    let has_private = !upstreams.private.is_empty();
+    let pools = upstreams.pools.iter();
+    let closes = pools.map(|it| (has_private || !it.idle.is_empty()) && it.is_in_maintenance());
+    if closes.clone().any(|closes| closes) {
+        let closes: Vec<bool> = closes.collect();
+        close_idle(upstreams, &closes, conns);
     }
+}
+
+/// Closes the idle connections to the backends in the slots for which `closes` is true.
+fn close_idle<D: Driver>(upstreams: &mut Upstreams, closes: &[bool], conns: &mut Connections<D>) {
+    if !closes.contains(&true) {
+        return;
+    }
+    private::close_unused(upstreams, conns, closes);
     for (slot, closes) in (0..).map(BackendSlot).zip(closes) {
-        if closes {
+        if *closes {
             upstreams.close_pool(slot, conns);
         }
     }
-    #[cfg(test)]
-    check(upstreams, table);
 }
 
 /// Finds the backends of changed groups to which connections are limited.

@@ -1,6 +1,8 @@
 //! The pool of connections to one backend.
 
+use weir_balance::availability::BackendAvailability;
 use weir_balance::queue::WaitQueue;
+use weir_balance::table::BackendState;
 use weir_balance::table::BackendTls;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
@@ -16,6 +18,7 @@ pub(super) struct Pool {
     /// The number of idle connections that was last published.
     published: u32,
     pub(super) stats: Option<PerWorker<BackendStats>>,
+    pub(super) standing: Option<BackendAvailability>,
     /// The queue of requests and clients that wait for a connection, if connections are limited.
     pub(super) queue: Option<WaitQueue>,
     /// The TLS settings of its idle connections.
@@ -29,6 +32,11 @@ pub(super) struct Pool {
 }
 
 impl Pool {
+    pub(super) fn is_in_maintenance(&self) -> bool {
+        let standing = self.standing.as_ref();
+        standing.is_some_and(|it| it.word().state() == BackendState::Maint)
+    }
+
     /// Whether another worker may need the permit of a connection.
     pub(super) fn is_needed_by_others(&self) -> bool {
         self.stats.as_ref().is_some_and(|stats| stats.workers() > 1)

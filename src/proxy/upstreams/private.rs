@@ -26,6 +26,10 @@ const IDLE_MAX_IF_LIMITED: Duration = Duration::from_secs(1);
 pub(super) struct PrivateConnections(BTreeMap<Key, Key>);
 
 impl PrivateConnections {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Removes a connection that is being closed.
     pub(super) fn remove(&mut self, owner: Key, key: Key) {
         if self.0.get(&owner) == Some(&key) {

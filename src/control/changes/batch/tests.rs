@@ -219,7 +219,7 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
 }
 
 #[tokio::test]
-async fn state_that_cannot_be_stored_is_taken_back() {
+async fn state_that_cannot_be_stored_never_takes_effect() {
     let store = Fragile::default();
     store.inner.commit(Revision(0), Vec::new()).await.unwrap();
     let mut node = start(|initial| behind(initial, &store)).await;
