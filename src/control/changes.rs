@@ -104,8 +104,8 @@ enum ChangeOutcome {
 #[expect(clippy::large_enum_variant, reason = "a node has one of them")]
 enum PreparedChange {
     /// Only the states of these backends differ, which workers read beside the table. Setting them
-    /// before the commit was rejected: a `ready` that is refused would send requests to a backend in
-    /// maintenance, and taking back a `maint` would begin a slow start.
+    /// before the commit was rejected: a `ready` that is refused would send requests to a backend
+    /// in maintenance, and taking back a `maint` would begin a slow start.
     States(Vec<ObjectPath>),
     /// By a table that is ready to be published, and is based on these addresses and files.
     Table(PreparedTable, Resolved, ResolvedConfig),

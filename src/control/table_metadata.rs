@@ -75,8 +75,8 @@ impl TableMetadata {
     }
 }
 
-/// Returns the xxh3 hash of what a choice among the backends of a group depends on. Their states are
-/// left out, because these change without a new table.
+/// Returns the xxh3 hash of what a choice among the backends of a group depends on. Their states
+/// are left out, because these change without a new table.
 fn hash_of(group: &Group) -> u64 {
     let mut hasher = Xxh3::new();
     feed(&mut hasher, group.name.as_bytes());

@@ -211,17 +211,14 @@ pub fn plan_with_pauses(
     let outdated_groups = groups.follow(config);
     let outdated_shards = shards.follow(config);
     let outdated_sites = sites.follow(config);
-    let mut has_moved = MovedGroups {
-        whole: outdated_groups.has_moved,
-        subsets: false,
-    };
-    if !outdated_shards.is_empty()
+    let may_have_other_subsets = !outdated_shards.is_empty()
         || sites::require_labels(&outdated_sites, config)
-        || !subsets.come_after(config.groups.len())
-    {
-        let required = shards.required_labels().chain(sites.required_labels());
-        has_moved.subsets = subsets.follow(required, config.groups.len());
-    }
+        || !subsets.come_after(config.groups.len());
+    let required = shards.required_labels().chain(sites.required_labels());
+    let has_moved = MovedGroups {
+        whole: outdated_groups.has_moved,
+        subsets: may_have_other_subsets && subsets.follow(required, config.groups.len()),
+    };
     shards.compile(outdated_shards, has_moved, subsets, context);
     let shard_bytes = shards.table_bytes();
     groups.compile(outdated_groups, has_moved, subsets, shard_bytes, context);

@@ -203,7 +203,8 @@ fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
         let refusal = proxy.ctl().refused(&format!("{command} --trial 1h"));
         assert!(refusal.contains("move the edit to a copy"), "{refusal}");
     }
-    let more = "[[group]]\nname = \"more\"\nbackends = [{ id = \"b\", address = \"127.0.0.1:9\" }]";
+    let more =
+        "[[group]]\nname = \"more\"\n[[group.backend]]\nid = \"b\"\naddress = \"127.0.0.1:9\"";
     fs::write(&file, format!("{text}\n{more}")).unwrap();
     let without_b = json!({"backends": ["127.0.0.2:9"]});
     proxy.api().put("/v1/groups/more", without_b).expect(201);

@@ -54,9 +54,9 @@ pub struct SlotAssignment {
 /// A round, as it is sent to one follower. The default stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Round {
-    /// The number under which the assigning node keeps account of the follower. A session has only one:
-    /// an assigning node that begins anew does not know which assignments are still on their way,
-    /// nor which reports they have made stale.
+    /// The number under which the assigning node keeps account of the follower. A session has only
+    /// one: an assigning node that begins anew does not know which assignments are still on their
+    /// way, nor which reports they have made stale.
     pub(super) follower: u64,
     pub(super) number: u64,
 }

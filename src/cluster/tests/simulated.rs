@@ -284,7 +284,7 @@ fn speak(circle: &mut Membership) {
     table.step(Moment::ZERO);
     circle.say_facts(&mut table);
     circle.say_counted_requests(&[]);
-    circle.say_slots("n1", &[0; 25]);
+    circle.say_slots("n1", &[0; 33]);
 }
 
 #[test]

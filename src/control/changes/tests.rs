@@ -251,7 +251,7 @@ async fn reload_during_a_change_runs_after_it() {
 #[tokio::test]
 async fn state_of_a_backend_takes_effect_only_when_it_is_stored() {
     let maint = Operation::Patch {
-        path: "groups/app/backends/127.0.0.1:9001".parse().unwrap(),
+        path: "groups/app/backends/127.0.0.1:9".parse().unwrap(),
         value: [("state".to_owned(), "maint".into())].into_iter().collect(),
     };
     let (mut node, disk, waiting) = stalled_change(maint).await;

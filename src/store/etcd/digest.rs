@@ -1,7 +1,7 @@
 //! The hash of a state, which follows a change without reading the records that stay.
 //!
-//! It is a Merkle tree of three levels, with SHA-256: the hash of each record with its key; one hash
-//! over all of these that begin with the same byte, in rising order; and one over those 256. So two
+//! It is a Merkle tree of SHA-256 with three levels: the hash of each record with its key; one hash
+//! of all of these that begin with the same byte, in rising order; and one of those 256. So two
 //! states share it only if they have the same content, even if an attacker has chosen the content.
 
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(super) struct ContentDigest {
 }
 
 impl ContentDigest {
-    /// Returns the digest of another state. It takes time for the records that the two do not share.
+    /// Returns the digest of another state. Records that the two share are not read.
     pub(super) fn after(mut self, content: &Arc<Content>) -> ContentDigest {
         let mut changed = BTreeSet::new();
         for (key, record) in yielding(content.writes_since(&self.content).into_iter()) {

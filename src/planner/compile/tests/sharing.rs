@@ -79,6 +79,16 @@ impl Draft {
         }
     }
 
+    fn reorder(&mut self, kind: usize, position: usize) {
+        let (groups, sites) = (self.groups.len(), self.sites.len());
+        match kind % 5 {
+            0 | 1 => self.groups.swap(0, position % groups),
+            2 => self.sites.swap(0, position % sites),
+            3 => self.shards.reverse(),
+            _ => self.listeners.reverse(),
+        }
+    }
+
     /// Returns the draft after a change, which may be invalid.
     fn after(&self, (kind, which, one, other): Change) -> Draft {
         let mut next = self.clone();
@@ -144,10 +154,7 @@ impl Draft {
             },
             20 => next.hash_seed = one % 2,
             21 | 22 => next.names[one % 3] = other % 4,
-            23 | 24 => next.groups.swap(group, one % self.groups.len()),
-            25 => next.sites.swap(site, one % self.sites.len()),
-            26 => next.shards.reverse(),
-            27 => next.listeners.reverse(),
+            23..=27 => next.reorder(one, other),
             _ => next.has_certificate = !self.has_certificate,
         }
         next
