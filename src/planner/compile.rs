@@ -214,10 +214,9 @@ pub fn plan_with_pauses(
     let may_have_other_subsets = !outdated_shards.is_empty()
         || sites::require_labels(&outdated_sites, config)
         || !subsets.come_after(config.groups.len());
-    let required = shards.required_labels().chain(sites.required_labels());
     let has_moved = MovedGroups {
         whole: outdated_groups.has_moved,
-        subsets: may_have_other_subsets && subsets.follow(required, config.groups.len()),
+        subsets: may_have_other_subsets && subsets.follow(shards, sites, config.groups.len()),
     };
     shards.compile(outdated_shards, has_moved, subsets, context);
     let shard_bytes = shards.table_bytes();

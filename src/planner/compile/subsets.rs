@@ -23,6 +23,8 @@ use weir_balance::table::{Backend, Group};
 use weir_base::id::GroupIndex;
 use weir_config::{GroupConfig, GroupRef, LabelIndex};
 
+use super::routes::CompiledShards;
+use super::sites::CompiledSites;
 use super::{affinity, policies};
 use crate::registry::Registry;
 
@@ -54,11 +56,13 @@ impl GroupSubsets {
 
     /// Does the same for the next table, and reports whether a subset is new, gone or has another
     /// index.
-    pub(super) fn follow<'r>(
+    pub(super) fn follow(
         &mut self,
-        required: impl Iterator<Item = (GroupRef, &'r [Arc<str>])>,
+        shards: &CompiledShards,
+        sites: &CompiledSites,
         groups: usize,
     ) -> bool {
+        let required = shards.required_labels().chain(sites.required_labels());
         let former = std::mem::replace(self, GroupSubsets::of(required, groups));
         former.indices != self.indices
     }

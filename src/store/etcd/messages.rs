@@ -41,6 +41,9 @@ impl EtcdResponse for TxnResponse {
 pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
+    /// The revision of etcd that created the key.
+    #[prost(int64, tag = "2")]
+    pub(super) create_revision: i64,
     /// The revision of etcd that last changed the key.
     #[prost(int64, tag = "3")]
     pub(super) mod_revision: i64,

@@ -8,6 +8,7 @@ use super::digest::ContentDigest;
 use super::layout::{ChangeRecord, HASHES_KEPT, Head, KeyLayout, Mark};
 use super::messages::{Compare, Txn, TxnOp, TxnResponse};
 use super::reading::reachable;
+use super::turns::WaitingKey;
 use super::{Shared, StoreError};
 
 /// A commit that is ready to be sent.
@@ -86,9 +87,13 @@ impl PreparedCommit {
     }
 }
 
-/// Returns etcd's revisions of the `waiting` keys in the response to a successful commit.
-pub(super) fn waiting_nodes(answer: &TxnResponse) -> Vec<i64> {
+/// Returns the `waiting` keys in the response to a successful commit.
+pub(super) fn waiting_nodes(answer: &TxnResponse) -> Vec<WaitingKey> {
     let ranges = answer.responses.iter().flat_map(|response| &response.get);
     let keys = ranges.flat_map(|range| &range.kvs);
-    keys.map(|key| key.mod_revision).collect()
+    keys.map(|key| WaitingKey {
+        since: key.create_revision,
+        renewed: key.mod_revision,
+    })
+    .collect()
 }
