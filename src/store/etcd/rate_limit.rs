@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 /// Maximum number of requests at once after a pause.
 const BURST: u32 = 50;
 
-/// Time to earn one token: a sustained rate of 25 requests a second.
-const ONE: Duration = Duration::from_millis(40);
+/// Time to earn one token: a sustained rate of 100 requests a second. With 25, a node spent most of
+/// the time of a change waiting for its token, and fell behind at 1,000 changes a second.
+const ONE: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct RateLimit {
