@@ -45,7 +45,7 @@ pub(super) struct CompiledGroups {
     pub(super) all: Arc<AllGroups>,
 }
 
-/// What is special about some of the groups.
+/// The warnings and special cases among all groups.
 #[derive(Default)]
 pub(super) struct AllGroups {
     pub(super) warnings: Vec<PlanWarning>,

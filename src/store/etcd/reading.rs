@@ -43,7 +43,7 @@ pub(super) struct SeenState {
     pub(super) content: Arc<Content>,
     /// The hash of the records.
     pub(super) hash: String,
-    /// What the hash of the next state is computed from.
+    /// The hashes of single records, from which that of the next state is computed.
     pub(super) digest: ContentDigest,
     /// etcd's revision of the head, which the next commit compares. None if the state was not read
     /// from etcd.

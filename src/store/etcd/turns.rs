@@ -21,9 +21,9 @@ const DOUBLINGS_MAX: u32 = 10;
 /// The `waiting` key of another node, by revisions of etcd.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingKey {
-    /// When the node first lost after its last commit.
+    /// The first loss of the node since its last commit.
     pub(super) since: i64,
-    /// When it last lost.
+    /// Its latest loss.
     pub(super) renewed: i64,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct CommitTurns {
     pub(super) pace: RateLimit,
     /// etcd's revision of the newest `waiting` key for which this node has yielded.
     honoured: i64,
-    /// Since when the node waits for which this one has last yielded, and how often in vain.
+    /// The oldest `since` for which this node has last yielded, and how often it did so in vain.
     longest: (i64, u32),
     /// The revision and the time until which it yields, whichever comes first.
     yields_until: Option<(Revision, Instant)>,
