@@ -208,10 +208,9 @@ impl Node {
         served.min().unwrap_or_default()
     }
 
-    /// Whether every connection is served by this revision or by a later one.
-    pub(super) fn serves_since(&self, revision: u64, hashes: &[u64]) -> bool {
-        let mut processes = self.processes.iter();
-        processes.all(|process| process.serves_since(revision, hashes))
+    /// Returns the revision that each worker of each process actually serves.
+    pub(super) fn served_revisions(&self) -> impl Iterator<Item = u64> {
+        self.processes.iter().flat_map(Process::served_revisions)
     }
 
     /// Returns the configurations that the processes serve.

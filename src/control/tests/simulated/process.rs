@@ -178,12 +178,9 @@ impl Process {
         workers.min().unwrap_or_default()
     }
 
-    /// Whether every worker serves this revision, a later one, or an earlier one with the content
-    /// of one of those (`hashes`), which an old process is not sent again.
-    pub(super) fn serves_since(&self, revision: u64, hashes: &[u64]) -> bool {
-        let hash = self.present.content_hash();
-        let is_same = hashes.contains(&hash) && self.served() >= self.present.epoch;
-        is_same || self.served().revision() >= revision
+    /// Returns the revision that each worker actually serves.
+    pub(super) fn served_revisions(&self) -> impl Iterator<Item = u64> {
+        self.workers.iter().map(|worker| worker.served.revision())
     }
 
     /// Returns the configuration that the process has published.

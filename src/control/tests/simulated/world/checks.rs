@@ -43,8 +43,12 @@ impl World {
                     .life
                     .as_ref()
                     .map_or(0, |life| life.served().revision());
-                let life = place.life.as_ref();
-                let is_served = life.is_none_or(|life| life.serves_since(wait.revision, &hashes));
+                // An old process is not sent a revision whose content it has already.
+                let mut of_workers = place.life.iter().flat_map(Node::served_revisions);
+                let is_served = of_workers.all(|revision| {
+                    let content = self.contents.get(&revision);
+                    revision >= wait.revision || content.is_some_and(|it| hashes.contains(it))
+                });
                 // No node may know of one that has been cut off from the store for long, or since
                 // before it left and started again.
                 let is_registered = self.now < place.registered_until && !place.has_left;
