@@ -19,9 +19,10 @@ use weir_base::id::{
     BackendIndex, BackendSlot, GroupIndex, GroupSlot, ListenerSlot, ShardIndex, WorkerId,
 };
 use weir_base::ticks::Timeout;
+use weir_config::ObjectList;
 pub use weir_config::{
-    BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, ObjectList,
-    Protocol, ProxyProtocol, RouteAction,
+    BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
+    ProxyProtocol, RouteAction,
 };
 use weir_config::{GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Retry, SiteConfig};
 pub use weir_config::{OnDown, Reuse};

@@ -39,7 +39,7 @@ pub(super) fn with_handovers_since(
         let Some(window) = entry.value.get(HANDOVER_KEY).filter(|it| it.is_string()) else {
             continue;
         };
-        let keys = keys_set_by(ops, path);
+        let keys = map_keys_set_by(ops, path);
         let handover = if placing(&old.value) != placing(&entry.value) {
             let running = running_placing(before, path, &keys, now);
             let mut section = running.unwrap_or_else(|| placing(&old.value));
@@ -64,7 +64,7 @@ pub(super) fn with_handovers_since(
 }
 
 /// Returns the keys in the map of a rule that these operations set one by one.
-fn keys_set_by<'o>(ops: &'o [Operation], rule: &ObjectPath) -> Vec<&'o str> {
+fn map_keys_set_by<'o>(ops: &'o [Operation], rule: &ObjectPath) -> Vec<&'o str> {
     let keys = ops.iter().filter_map(|op| match op {
         Operation::SetMapEntry { path, key, .. } if path == rule => Some(&**key),
         _ => None,

@@ -131,7 +131,7 @@ impl CompiledGroups {
         }
     }
 
-    /// Returns the space that the groups take which are not outdated.
+    /// Returns the space of all groups except the outdated ones.
     fn space_beside(&self, outdated: &OutdatedGroups) -> TableSpace {
         let mut space = self.space;
         for former in outdated.former() {

@@ -2,8 +2,7 @@
 
 use weir_balance::availability::BackendAvailability;
 use weir_balance::queue::WaitQueue;
-use weir_balance::table::BackendState;
-use weir_balance::table::BackendTls;
+use weir_balance::table::{BackendState, BackendTls};
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
 use weir_config::GroupHttp2;
