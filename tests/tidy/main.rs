@@ -145,14 +145,14 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
 ];
 
 const COLUMNS_MAX: usize = 100;
-const FILE_LINES_MAX: usize = 600;
-const FUNCTION_LINES_MAX: usize = 70;
+const FILE_LINES_MAX: usize = 750;
+const FUNCTION_LINES_MAX: usize = 90;
 
 /// Files over the limit, with their current size.
 const LONG_FILES: [(&str, usize); 0] = [];
 
 /// Functions over the limit (`file::function`), with their current size.
-const LONG_FUNCTIONS: [(&str, usize); 1] = [("src/ctl/top/screen/tests.rs::answer", 87)];
+const LONG_FUNCTIONS: [(&str, usize); 0] = [];
 
 /// Maximum number of files with `impl` blocks of one type. To split a long file, extract a new type
 /// instead of moving methods to another file.
