@@ -349,6 +349,27 @@ impl Attempts {
         }
     }
 
+    /// Continues with the group of a newer table; `find` returns the index that a backend has there.
+    /// If the backend that has failed is gone, the next attempt is like a first one, because the
+    /// failure says nothing about the new backends.
+    pub fn move_to(&mut self, find: impl Fn(BackendIndex) -> Option<BackendIndex>) {
+        self.wait();
+        self.last = self.last.and_then(&find);
+        let Some(more) = &mut self.more else {
+            return;
+        };
+        let tried = std::mem::take(&mut more.tried);
+        for backend in tried.iter().filter_map(&find) {
+            more.tried.insert(backend);
+        }
+        if let Some((failed, fault)) = more.failure {
+            match find(failed) {
+                Some(failed) => more.failure = Some((failed, fault)),
+                None => self.start_over(),
+            }
+        }
+    }
+
     /// Passes over the backends that refuse connections, if another one may accept them.
     pub fn avoid_refusing(&mut self, group: &Group) {
         if !group.backends.iter().any(may_accept) {
@@ -370,8 +391,10 @@ impl Attempts {
         unlikely(self.failure()).is_some()
     }
 
+    /// Returns the backend that has failed and its fault, if the next attempt is a retry.
     #[inline]
-    fn failure(&self) -> Option<(BackendIndex, Fault)> {
+    #[must_use]
+    pub fn failure(&self) -> Option<(BackendIndex, Fault)> {
         self.more.as_ref()?.failure
     }
 

@@ -1,17 +1,16 @@
 //! The name in a TLS handshake decides how the handshake goes on: with which settings, or that the
 //! connection is relayed undecrypted. A tcp listener chooses the site of a connection by it.
-//!
-//! Only a listener with a site whose TLS differs from its own reads the name before the handshake
-//! begins.
 
+use std::iter;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use weir_base::ticks::Timeout;
 use weir_config::HostPattern;
-use weir_tls::ServerTls;
+use weir_tls::{ClientHandshake, ServerTls, Verification};
 
 use crate::access::Denial;
+use crate::hosts::HostMap;
 use crate::site::RoutePosition;
 use crate::table::{Listener, Protocol};
 
@@ -38,6 +37,38 @@ pub enum SiteHandshake {
     Passthrough,
 }
 
+/// The hosts of sites that need a certain handshake, on a listener that does not serve these sites.
+///
+/// Without this, a wildcard or a site without hosts would take their requests. If it has the same
+/// backends, these would see a protected host from a client that has no certificate.
+pub struct WithheldHosts(HostMap);
+
+impl WithheldHosts {
+    /// The site of these hosts in the map.
+    const WITHHELD: u32 = u32::MAX;
+
+    /// Returns `None` if the listener has a site of its own for each of the `protected` hosts.
+    pub fn new<'h>(
+        served: &HostMap,
+        protected: impl Iterator<Item = &'h HostPattern>,
+    ) -> Option<WithheldHosts> {
+        let mut hosts = None;
+        for host in protected.map(std::slice::from_ref) {
+            if served.owner_of(host).is_none() {
+                let hosts = hosts.get_or_insert_with(|| served.clone());
+                hosts.insert(host, WithheldHosts::WITHHELD);
+            }
+        }
+        hosts.map(WithheldHosts)
+    }
+
+    /// Reports whether the most specific match of a host is one of these.
+    #[must_use]
+    pub fn contain(&self, host: &[u8]) -> bool {
+        self.0.site_of(host) == Some(WithheldHosts::WITHHELD)
+    }
+}
+
 impl TlsBySite {
     fn handshake(&self, site: Option<u32>) -> SiteHandshake {
         site.map_or(SiteHandshake::OfListener, |at| self.sites[at as usize])
@@ -57,10 +88,10 @@ impl Listener {
 
     /// Returns how a handshake with this name goes on.
     #[must_use]
-    pub fn handshake_for(&self, name: &[u8]) -> SiteHandshake {
+    pub fn handshake_for(&self, name: Option<&str>) -> SiteHandshake {
         let by_site = self.tls_by_site.as_ref();
         by_site.map_or(SiteHandshake::OfListener, |tls| {
-            tls.handshake(self.hosts.site_of(name))
+            tls.handshake(self.hosts.site_of(name.unwrap_or_default().as_bytes()))
         })
     }
 
@@ -68,10 +99,7 @@ impl Listener {
     #[inline]
     #[must_use]
     pub fn tls_for(&self, name: Option<&str>) -> Option<&ServerTls> {
-        match &self.tls_by_site {
-            None => self.tls.as_ref(),
-            Some(_) => self.tls_of(self.handshake_for(name.unwrap_or_default().as_bytes())),
-        }
+        self.tls_of(self.handshake_for(name))
     }
 
     /// Returns the TLS settings for the requests to a site; `None` without TLS.
@@ -100,25 +128,40 @@ impl Listener {
     pub fn is_misdirected(&self, at: Option<RoutePosition>, name: Option<&str>) -> bool {
         self.tls_by_site.as_ref().is_some_and(|tls| {
             let wanted = tls.handshake(at.map(|at| at.site));
-            wanted == SiteHandshake::Passthrough
-                || wanted != self.handshake_for(name.unwrap_or_default().as_bytes())
+            wanted == SiteHandshake::Passthrough || wanted != self.handshake_for(name)
         })
     }
 
-    /// Returns the settings by which clients are verified, each with the names for which they hold.
-    pub fn verifications(&self) -> impl Iterator<Item = (&[HostPattern], Option<[u8; 32]>)> {
-        let own = self.tls.iter().map(|tls| (&[][..], tls.verification));
-        let by_site = self.tls_by_site.iter().flat_map(|tls| {
+    /// Reports whether the TLS settings of a site have accepted a client. `handshake` is `None` if
+    /// its connection has no TLS.
+    #[inline]
+    #[must_use]
+    pub fn has_accepted(
+        &self,
+        at: Option<RoutePosition>,
+        handshake: Option<&ClientHandshake>,
+    ) -> bool {
+        let Some(settings) = self.tls_of_site(at) else {
+            return true;
+        };
+        handshake.is_some_and(|handshake| {
+            handshake.is_accepted_by(settings) && !self.is_misdirected(at, handshake.server_name())
+        })
+    }
+
+    /// Returns the settings by which clients are verified, each with the names to which they apply;
+    /// `None` where weir asks for no certificate.
+    pub fn verifications(&self) -> impl Iterator<Item = (&[HostPattern], Option<Verification>)> {
+        let verification = |handshake| {
+            let settings = self.tls_of(handshake)?;
+            let asks = handshake != SiteHandshake::Passthrough && settings.asks_for_certificate();
+            asks.then(|| settings.verification())
+        };
+        let by_site = self.tls_by_site.iter().flat_map(move |tls| {
             let sites = self.sites.iter().zip(&tls.sites);
-            sites.map(|(site, handshake)| {
-                let settings = self.tls_of(*handshake);
-                (
-                    &site.config.hosts[..],
-                    settings.and_then(|it| it.verification),
-                )
-            })
+            sites.map(move |(site, handshake)| (&site.config.hosts[..], verification(*handshake)))
         });
-        own.chain(by_site)
+        iter::once((&[][..], verification(SiteHandshake::OfListener))).chain(by_site)
     }
 
     /// Checks whether a client may use the site of its relayed connection, and counts the

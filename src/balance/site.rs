@@ -149,6 +149,19 @@ impl Site {
         unlikely(self.guards_paths) && has_parent_segment(path)
     }
 
+    /// Reports whether this is a later version of `previous`: it has its name, or one of its hosts.
+    #[must_use]
+    pub fn succeeds(&self, previous: &Site) -> bool {
+        let hosts = &self.config.hosts;
+        self.name() == previous.name()
+            || *hosts == previous.config.hosts
+            || previous
+                .config
+                .hosts
+                .iter()
+                .any(|host| hosts.contains(host))
+    }
+
     /// Returns the name of the site.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {

@@ -1,13 +1,14 @@
 //! The server name (SNI) of a TLS client, read from the first bytes of a connection (RFC 8446
 //! section 4.1.2, RFC 6066 section 3).
 //!
-//! TLS is neither terminated nor decrypted: the client hello is only read, and forwarded to the
-//! backend unchanged. It may be spread over several records and arrive in any pieces; its size is
+//! This is the only source of the name, also where weir terminates TLS: rustls gets no hello that
+//! was not read here. A hello may be spread over several records and arrive in any pieces; its size is
 //! bounded by [`HELLO_BYTES_MAX`]. A hello that two parsers could read differently (two name
 //! extensions, two names, an invalid name, lengths that do not agree) is treated as invalid. With
 //! Encrypted Client Hello the name is the outer, public one.
 
 use std::borrow::Cow;
+use std::net::Ipv6Addr;
 
 /// Maximum length in bytes of a hello, record headers included. Real ones have 200 bytes to 2 KiB,
 /// with post-quantum key shares up to 8 KiB.
@@ -19,10 +20,10 @@ const NAME_BYTES_MAX: usize = 253;
 /// The result of reading the first bytes of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientHello {
-    /// A hello without a name.
+    /// A hello without a name, or with an IPv6 address in its place.
     Absent,
-    /// A hello with this name, in lower case.
-    Found(Vec<u8>),
+    /// A hello with this name, in lower case and without a final dot.
+    Found(String),
     /// An incomplete hello.
     NeedMore,
     /// Anything else, or a hello longer than [`HELLO_BYTES_MAX`].
@@ -49,7 +50,7 @@ enum Stop {
     Wrong,
 }
 
-fn read(bytes: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+fn read(bytes: &[u8]) -> Result<Option<String>, Stop> {
     let message = client_hello(bytes)?;
     // The message is complete, so a length beyond its end is an error.
     name_in(&message).map_err(|_| Stop::Wrong)
@@ -94,7 +95,7 @@ fn client_hello(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Stop> {
 }
 
 /// Returns the name in a complete hello.
-fn name_in(hello: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+fn name_in(hello: &[u8]) -> Result<Option<String>, Stop> {
     const SERVER_NAME: usize = 0;
     let mut rest = HelloReader(hello);
     expect(rest.byte()? == 3)?;
@@ -118,10 +119,10 @@ fn name_in(hello: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
             found = Some(server_name(body)?);
         }
     }
-    Ok(found)
+    Ok(found.flatten())
 }
 
-fn server_name(extension: &[u8]) -> Result<Vec<u8>, Stop> {
+fn server_name(extension: &[u8]) -> Result<Option<String>, Stop> {
     const HOST_NAME: u8 = 0;
     let mut rest = HelloReader(extension);
     let mut names = HelloReader(rest.block(2)?);
@@ -129,16 +130,19 @@ fn server_name(extension: &[u8]) -> Result<Vec<u8>, Stop> {
     expect(names.byte()? == HOST_NAME)?;
     let name = names.block(2)?;
     expect(names.0.is_empty())?;
-    let name = name.strip_suffix(b".").unwrap_or(name);
+    let name = str::from_utf8(name).map_err(|_| Stop::Wrong)?;
+    // RFC 6066 forbids addresses, but some clients send them.
+    if name.parse::<Ipv6Addr>().is_ok() {
+        return Ok(None);
+    }
+    let name = name.strip_suffix('.').unwrap_or(name);
     let sound = (1..=NAME_BYTES_MAX).contains(&name.len())
         && name
-            .iter()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
-        && name
-            .split(|byte| *byte == b'.')
-            .all(|label| !label.is_empty());
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        && name.split('.').all(|label| !label.is_empty());
     expect(sound)?;
-    Ok(name.to_ascii_lowercase())
+    Ok(Some(name.to_ascii_lowercase()))
 }
 
 fn expect(holds: bool) -> Result<(), Stop> {

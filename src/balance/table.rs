@@ -35,7 +35,7 @@ use crate::access::{AccessRules, ClientConnections, DeniedBy};
 use crate::availability::{Availability, AvailabilityBits, BackendAvailability, GroupStanding};
 use crate::breaker::CircuitBreaker;
 use crate::client_limits::ClientLimits;
-use crate::handshake::TlsBySite;
+use crate::handshake::{TlsBySite, WithheldHosts};
 use crate::hosts::HostMap;
 use crate::latency::GroupNorm;
 use crate::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
@@ -131,6 +131,8 @@ pub struct Listener {
     pub sites: ObjectList<Site>,
     /// Finds the site of a request.
     pub hosts: HostMap,
+    /// The hosts for which its sites may only redirect; `None` if there are none.
+    pub withheld_hosts: Option<WithheldHosts>,
     /// The settings for requests that belong to no site.
     pub site_defaults: Arc<SiteConfig>,
     /// Where a tcp listener relays the connections that belong to no site.
@@ -220,19 +222,29 @@ impl Listener {
     #[must_use]
     pub fn choose<R: RequestView>(&self, request: &R) -> Option<RoutePosition> {
         let site = self.hosts.site_of(request.host())?;
-        Some(self.choose_in(site, request))
+        self.choose_in(site, request)
     }
 
-    /// Returns the route of a request in the site at this position.
+    /// Returns the route of a request in the site at this position; `None` if its host is withheld
+    /// from that site.
     #[inline(always)]
     #[must_use]
-    pub fn choose_in<R: RequestView>(&self, site: u32, request: &R) -> RoutePosition {
+    pub fn choose_in<R: RequestView>(&self, site: u32, request: &R) -> Option<RoutePosition> {
         let found = &self.sites[site as usize];
         let to_https = unlikely(self.https_redirects.as_ref())
             .filter(|redirects| redirects.apply_to(request))
             .and(found.to_https);
         let route = to_https.unwrap_or_else(|| found.choose(request));
-        RoutePosition { site, route }
+        let is_withheld =
+            self.withholds(request.host()) && found.routes[route as usize].redirect.is_none();
+        (!is_withheld).then_some(RoutePosition { site, route })
+    }
+
+    /// Reports whether a host belongs to a protected site that this listener does not serve.
+    #[inline(always)]
+    #[must_use]
+    pub fn withholds(&self, host: &[u8]) -> bool {
+        unlikely(self.withheld_hosts.as_ref()).is_some_and(|hosts| hosts.contain(host))
     }
 
     /// Reports whether weir itself responds to this path.
@@ -321,6 +333,15 @@ impl Listener {
     ) -> Result<(), DeniedBy> {
         let mut rules = self.access_rules(at);
         rules.try_for_each(|rules| rules.check(request, now_micros))
+    }
+
+    /// Reports whether the listener, the site and this route admit a client with this address. It
+    /// counts nothing for the rate limits.
+    #[must_use]
+    pub fn admits_address(&self, client: Option<IpAddr>, at: Option<RoutePosition>) -> bool {
+        // A connection that has already ended has no address.
+        self.access_rules(at)
+            .all(|rules| client.is_some_and(|client| rules.admits(client)))
     }
 
     /// Reports whether clients are checked when they connect.

@@ -91,7 +91,8 @@ impl SiteConfig {
     }
 
     /// Reports whether only listeners with TLS can serve the site.
-    pub(super) fn needs_tls(&self) -> bool {
+    #[must_use]
+    pub fn needs_tls(&self) -> bool {
         self.is_passed_through() || self.client_auth().is_some()
     }
 }

@@ -322,7 +322,7 @@ fn route_of(listener: &Listener, sketch: &HypotheticalRequest) -> Option<RoutePo
     let present = listener.choose(sketch)?;
     let trial = listener.trial.as_ref().filter(|trial| trial.live.is_open());
     let on_trial = trial.and_then(|trial| trial.site_for(present.site, sketch.client?));
-    Some(on_trial.map_or(present, |site| listener.choose_in(site, sketch)))
+    on_trial.map_or(Some(present), |site| listener.choose_in(site, sketch))
 }
 
 /// Returns the access rules that a request must pass.

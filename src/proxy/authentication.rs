@@ -2,7 +2,8 @@
 //! request to the service of `forward_auth`.
 //!
 //! While a request waits, its head stays in the buffer of its client, and nothing more is read from
-//! that client. Once there is a result, the head is parsed again and routed by the same table.
+//! that client. Once there is a result, the head is parsed and routed again. The result counts only
+//! if the route still has the authentication that was asked.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -17,7 +18,7 @@ use weir_balance::shard::key::RequestView as _;
 use weir_balance::site::RoutePosition;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_config::{Authentication, ForwardAuth, is_trial_name};
+use weir_config::{Authentication, ForwardAuth};
 use weir_http::{self as http, Forwarding, RequestEdits};
 use weir_link::authentication::{AuthId, AuthQuestion, AuthReplies, Authenticator, Evidence};
 use weir_runtime::driver::Driver;
@@ -27,11 +28,11 @@ use crate::client::resume_client;
 use crate::client_access::Passage;
 use crate::connections::Role;
 use crate::incoming_request::{HeadView, IncomingRequest};
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::read_buffer::Input;
 use crate::request_head::{RouteDecision, address_text};
 use crate::requests::Http;
+use crate::reroute;
 
 /// Longest wait for a result. The `timeout` of `forward_auth` is usually shorter.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -48,10 +49,8 @@ pub(super) struct Authentications {
 
 /// The authentication of a request that has not begun.
 pub(super) struct PendingAuthentication {
-    /// The routing table for this request.
-    pub(super) table: PinnedTable,
-    /// True if the rules are those of a site on trial.
-    pub(super) is_on_trial: bool,
+    /// The rules that were asked.
+    rules: Arc<AuthRules>,
     number: u64,
     /// What to remember if the password is right.
     password: Option<(Arc<AuthRules>, PasswordId)>,
@@ -129,8 +128,9 @@ impl PendingAuthentication {
         true
     }
 
-    pub(super) fn into_result(self) -> Option<AuthResult> {
-        self.result
+    /// Returns the result, if it is that of these rules.
+    pub(super) fn into_result_of(self, rules: &AuthRules) -> Option<AuthResult> {
+        self.result.filter(|_| self.rules.method == rules.method)
     }
 
     fn passage(&self) -> Passage {
@@ -157,14 +157,17 @@ pub(super) fn check<D: Driver>(
     route: Option<RoutePosition>,
 ) -> Passage {
     let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
+    let rules = rules.filter(|rules| request.authenticated_by != Some(&rules.method));
+    let Some(client) = parts.conns.client(request.client) else {
+        return refused(Fault::AuthUnavailable);
+    };
+    client
+        .authentication
+        .take_if(|begun| rules.is_none_or(|rules| rules.method != begun.rules.method));
     let Some(rules) = rules else {
         return Passage::Passes;
     };
-    let begun = parts
-        .conns
-        .client(request.client)
-        .and_then(|it| it.authentication.as_ref());
-    if let Some(begun) = begun {
+    if let Some(begun) = &client.authentication {
         return begun.passage();
     }
     parts.authentications.last_number += 1;
@@ -177,8 +180,7 @@ pub(super) fn check<D: Driver>(
         }
     };
     let authentication = PendingAuthentication {
-        table: PinnedTable::clone(request.table),
-        is_on_trial: route.is_some_and(|at| is_trial_name(request.listener.site(at).name())),
+        rules: Arc::clone(rules),
         number: parts.authentications.last_number,
         password,
         result,
@@ -204,11 +206,7 @@ pub(super) fn take_results<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
         if !authentication.is_some_and(|it| it.finish(number, result, passwords, now)) {
             continue;
         }
-        if parts.conns.has_left(key) {
-            parts.close_client(key, Some(Fault::ClientAborted))
-        } else {
-            resume(http, parts, key)
-        }
+        resume(http, parts, key);
     }
 }
 
@@ -227,7 +225,13 @@ fn resume<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
     let Some(client) = parts.conns.client(key) else {
         return;
     };
+    if let Some(id) = client.exchange {
+        return reroute::route_again(http, parts, id);
+    }
     let stash = client.stash.take();
+    if parts.conns.has_left(key) {
+        return parts.close_client(key, Some(Fault::ClientAborted));
+    }
     http.read_head(parts, key, Input::Gathered(stash));
     if parts.conns.find_role(key).is_some() {
         resume_client(parts, key);

@@ -19,7 +19,6 @@ use weir_runtime::driver::Driver;
 
 use crate::exchange::request_limits;
 use crate::incoming_request::{HeadView, IncomingRequest};
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::request_head::{
     FoundRoute, MatchedBy, RouteDecision, Routed, ShardedRoute, follow_rules,
@@ -32,13 +31,8 @@ const CHUNK_SIZES_BYTES: usize = 4096;
 
 /// The keys in the body of a request, as far as they were needed.
 pub(super) struct BodyKeyScan {
-    /// The routing table for this request.
-    pub(super) table: PinnedTable,
-    /// The route that led to a shard rule, and that rule.
-    start: ShardedRoute,
-    /// The random number of the request. It must not change while the body arrives, because a rule
-    /// with a random key may come before one that needs the body.
-    pub(super) chance: u64,
+    /// When the request was first routed, in microseconds since 1970.
+    pub(super) routed_micros: u64,
     /// True if the client was sent 100 (Continue).
     pub(super) continued: bool,
     head_len: usize,
@@ -67,15 +61,9 @@ struct KeySearch {
 }
 
 impl BodyKeyScan {
-    pub(super) fn new(
-        request: &IncomingRequest<'_, '_, '_>,
-        start: ShardedRoute,
-        chance: u64,
-    ) -> BodyKeyScan {
+    fn new(request: &IncomingRequest<'_, '_, '_>, start: ShardedRoute) -> BodyKeyScan {
         BodyKeyScan {
-            table: PinnedTable::clone(request.table),
-            start,
-            chance,
+            routed_micros: request.routed_micros,
             continued: false,
             head_len: request.head.head_len(),
             framing: request.head.framing(),
@@ -131,40 +119,36 @@ impl BodyKeyScan {
 }
 
 /// Routes a request by shard keys in its body; `received` is the request as far as it has arrived.
-/// Returns `None` if more of the body is needed.
+/// Returns `None` if more of the body is needed. The state of the search stays with the client.
 #[cold]
 pub(super) fn route_by_body<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
-    mut scan: Box<BodyKeyScan>,
+    start: ShardedRoute,
     received: &[u8],
 ) -> Option<Routed> {
+    let begun = parts.conns.client(request.client)?.scan.take();
+    let mut scan = begun.unwrap_or_else(|| Box::new(BodyKeyScan::new(request, start)));
     let view = HeadView::new(request, &parts.conns).with_body(&scan, received);
-    let found = follow_rules(&scan.table, scan.start, &view, parts.conns.clock.now);
-    let (decision, matched) = match (found, scan.refusal()) {
-        (FoundRoute::Decided(decision, matched), _) => (decision, matched),
-        (FoundRoute::NeedsBody(start), Some(refusal)) => {
-            let matched = MatchedBy {
+    let found = follow_rules(request.table, start, &view, parts.conns.clock.now);
+    let routed = match (found, scan.refusal()) {
+        (FoundRoute::Decided(decision, matched), _) => Some(Routed { decision, matched }),
+        (FoundRoute::NeedsBody(_), Some(refusal)) => Some(Routed {
+            decision: RouteDecision::Broken(refusal),
+            matched: MatchedBy {
                 route: start.route,
                 shard: Some(start.rule),
                 former: None,
-            };
-            (RouteDecision::Broken(refusal), matched)
-        }
-        (FoundRoute::NeedsBody(_), None) => {
-            if request.head.expects_continue() && !scan.continued {
-                scan.continued = true;
-                parts.conns.send_bytes(request.client, CONTINUE);
-            }
-            parts.conns.client(request.client)?.scan = Some(scan);
-            return None;
-        }
+            },
+        }),
+        (FoundRoute::NeedsBody(_), None) => None,
     };
-    Some(Routed {
-        decision,
-        matched,
-        continued: scan.continued,
-    })
+    if routed.is_none() && request.head.expects_continue() && !scan.continued {
+        scan.continued = true;
+        parts.conns.send_bytes(request.client, CONTINUE);
+    }
+    parts.conns.client(request.client)?.scan = Some(scan);
+    routed
 }
 
 impl KeySearch {

@@ -6,7 +6,6 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use weir_balance::access::Denial;
 use weir_balance::table::{Listener, ListenerTimeouts};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -28,7 +27,7 @@ use crate::connections::carrier::{self, CarrierClient, CarrierOptions, CarrierPe
 use crate::connections::tls;
 use crate::dispatch::drop_copy;
 use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, response_limits};
-use crate::listeners::PinnedTable;
+use crate::incoming_request::IncomingRequest;
 use crate::parts::Parts;
 use crate::read_buffer::{Input, ReadBuffer};
 
@@ -59,7 +58,7 @@ pub(super) struct Client {
     pub(super) stash: ReadBuffer,
     /// The state of the search for a shard key in the body of the request in `stash`.
     pub(super) scan: Option<Box<BodyKeyScan>>,
-    /// The authentication of the request in `stash`, until its exchange begins.
+    /// The authentication of the current request, until that has been routed.
     pub(super) authentication: Option<Box<PendingAuthentication>>,
     pub(super) exchange: Option<ExchangeId>,
 }
@@ -151,12 +150,16 @@ impl Client {
         unlikely(self.authentication.as_ref())?.timeout()
     }
 
-    /// Returns the routing table of the request in `stash`, if its routing has begun.
-    #[inline(always)]
-    pub(super) fn own_table(&self) -> Option<&PinnedTable> {
-        match unlikely(self.scan.as_ref()) {
-            Some(scan) => Some(&scan.table),
-            None => unlikely(self.authentication.as_ref()).map(|it| &it.table),
+    /// Reports whether its current request has been routed before, and has waited since.
+    pub(super) fn has_routed_request(&self) -> bool {
+        self.exchange.is_some() || self.scan.is_some() || self.authentication.is_some()
+    }
+
+    /// Discards the authentication of the current request, so that it cannot count for the next.
+    #[inline]
+    pub(super) fn forget_authentication(&mut self) {
+        if unlikely(self.authentication.is_some()) {
+            self.authentication = None;
         }
     }
 
@@ -333,31 +336,40 @@ pub(super) fn announce_end_if_due<D: Driver>(
     closes
 }
 
-/// Records the certificate of the client that sends a request. If the settings for client
-/// certificates have changed since the client connected, the connection ends with this request.
-///
-/// # Errors
-///
-/// If the client has no certificate, but one is required now.
-pub(super) fn check_certificate<D: Driver>(
+/// Has the client of a request verified by the current TLS settings for its server name, unless
+/// these have done so before. Returns whether they accept it. Routes may depend on the result.
+#[inline(never)]
+pub(super) fn verify_client<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+) -> bool {
+    let now = parts.conns.clock.now.unix_time();
+    tls::handshake_mut(&mut parts.conns, request.client).is_some_and(|handshake| {
+        let settings = request.listener.tls_for(handshake.server_name());
+        settings.is_some_and(|settings| {
+            handshake.verify(settings, now);
+            handshake.is_accepted_by(settings)
+        })
+    })
+}
+
+/// Records the certificate of the client that sends a request. The connection ends with this
+/// request if the client needs a new handshake, because the TLS settings have changed.
+#[inline(never)]
+pub(super) fn note_handshake<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
     listener: &Listener,
-) -> Result<(), Denial> {
-    let client = exchange.client;
-    let settings = listener.tls_for(tls::server_name(&parts.conns, client));
-    let Some(settings) = settings.filter(|settings| settings.verification.is_some()) else {
-        return Ok(());
-    };
-    exchange.certificate = tls::certificate_of(&parts.conns, client).cloned();
-    if !tls::is_verified_by(&parts.conns, client, settings) {
+) {
+    let handshake = tls::handshake(&parts.conns, exchange.client);
+    exchange.certificate = handshake.and_then(|handshake| handshake.certificate().cloned());
+    let is_current = handshake.is_some_and(|handshake| {
+        let settings = listener.tls_for(handshake.server_name());
+        settings.is_some_and(|tls| handshake.is_accepted_by(tls) && !handshake.is_outdated_by(tls))
+    });
+    if !is_current {
         exchange.persistence.end();
-        leave(&mut parts.conns, client);
-    }
-    if settings.requires_certificate && exchange.certificate.is_none() {
-        Err(Denial::Address)
-    } else {
-        Ok(())
+        leave(&mut parts.conns, exchange.client);
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use weir_balance::access::Denial;
 use weir_balance::client_limits::ClientPermit;
 use weir_balance::limit::LimitReached;
 use weir_balance::shard::key::RequestView as _;
@@ -29,7 +30,7 @@ pub(super) enum Passage {
 }
 
 /// Checks whether the client of a request may use its listener and route; returns the route as
-/// well.
+/// well. A request that is routed again is not counted for the rate limits a second time.
 #[cold]
 pub(super) fn check_request<D: Driver>(
     parts: &mut Parts<D>,
@@ -53,17 +54,23 @@ pub(super) fn check_request<D: Driver>(
         ..MatchedBy::default()
     };
     let client = parts.conns.client(request.client);
-    if client.is_some_and(|client| client.authentication.is_none()) {
-        parts.conns.remember_address(request.client);
-        let now = parts.conns.clock.now.unix_micros();
-        let view = HeadView::new(request, &parts.conns);
-        if let Err(by) = request.listener.check_access(&view, route, now) {
-            parts.journal.count_denied(view.client(), by);
-            return (Passage::Refused(RouteDecision::Denied(by.denial)), matched);
-        }
+    let is_counted = client.is_some_and(|client| client.has_routed_request());
+    parts.conns.remember_address(request.client);
+    let view = HeadView::new(request, &parts.conns);
+    let now = parts.conns.clock.now.unix_micros();
+    let denial = if is_counted {
+        let is_admitted = request.listener.admits_address(view.client(), route);
+        (!is_admitted).then_some(Denial::Address)
+    } else if let Err(by) = request.listener.check_access(&view, route, now) {
+        parts.journal.count_denied(view.client(), by);
+        Some(by.denial)
+    } else {
+        None
+    };
+    if let Some(denial) = denial {
+        return (Passage::Refused(RouteDecision::Denied(denial)), matched);
     }
     // Browsers send no credentials with a preflight.
-    let view = HeadView::new(request, &parts.conns);
     if route.is_some_and(|at| request.listener.route(at).answers_preflight(&view)) {
         return (Passage::Refused(RouteDecision::Local), matched);
     }

@@ -14,7 +14,7 @@
 //!
 //! **Requests wait in a bounded queue while every backend available to them is at a hard limit.**
 //! All workers share the queue (`balance/queue.rs`). When capacity becomes free, the worker of the
-//! first waiting request looks for a backend again, with the newest table. If no backend has
+//! first waiting request looks for a backend again. If no backend has
 //! capacity after all, the request keeps waiting.
 //!
 //! The request is kept in the form in which it will be sent. Reading from a client whose request is
@@ -26,7 +26,7 @@ use std::collections::BinaryHeap;
 use weir_balance::attempt::Attempt;
 use weir_balance::availability::{ClientMark, ExchangeResult};
 use weir_balance::limit::LimitReached;
-use weir_balance::queue::Call;
+use weir_balance::queue::{Call, Ticket};
 use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -45,9 +45,9 @@ use crate::exchange::{
     QueuedRequest,
 };
 use crate::parts::Parts;
-use crate::pause;
 use crate::placement::{Placement, SentAttempt};
 use crate::upstreams::{AttemptConnection, private};
+use crate::{pause, reroute};
 
 /// Maximum number of hedges that one worker has planned at one time; further requests are not
 /// hedged.
@@ -176,9 +176,6 @@ impl Dispatcher {
         exchange: &mut Exchange,
         call: Option<&Call>,
     ) -> Result<(), Fault> {
-        if let Some(latest) = parts.listeners.table(exchange.listener) {
-            exchange.placement.renew(latest);
-        }
         let started = if pause::may_try(parts, exchange) {
             self.start_attempt(parts, exchange, None)
         } else {
@@ -187,28 +184,49 @@ impl Dispatcher {
         match started {
             Err(fault) if pause::keeps_waiting(parts, exchange, fault) => {
                 exchange.placement.attempts.wait();
-                if let (Phase::Queued(waiting), Some(call)) = (&exchange.phase, call) {
-                    waiting.ticket.wait_again(call);
+                if let (Some(ticket), Some(call)) = (exchange.ticket(), call) {
+                    ticket.wait_again(call);
                 }
             }
             Err(fault) => return Err(fault),
             Ok(()) => {
                 let waited = exchange.end_wait(parts.conns.clock.now.micros);
                 if let (Some(waited), Some(upstream)) = (waited, exchange.placement.upstream()) {
-                    waited.ticket.served();
+                    waited.ticket.into_iter().for_each(Ticket::served);
                     parts.conns.send_bytes(upstream, &waited.bytes);
                 }
-                if exchange.pause.is_none() || exchange.has_request() {
-                    request_progress(parts, exchange);
-                    resume_client(parts, exchange.client);
-                } else {
-                    // The attempt may be refused again. Reading resumes when the backend has taken
-                    // what waits, or else that would grow with each probe.
-                    let timeout = exchange.request_timeout();
-                    parts.conns.set_deadline(exchange.client, timeout);
-                    buffering::request::send(parts, exchange);
-                }
+                continue_after_wait(parts, exchange);
             }
+        }
+        Ok(())
+    }
+
+    /// Finds a backend for a request that was routed again, and has no place in a queue.
+    ///
+    /// # Errors
+    /// The fault to answer with if the request can neither be sent nor wait.
+    pub(super) fn resume<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+    ) -> Result<(), Fault> {
+        let Some(waited) = exchange.end_wait(parts.conns.clock.now.micros) else {
+            return Ok(());
+        };
+        match exchange.placement.attempts.failure() {
+            Some((_, fault)) => {
+                let reason = DispatchReason::AttemptFailed(fault);
+                self.start_retry(parts, exchange, fault)
+                    .or_else(|refusal| self.fall_back(parts, exchange, reason, refusal))?;
+            }
+            None => self.dispatch(parts, exchange, DispatchReason::NewRequest)?,
+        }
+        if let Phase::Queued(waiting) = &mut exchange.phase {
+            waiting.bytes = waited.bytes;
+            request_progress(parts, exchange);
+        } else if let Some(upstream) = exchange.placement.upstream() {
+            parts.conns.send_bytes(upstream, &waited.bytes);
+            continue_after_wait(parts, exchange);
         }
         Ok(())
     }
@@ -279,14 +297,12 @@ impl Dispatcher {
             }
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
                 placement.attempts.failed(backend, fault);
-                let is_replaced = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout)
-                    && exchange.other.is_none()
-                    && (parts.listeners.table(exchange.listener))
-                        .is_some_and(|latest| placement.leave_removed(backend, latest));
-                if !is_replaced && exchange.pause.is_some() && pause::was_refused(placement) {
-                    Err(fault)
+                let is_unsent = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
+                if is_unsent && exchange.other.is_none() && reroute::is_outdated(parts, exchange) {
+                    reroute::suspend(parts, exchange);
+                    Ok(())
                 } else {
-                    self.start_attempt(parts, exchange, None)
+                    self.start_retry(parts, exchange, fault)
                 }
             }
         };
@@ -307,6 +323,20 @@ impl Dispatcher {
                 Err(fault)
             }
         }
+    }
+
+    /// Starts the attempt after one that has failed with `fault`. A paused request whose probe was
+    /// refused waits again instead.
+    fn start_retry<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        fault: Fault,
+    ) -> Result<(), Fault> {
+        if exchange.pause.is_some() && pause::was_refused(&exchange.placement) {
+            return Err(fault);
+        }
+        self.start_attempt(parts, exchange, None)
     }
 
     /// Sends the request to another backend instead of the present one, for which it records
@@ -375,17 +405,30 @@ pub(super) fn enqueue<D: Driver>(
         .upstreams
         .enter_queue(placement, exchange.client, true);
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {
-        ticket: ticket?,
+        ticket: Some(ticket?),
         bytes: Vec::new(),
         since_micros: parts.conns.clock.now.micros,
     }));
     let timeout = placement.group().map(|group| group.queue.limits.timeout);
-    parts
-        .conns
-        .set_deadline(exchange.client, ticks(timeout.unwrap_or_default()));
+    let wait = timeout.unwrap_or_default().min(reroute::CHECK_INTERVAL);
+    parts.conns.set_deadline(exchange.client, ticks(wait));
     placement.attempt = None;
     pause::watch(parts, exchange);
     Ok(())
+}
+
+/// Continues with a request whose backend has got the bytes that waited.
+fn continue_after_wait<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if exchange.pause.is_none() || exchange.has_request() {
+        request_progress(parts, exchange);
+        resume_client(parts, exchange.client);
+    } else {
+        // The attempt may be refused again. Reading resumes when the backend has taken what waits,
+        // or else that would grow with each probe.
+        let timeout = exchange.request_timeout();
+        parts.conns.set_deadline(exchange.client, timeout);
+        buffering::request::send(parts, exchange);
+    }
 }
 
 /// Sends a request to the backend that was found for it, or keeps it while it waits.

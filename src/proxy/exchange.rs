@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::availability::{BreakerState, ExchangeResult};
-use weir_balance::queue::Ticket;
+use weir_balance::queue::{Call, Ticket};
 use weir_balance::response_observer::ResponseSample;
 use weir_balance::site::{Route, RoutePosition, Site};
 use weir_balance::table::{Group, Listener};
@@ -68,6 +68,7 @@ use crate::upstreams::{FailedAttempt, private};
 mod body_limits;
 mod exchanges;
 mod label;
+mod original;
 mod persistence;
 mod times;
 
@@ -75,6 +76,7 @@ use body_limits::empty_body;
 pub(super) use body_limits::{request_limits, response_limits};
 pub(super) use exchanges::{ExchangeId, Exchanges};
 pub(super) use label::RequestLabel;
+pub(super) use original::OriginalRequest;
 pub(super) use persistence::Persistence;
 pub(super) use times::Silence;
 use times::Times;
@@ -98,7 +100,8 @@ pub(super) enum Phase {
 }
 
 pub(super) struct QueuedRequest {
-    pub(super) ticket: Ticket,
+    /// Its place in the queue; `None` while it is being routed again.
+    pub(super) ticket: Option<Ticket>,
     /// The bytes to send to the backend.
     pub(super) bytes: Vec<u8>,
     pub(super) since_micros: u64,
@@ -116,6 +119,7 @@ pub(super) struct Exchange {
     pub(super) certificate: Option<Arc<ClientCertificate>>,
     /// The properties of the request that rules may refer to; `None` if there are no rules.
     pub(super) facts: Option<Box<RequestFacts>>,
+    pub(super) original: OriginalRequest,
     /// Position of the matched route.
     pub(super) route: Option<RoutePosition>,
     /// Its group, and the selected attempt there.
@@ -321,6 +325,7 @@ impl Exchange {
             named_client: None,
             certificate: None,
             facts: None,
+            original: OriginalRequest::default(),
             route: None,
             placement: Placement::new(table),
             other: None,
@@ -580,6 +585,19 @@ impl Exchange {
     /// Whether the request waits for capacity.
     pub(super) fn is_queued(&self) -> bool {
         matches!(self.phase, Phase::Queued(_))
+    }
+
+    /// Returns its place in the queue of its group, if it has one.
+    pub(super) fn ticket(&self) -> Option<&Ticket> {
+        match &self.phase {
+            Phase::Queued(waiting) => waiting.ticket.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Reports whether the request still waits for this notification of free capacity.
+    pub(super) fn is_called(&self, call: &Call) -> bool {
+        self.ticket().is_some_and(|ticket| ticket.is_called(call))
     }
 
     /// Whether the request may be sent a second time: the client has got nothing of a response, it

@@ -10,6 +10,7 @@ use weir_balance::restart;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
+use weir_base::ticks::ticks;
 use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
@@ -20,10 +21,10 @@ use crate::exchange::{Action, Event, Exchange, ExchangeId, Phase, Silence};
 use crate::failures::failure_of;
 use crate::grpc::end_call;
 use crate::parts::Parts;
-use crate::pause;
 use crate::refusals::RefusalCause;
 use crate::request_head::Reply;
 use crate::requests::Http;
+use crate::{authentication, pause, reroute};
 
 /// Passes an event to an exchange, and carries out the action that it returns.
 pub(super) fn on_event<D: Driver>(
@@ -72,8 +73,9 @@ pub(super) fn carry_out<D: Driver>(
             let retried = http
                 .dispatcher
                 .retry(parts, exchange, next, event.fault(), unsent);
-            if let Err(fault) = retried {
-                http.respond(parts, id, Reply::from(fault));
+            match retried {
+                Ok(()) => reroute::follow_table(http, parts, id),
+                Err(fault) => http.respond(parts, id, Reply::from(fault)),
             }
             return true;
         }
@@ -108,8 +110,8 @@ pub(super) fn exchange_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id:
     let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
-    if exchange.is_queued() && exchange.pause.is_some() {
-        return pause::due(http, parts, id);
+    if exchange.is_queued() {
+        return wait_due(http, parts, id);
     }
     let (client, upstream) = (exchange.client, exchange.placement.upstream());
     let conns = &mut parts.conns;
@@ -135,6 +137,33 @@ pub(super) fn exchange_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id:
     {
         let action = exchange.give_up_late_backend();
         carry_out(http, parts, id, event, action, SendQueue::default());
+    }
+}
+
+/// Handles the deadline of a waiting request: it waits on, by the latest table, or has waited long
+/// enough.
+fn wait_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    if let Some(exchange) = http.exchanges.at(id)
+        && exchange.ticket().is_none()
+    {
+        let client = exchange.client;
+        return authentication::give_up(http, parts, client);
+    }
+    reroute::follow_table(http, parts, id);
+    let exchange = http.exchanges.find(id);
+    let Some(exchange) = exchange.filter(|exchange| exchange.ticket().is_some()) else {
+        return;
+    };
+    if exchange.pause.is_some() {
+        return pause::due(http, parts, id);
+    }
+    let Phase::Queued(waiting) = &exchange.phase else {
+        return;
+    };
+    let waited = parts.conns.clock.now.micros - waiting.since_micros;
+    match reroute::next_check(&exchange.placement, waited) {
+        Some(wait) => parts.conns.set_deadline(exchange.client, ticks(wait)),
+        None => on_event(http, parts, id, Event::TimedOut(Silence::default())),
     }
 }
 

@@ -7,13 +7,13 @@ use weir_balance::shard::key::{Extracted, KeyRoom, RequestView, chance};
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;
+use weir_config::Authentication;
 use weir_http::{self as http, RequestHead};
 use weir_runtime::driver::Driver;
-use weir_tls::ClientCertificate;
+use weir_tls::{ClientCertificate, ClientHandshake};
 
 use crate::body_key::BodyKeyScan;
-use crate::connections::Connections;
-use crate::connections::tls::{certificate_of, server_name};
+use crate::connections::{Connections, tls};
 use crate::listeners::PinnedTable;
 
 /// A request on its way to a group.
@@ -26,6 +26,11 @@ pub(super) struct IncomingRequest<'r, 's, 'b> {
     pub(super) table: &'r PinnedTable,
     pub(super) listener: &'r Listener,
     pub(super) head: &'r RequestHead<'s, 'b>,
+    /// When it was first routed, in microseconds since 1970. Its random number is drawn from this,
+    /// and so stays the same when it is routed again.
+    pub(super) routed_micros: u64,
+    /// The authentication that it has passed, if it is routed again.
+    pub(super) authenticated_by: Option<&'r Authentication>,
 }
 
 /// The origin of a request, as shown by its connection or by a trusted proxy in front of the
@@ -112,6 +117,14 @@ impl<'v, 's, 'b, D> HeadView<'v, 's, 'b, D> {
         }
     }
 
+    /// Returns the handshake of the client; `None` without TLS. If the listener no longer has TLS,
+    /// no settings vouch for the client.
+    #[inline]
+    pub(super) fn handshake(&self) -> Option<&'v ClientHandshake> {
+        self.request.listener.tls.as_ref()?;
+        tls::handshake(self.conns, self.request.client)
+    }
+
     /// Adds the keys in the body; `received` is the request as far as it has arrived.
     pub(super) fn with_body(self, scan: &'v BodyKeyScan, received: &'v [u8]) -> Self {
         let scan = Some((scan, received));
@@ -128,7 +141,7 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
     }
 
     fn client_certificate(&self) -> Option<&ClientCertificate> {
-        certificate_of(self.conns, self.request.client).map(|certificate| &**certificate)
+        Some(self.handshake()?.certificate()?)
     }
 
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
@@ -160,7 +173,7 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
     }
 
     fn server_name(&self) -> Option<&str> {
-        server_name(self.conns, self.request.client)
+        self.handshake()?.server_name()
     }
 
     fn in_body<'k>(&self, key: &BodyKey, bytes_max: usize, room: &'k mut KeyRoom) -> Extracted<'k> {
@@ -171,12 +184,6 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
     }
 
     fn chance(&self) -> u64 {
-        match self.scan {
-            Some((scan, _)) => scan.chance,
-            None => chance(
-                self.conns.clock.now.unix_micros(),
-                self.request.client.index(),
-            ),
-        }
+        chance(self.request.routed_micros, self.request.client.index())
     }
 }

@@ -76,10 +76,18 @@ impl RequestFacts {
             host: head.host().into(),
             scheme: source.scheme(head),
             shard: shard.cloned(),
-            authentication: authentication.and_then(|it| it.into_result()),
+            authentication: authentication
+                .zip(route.and_then(|route| route.authentication.as_ref()))
+                .and_then(|(begun, rules)| begun.into_result_of(rules)),
             request_id: trusted_id(source, head).map(Box::from),
             defers_response_rules: false,
         })
+    }
+
+    /// Takes over the result of the authentication from the facts that the request had before it was
+    /// routed again, unless it has a new result.
+    pub(super) fn inherit_authentication(&mut self, previous: RequestFacts) {
+        self.authentication = self.authentication.take().or(previous.authentication);
     }
 
     /// Keeps the head of the request, because the rules of a further group refer to it.

@@ -51,6 +51,7 @@ mod relay_route;
 mod removed;
 mod request_head;
 mod requests;
+mod reroute;
 mod resource_usage;
 mod response_head;
 mod responses;

@@ -1,5 +1,8 @@
-//! Handshakes whose name decides how the connection goes on: with the settings of a site, or
-//! relayed undecrypted.
+//! The beginning of a handshake over TCP. The name in the ClientHello decides how the connection
+//! goes on: with the settings of the listener or of a site, or relayed undecrypted.
+//!
+//! rustls gets no byte until weir has read the hello itself. It accepts more than weir does, such as
+//! an alert before the hello, and a client could use that to evade the settings of its site.
 
 use weir_balance::handshake::SiteHandshake;
 use weir_balance::sni::{ClientHello, read_client_hello};
@@ -16,65 +19,65 @@ use crate::relay::Relays;
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 22;
 
-const UNREADABLE: &str = "the first message of the client is invalid or longer than 16 KiB, so the \
-                          site of its name cannot be found";
+const NOT_TLS: &str = "the client does not speak TLS";
+const UNREADABLE: &str = "the first message of the client is invalid or longer than 16 KiB";
+const TLS_REMOVED: &str = "the listener no longer has TLS";
 
-/// Continues a handshake with the bytes that wait. If its name decides how it goes on, it begins
-/// when the first message is complete, or the connection is relayed undecrypted.
+/// Continues a handshake with the bytes that wait. It begins when the first message is complete.
 pub(super) fn continue_handshake<D: Driver>(
     parts: &mut Parts<D>,
     relays: &mut Relays,
     key: Key,
 ) -> Progress {
-    if let Some((table, slot)) = table_for_name(parts, relays, key)
-        && let Some(listener) = table.listener(slot)
-    {
-        let bytes = tls::first_bytes(&parts.conns, key).unwrap_or_default();
-        let name = match read_client_hello(bytes) {
-            ClientHello::Found(name) => name,
-            ClientHello::NeedMore => {
-                tls::await_hello(&mut parts.conns, key);
-                return Progress::default();
-            }
-            // If TLS accepted the message nevertheless, its client would evade the settings of the
-            // site.
-            ClientHello::NotTls if bytes.first() == Some(&HANDSHAKE) => {
-                tls::end_handshake(&mut parts.conns, key, UNREADABLE);
-                return Progress {
-                    failed: true,
-                    ..Progress::default()
-                };
-            }
-            ClientHello::Absent | ClientHello::NotTls => Vec::new(),
-        };
-        let handshake = listener.handshake_for(&name);
-        if handshake == SiteHandshake::Passthrough {
-            relays.pass_through(parts, &table, listener, key);
+    let Some(bytes) = tls::first_bytes(&parts.conns, key) else {
+        return tls::continue_handshake(&mut parts.conns, key);
+    };
+    let name = match read_client_hello(bytes) {
+        ClientHello::Found(name) => Some(name),
+        ClientHello::Absent => None,
+        ClientHello::NeedMore => {
+            tls::await_hello(&mut parts.conns, key);
             return Progress::default();
         }
-        if let Some(settings) = listener.tls_of(handshake) {
-            tls::set_settings(&mut parts.conns, key, settings);
+        ClientHello::NotTls => {
+            let is_handshake = bytes.first() == Some(&HANDSHAKE);
+            return refuse(parts, key, if is_handshake { UNREADABLE } else { NOT_TLS });
         }
+    };
+    let name = name.as_deref();
+    let slot = listener_of(parts, relays, key);
+    let table = slot.and_then(|slot| parts.listeners.table(slot).map(PinnedTable::clone));
+    let Some((table, listener)) = table
+        .as_ref()
+        .and_then(|table| Some((table, table.listener(slot?)?)))
+    else {
+        return refuse(parts, key, TLS_REMOVED);
+    };
+    let handshake = listener.handshake_for(name);
+    if handshake == SiteHandshake::Passthrough {
+        relays.pass_through(parts, table, listener, key);
+        return Progress::default();
     }
+    let Some(settings) = listener.tls_of(handshake) else {
+        return refuse(parts, key, TLS_REMOVED);
+    };
+    tls::begin_session(&mut parts.conns, key, settings, name);
     tls::continue_handshake(&mut parts.conns, key)
 }
 
-/// Returns the table and the listener of a client whose handshake has not begun, if its name
-/// decides how it goes on.
-fn table_for_name<D: Driver>(
-    parts: &Parts<D>,
-    relays: &Relays,
-    key: Key,
-) -> Option<(PinnedTable, ListenerSlot)> {
-    tls::first_bytes(&parts.conns, key)?;
-    let (table, slot) = match parts.conns.role(key)? {
-        Role::Client(client) => (parts.listeners.table(client.listener)?, client.listener),
-        Role::Relay(side) => {
-            let relay = relays.find(side.relay)?;
-            (&*relay.placement.table, relay.listener)
-        }
-        _ => return None,
-    };
-    let is_chosen_by_name = table.listener(slot)?.tls_by_site.is_some();
-    is_chosen_by_name.then(|| (PinnedTable::clone(table), slot))
+fn listener_of<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option<ListenerSlot> {
+    match parts.conns.role(key)? {
+        Role::Client(client) => Some(client.listener),
+        Role::Relay(side) => Some(relays.find(side.relay)?.listener),
+        _ => None,
+    }
+}
+
+#[cold]
+fn refuse<D: Driver>(parts: &mut Parts<D>, key: Key, reason: &'static str) -> Progress {
+    tls::refuse_hello(&mut parts.conns, key, reason);
+    Progress {
+        failed: true,
+        ..Progress::default()
+    }
 }

@@ -4,7 +4,8 @@
 //! or a session may last for days, though, and discovery may replace the table every second, so the
 //! memory of a node would grow for as long as they last. Once no other backend can be needed, the
 //! connection uses the present table instead, provided that this has the same backend. Its log
-//! record still has the epoch by which it was routed.
+//! record still has the epoch by which it was routed. An upload that is being buffered has no
+//! backend yet, and is routed again instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::parts::Parts;
 use crate::placement::Placement;
 use crate::relay::{Origin, Relay, Relays};
 use crate::requests::Http;
+use crate::reroute;
 
 /// Maximum number of connections that are checked in one round of housekeeping. This takes about a
 /// millisecond.
@@ -40,20 +42,24 @@ impl OldTables {
     pub(super) fn leave<D: Driver>(
         &mut self,
         table: &PinnedTable,
-        parts: &Parts<D>,
+        parts: &mut Parts<D>,
         http: &mut Http,
         relays: &mut Relays,
     ) {
         let conns = &parts.conns;
         let mut present = Present::new(table, parts.worker);
         let mut visited = 0;
+        let mut buffering = Vec::new();
         for key in conns.keys_from(self.next).take(ROUND_MAX) {
             visited += 1;
             self.next = key.index() + 1;
             match conns.find_role(key) {
                 Some(Role::Client(client)) => {
                     let exchange = client.exchange.and_then(|id| http.exchanges.find(id));
-                    if let Some(exchange) = exchange.filter(|it| needs_no_other(it, conns)) {
+                    let Some(exchange) = exchange else { continue };
+                    if matches!(exchange.phase, Phase::Buffering) {
+                        buffering.push(exchange.id);
+                    } else if needs_no_other(exchange, conns) {
                         move_exchange(exchange, &mut present);
                     }
                 }
@@ -68,15 +74,14 @@ impl OldTables {
         if visited < ROUND_MAX {
             self.next = 0;
         }
+        for id in buffering {
+            reroute::follow_table(http, parts, id);
+        }
     }
 }
 
 /// Whether a request can no longer be sent to another backend.
 fn needs_no_other<D: Driver>(exchange: &Exchange, conns: &Connections<D>) -> bool {
-    if matches!(exchange.phase, Phase::Buffering) {
-        // It has no backend yet, and will get one of the present table anyway.
-        return exchange.placement.former.is_none();
-    }
     if exchange.other.is_some() || exchange.copy.is_some() || exchange.buffered.is_some() {
         return false;
     }
@@ -119,7 +124,8 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
         return;
     }
     match &mut relay.origin {
-        Origin::Tunnel(exchange) => {
+        Origin::Tunnel(upgraded) => {
+            let exchange = &mut upgraded.exchange;
             // The placement of a tunnel is with the relay, its route is with the exchange.
             std::mem::swap(&mut exchange.placement, &mut relay.placement);
             move_exchange(exchange, present);
@@ -209,7 +215,7 @@ impl<'t> Present<'t> {
 
     /// Moves a placement to this table; returns false if its group or backend is gone.
     fn take(&mut self, placement: &mut Placement) -> bool {
-        let replaced = PinnedTable::clone(placement.table.newest());
+        let replaced = PinnedTable::clone(&placement.table);
         if let Some(index) = placement.group {
             let before = replaced.group(index);
             let Some(index) = self.position(before.slot, index) else {
@@ -236,7 +242,7 @@ impl<'t> Present<'t> {
             placement.group = Some(index);
         }
         placement.former = None;
-        placement.table = PinnedTable::clone(self.table).into();
+        placement.table = PinnedTable::clone(self.table);
         true
     }
 }

@@ -81,7 +81,8 @@ impl<D: Driver> Parts<D> {
         let address = conns.address(client);
         let (now, tls) = (conns.clock.now, tls::suite(conns, client));
         match relay.origin {
-            Origin::Tunnel(mut exchange) => {
+            Origin::Tunnel(upgraded) => {
+                let mut exchange = upgraded.exchange;
                 exchange.fault = fault;
                 exchange.bytes_sent += bytes[1];
                 exchange.placement = relay.placement;

@@ -1,6 +1,4 @@
-//! Where a request or a relayed connection goes: its tables, its group, and its attempts there.
-
-use std::ops::Deref;
+//! Where a request or a relayed connection goes: its table, its group, and its attempts there.
 
 use weir_balance::attempt::{Affinity, Attempts, BackendPermits};
 use weir_balance::breaker::Overflow;
@@ -62,47 +60,9 @@ impl SentAttempt {
     }
 }
 
-/// The tables of a request or a relayed connection, kept while another backend may be needed.
-pub(super) struct Tables {
-    routed: PinnedTable,
-    /// A newer table, whose groups are used since the request waited, or its backend was removed.
-    renewed: Option<PinnedTable>,
-}
-
-impl Tables {
-    /// Returns the table whose groups are used.
-    #[inline]
-    pub(super) fn newest(&self) -> &PinnedTable {
-        unlikely(self.renewed.as_ref()).unwrap_or(&self.routed)
-    }
-
-    /// Returns a group of the newest table.
-    #[inline]
-    pub(super) fn group(&self, index: GroupIndex) -> &Group {
-        self.newest().group(index)
-    }
-}
-
-impl From<PinnedTable> for Tables {
-    #[inline]
-    fn from(routed: PinnedTable) -> Tables {
-        let renewed = None;
-        Tables { routed, renewed }
-    }
-}
-
-impl Deref for Tables {
-    type Target = PinnedTable;
-
-    #[inline]
-    fn deref(&self) -> &PinnedTable {
-        &self.routed
-    }
-}
-
 /// Where a request or a relayed connection goes: its group, and its attempts there.
 pub(super) struct Placement {
-    pub(super) table: Tables,
+    pub(super) table: PinnedTable,
     /// The epoch of the table it was routed with.
     pub(super) epoch: Epoch,
     pub(super) group: Option<GroupIndex>,
@@ -121,7 +81,7 @@ impl Placement {
     pub(super) fn new(table: PinnedTable) -> Placement {
         Placement {
             epoch: table.epoch,
-            table: table.into(),
+            table,
             group: None,
             affinity: Affinity::default(),
             former: None,
@@ -251,46 +211,30 @@ impl Placement {
         }
     }
 
-    /// Switches to the version of its group in the table `latest`, if nothing was sent to a backend
-    /// yet.
-    pub(super) fn renew(&mut self, latest: &PinnedTable) {
-        let newest = self.table.renewed.as_ref().unwrap_or(&self.table.routed);
-        let Some(group) = self.group().filter(|_| newest.epoch < latest.epoch) else {
-            return;
-        };
-        let mut groups = (0..).map(GroupIndex).zip(&latest.groups);
-        let Some((index, renewed)) = groups.find(|(_, it)| it.slot == group.slot) else {
-            return;
-        };
-        if self.attempts.tried() > 0 {
-            return;
-        }
-        let preferred = self.affinity.preferred.and_then(|index| {
-            let slot = group.backends[index.index()].slot;
-            let mut backends = (0..).map(BackendIndex).zip(&renewed.backends);
-            Some(backends.find(|(_, it)| it.slot == slot)?.0)
-        });
-        self.affinity.preferred = preferred;
-        self.group = Some(index);
-        self.table.renewed = Some(PinnedTable::clone(latest));
-    }
-
-    /// Starts over with the version of its group in the table `latest`, if `failed` is no longer in
-    /// that: the other backends that it knows may be gone as well. Returns whether it did.
+    /// Takes over what has happened at the backends of `previous`, the placement before the request
+    /// was routed again. Returns whether both wait in the same line of the same queue.
     #[cold]
-    pub(super) fn leave_removed(&mut self, failed: BackendIndex, latest: &PinnedTable) -> bool {
-        let is_newer = self.table.newest().epoch < latest.epoch;
-        let is_removed = self.group().filter(|_| is_newer).is_some_and(|group| {
-            let slot = group.backends[failed.index()].slot;
-            let renewed = latest.groups.iter().find(|it| it.slot == group.slot);
-            renewed.is_some_and(|it| it.backends.iter().all(|backend| backend.slot != slot))
+    pub(super) fn inherit(&mut self, mut previous: Placement) -> bool {
+        let mut attempts = std::mem::take(&mut previous.attempts);
+        let attempt = previous.attempt.take();
+        let groups = previous.group().zip(self.group());
+        let groups = groups.filter(|(before, now)| before.slot == now.slot);
+        let find = |index: BackendIndex| {
+            let (before, now) = groups?;
+            let slot = before.backends[index.index()].slot;
+            let position = now.backends.iter().position(|backend| backend.slot == slot);
+            position.map(|position| BackendIndex(position as u32))
+        };
+        attempts.move_to(find);
+        let attempt = attempt.and_then(|attempt| {
+            let backend = find(attempt.backend)?;
+            Some(SentAttempt { backend, ..attempt })
         });
-        if is_removed {
-            self.attempts.start_over();
-            self.attempt = None;
-            self.renew(latest);
-        }
-        is_removed
+        let is_same_line =
+            groups.is_some_and(|(before, now)| before.http2.is_some() == now.http2.is_some());
+        self.attempts = attempts;
+        self.attempt = attempt;
+        is_same_line
     }
 
     /// Switches to the group that owned the key before, which is possible once. Returns false if
@@ -300,7 +244,6 @@ impl Placement {
             return false;
         };
         self.table.shard(former.owner.rule).count_former(worker);
-        self.table.renewed = None;
         self.group = Some(former.owner.group);
         self.affinity = former.affinity;
         self.attempts = Attempts::default();

@@ -51,7 +51,7 @@ pub(super) fn await_header<D: Driver>(parts: &mut Parts<D>, listener: &Listener,
         listener: listener.slot,
         bytes: Vec::new(),
     }));
-    let key = accept(&mut parts.conns, socket, listener.tls.as_ref(), |_| role);
+    let key = accept(&mut parts.conns, socket, listener.tls.is_some(), |_| role);
     parts.conns.set_deadline(key, ticks(HEADER_WAIT));
 }
 

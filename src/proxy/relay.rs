@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use weir_balance::attempt::Attempt;
 use weir_balance::availability::{ClientMark, ExchangeResult};
+use weir_balance::handshake::SiteHandshake;
 use weir_balance::site::RoutePosition;
 use weir_balance::sticky::affinity_of_client;
 use weir_balance::table::{Listener, OnDown, Table};
@@ -24,15 +25,16 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
+use weir_tls::ClientVerdict;
 
 use crate::connections::closing::wind_down;
 use crate::connections::peer::{Arrival, admit};
 use crate::connections::{BULK_AFTER, Next, Role, tls};
-use crate::exchange::Exchange;
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::placement::{Placement, SentAttempt};
-use crate::relay_route::{PendingRelay, QueuedRelay};
+use crate::read_buffer::ReadBuffer;
+use crate::relay_route::QueuedRelay;
 use crate::upstreams::hold;
 
 mod lost;
@@ -42,6 +44,7 @@ mod tunnel;
 use lost::LostSide;
 pub(super) use side::RelaySide;
 pub(super) use tunnel::Tunnel;
+use tunnel::UpgradedRequest;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RelayId(Key);
@@ -68,9 +71,9 @@ pub(super) enum Origin {
     /// A TCP connection, with the name in its TLS handshake if that is of use.
     Tcp(Option<Box<ConnectionName>>),
     /// A TCP connection whose first bytes, which decide its route, are incomplete.
-    Unrouted(Box<PendingRelay>),
+    Unrouted(ReadBuffer),
     /// The upgraded request of a tunnel.
-    Tunnel(Box<Exchange>),
+    Tunnel(Box<UpgradedRequest>),
 }
 
 /// The name in the TLS handshake of a relayed connection.
@@ -87,6 +90,46 @@ impl Relay {
         match &self.origin {
             Origin::Tcp(name) => name.as_ref()?.site,
             Origin::Queued(_) | Origin::Unrouted(_) | Origin::Tunnel(_) => None,
+        }
+    }
+
+    /// Reports whether the current TLS settings still accept the client. One that was accepted with
+    /// a certificate must still have a valid one, because its route may depend on that.
+    fn is_accepted<D: Driver>(&self, parts: &mut Parts<D>) -> bool {
+        let Some(listener) = parts.listeners.listener(self.listener) else {
+            return true;
+        };
+        if self.placement.attempt.is_none() {
+            // It is routed by the latest table before it gets a backend.
+            return true;
+        }
+        let mut had_certificate = false;
+        let name = match &self.origin {
+            Origin::Tunnel(upgraded) => {
+                had_certificate = upgraded.exchange.certificate.is_some();
+                Some(&*upgraded.host)
+            }
+            Origin::Tcp(Some(name)) => str::from_utf8(&name.text).ok(),
+            _ => tls::server_name(&parts.conns, self.client),
+        };
+        if listener.withholds(name.unwrap_or_default().as_bytes()) {
+            return false;
+        }
+        let settings = match listener.handshake_for(name) {
+            SiteHandshake::Passthrough => None,
+            handshake => listener.tls_of(handshake),
+        };
+        let Some(settings) = settings else {
+            return true;
+        };
+        let now = parts.conns.clock.now.unix_time();
+        let Some(handshake) = tls::handshake_mut(&mut parts.conns, self.client) else {
+            return settings.accepts_anonymous();
+        };
+        match handshake.verify(settings, now) {
+            ClientVerdict::Authenticated => true,
+            ClientVerdict::Anonymous => !(had_certificate && settings.asks_for_certificate()),
+            ClientVerdict::Rejected => false,
         }
     }
 
@@ -141,7 +184,7 @@ impl Relays {
         };
         // With TLS, a backend is chosen after the handshake.
         if listener.tls.is_none() {
-            self.route(parts, id, listener);
+            self.route(parts, id, &[]);
         }
     }
 
@@ -157,7 +200,7 @@ impl Relays {
         let idle = listener.config.timeouts.idle;
         let mut id = None;
         let tls = listener.tls.as_ref();
-        let client = admit(&mut parts.conns, arrival, tls, |client| {
+        let client = admit(&mut parts.conns, arrival, tls.is_some(), |client| {
             let relay = RelayId(self.0.insert_with(|_| Relay {
                 client,
                 listener: listener.slot,
@@ -183,17 +226,7 @@ impl Relays {
         let Some((id, true)) = parts.conns.relay_side(client).map(|it| it.position()) else {
             return;
         };
-        let Some(relay) = self.at_mut(id) else {
-            return;
-        };
-        let idle = relay.idle();
-        let table = PinnedTable::clone(&relay.placement.table);
-        // The settings may have changed since the handshake began.
-        verify_if_outdated(parts, client, relay.listener);
-        if let Some(listener) = table.listener(relay.listener) {
-            parts.conns.set_deadline(client, idle);
-            self.route(parts, id, listener);
-        }
+        self.route(parts, id, &[]);
     }
 
     /// Handles bytes from either side of a relay.
@@ -209,7 +242,11 @@ impl Relays {
             0
         };
         let is_bulk = u64::from(side.run_bytes) >= BULK_AFTER;
-        let (id, is_client) = (side.relay, side.is_client);
+        let (id, is_client) = side.position();
+        // No byte passes while the client waits for its turn to be verified again.
+        if unlikely(tls::has_unverified(&parts.conns)) && !self.verify(parts, id) {
+            return parts.conns.give_back(segment);
+        }
         let Some(relay) = self.at_mut(id) else {
             return parts.conns.give_back(segment);
         };
@@ -367,7 +404,7 @@ impl Relays {
         if let Some(attempt) = relay.placement.attempt.take() {
             relay.placement.attempts.failed(attempt.backend, fault);
         }
-        self.connect(parts, id, unsent);
+        self.connect_again(parts, id, unsent);
     }
 
     /// Records that the connection to a backend is established.
@@ -409,7 +446,7 @@ impl Relays {
             return;
         };
         if matches!(relay.origin, Origin::Queued(_)) {
-            return self.reset(parts, id, Fault::GroupFull);
+            return self.wait_due(parts, id);
         }
         let upstream = relay.placement.upstream();
         let upstream_takes = upstream.is_some_and(|key| parts.conns.has_taken_bytes(key));
@@ -473,29 +510,26 @@ impl Relays {
             now.any(|(_, settings)| settings.is_some()) && !listener.verifications().eq(former)
         });
         if has_changed {
-            for relay in self.0.keys().filter_map(|key| self.0.at(key)) {
-                verify_if_outdated(parts, relay.client, relay.listener);
-            }
+            let relays = self.0.keys().filter_map(|key| self.0.at(key));
+            tls::verify_later(&mut parts.conns, relays.map(|relay| relay.client));
         }
     }
 
-    /// Verifies a client again, and resets its connection if it would be refused now.
+    /// Verifies the client on this connection again, if it still has a relay.
     pub(super) fn verify_client<D: Driver>(&mut self, parts: &mut Parts<D>, client: Key) {
-        // The connection may have been closed since.
-        let Some(Role::Relay(side)) = parts.conns.find_role(client) else {
-            return;
-        };
-        let id = side.relay;
-        let listener = self
-            .at(id)
-            .map(|relay| relay.listener)
-            .and_then(|slot| parts.listeners.listener(slot));
-        let name = tls::server_name(&parts.conns, client);
-        if let Some(settings) = listener.and_then(|listener| listener.tls_for(name))
-            && !tls::verify_again(&mut parts.conns, client, settings)
-        {
+        if let Some(Role::Relay(side)) = parts.conns.find_role(client) {
+            self.verify(parts, side.relay);
+        }
+    }
+
+    /// Resets a relay whose client the current TLS settings do not accept. Returns false then.
+    #[cold]
+    fn verify<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) -> bool {
+        let is_accepted = self.at(id).is_some_and(|relay| relay.is_accepted(parts));
+        if !is_accepted {
             self.reset(parts, id, Fault::Denied);
         }
+        is_accepted
     }
 
     /// Resets the relays whose backend is down or in maintenance, in groups that ask for that.
@@ -677,18 +711,5 @@ impl Relay {
         parts
             .upstreams
             .record(&mut self.placement, result, client, now);
-    }
-}
-
-/// Has a client verified again if the settings for client certificates have changed since its
-/// handshake.
-fn verify_if_outdated<D: Driver>(parts: &mut Parts<D>, client: Key, listener: ListenerSlot) {
-    let listener = parts.listeners.listener(listener);
-    let name = tls::server_name(&parts.conns, client);
-    let settings = listener.and_then(|listener| listener.tls_for(name));
-    if let Some(settings) = settings.filter(|settings| settings.verification.is_some())
-        && !tls::is_verified_by(&parts.conns, client, settings)
-    {
-        tls::verify_later(&mut parts.conns, client);
     }
 }

@@ -8,18 +8,21 @@
 //! connection that a rule rejects is reset, because there is no protocol to answer in.
 //!
 //! A connection for which no backend has capacity waits in the queue of its group, as requests do.
-//! Meanwhile weir reads from it at most once.
+//! Meanwhile weir reads from it at most once. Until a backend has taken one of its bytes, it is
+//! routed again when the table changes, by the rules that `reroute.rs` has for requests.
 
 use std::net::IpAddr;
 
 use weir_balance::access::Denial;
 use weir_balance::attempt::Affinity;
+use weir_balance::handshake::SiteHandshake;
 use weir_balance::matcher::Destination;
 use weir_balance::queue::{Call, Ticket};
 use weir_balance::shard::Reject;
 use weir_balance::shard::key::{Extracted, RequestView, chance};
+use weir_balance::site::{RoutePosition, Site};
 use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
-use weir_balance::table::Listener;
+use weir_balance::table::{Listener, Protocol};
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_base::slab::Key;
@@ -28,21 +31,15 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
 use crate::connections::peer::{Arrival, endpoints};
-use crate::connections::tls::{remove_tls, server_name};
-use crate::connections::{Role, SendQueue};
+use crate::connections::{Role, SendQueue, tls};
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
-use crate::placement::PreviousOwner;
+use crate::placement::{Placement, PreviousOwner};
 use crate::proxy_header::header_for;
+use crate::read_buffer::ReadBuffer;
 use crate::relay::{ConnectionName, Origin, Relay, RelayId, Relays};
+use crate::reroute;
 use crate::upstreams::AttemptConnection;
-
-/// The first bytes of a client whose connection is not routed yet.
-pub(super) struct PendingRelay {
-    /// The random number of the connection.
-    chance: u64,
-    bytes: Vec<u8>,
-}
 
 /// A TCP connection, as seen by shard rules.
 struct ConnectionView<'v> {
@@ -102,34 +99,47 @@ enum RelayTarget {
     Unread,
 }
 
+/// Whether a connection that was routed again may stay in the queue of its previous group.
+enum QueuePlace {
+    Kept,
+    Lost,
+}
+
+/// Whether a connection is routed for the first time, and so counts for the rate limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Routing {
+    First,
+    Again,
+}
+
 impl Relays {
-    /// Connects a new relay to a backend, or waits for the bytes that decide its route.
-    pub(super) fn route<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: RelayId,
-        listener: &Listener,
-    ) {
+    /// Connects a new relay to a backend by the latest table, or waits for the bytes that decide its
+    /// route. `bytes` is what the client has sent, unless weir terminates its TLS.
+    pub(super) fn route<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, bytes: &[u8]) {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        let chance = chance(parts.conns.clock.now.unix_micros(), relay.client.index());
-        let name = server_name(&parts.conns, relay.client);
-        let hello = match (&listener.tls, name) {
-            (None, _) => Extracted::Unread,
-            (Some(_), Some(name)) => Extracted::Key(name.as_bytes()),
-            (Some(_), None) => Extracted::Missing,
-        };
-        match relay.choose_target(parts, listener, chance, hello) {
+        if let Some(latest) = relay.newer_table(parts) {
+            relay.placement = Placement::new(latest);
+        }
+        let group = match relay.choose_target(parts, bytes, Routing::First) {
+            RelayTarget::Group(group) => group,
+            RelayTarget::Refused(fault) => return self.reset(parts, id, fault),
             RelayTarget::Unread => {
-                relay.origin = Origin::Unrouted(Box::new(PendingRelay {
-                    chance,
-                    bytes: Vec::new(),
-                }));
-                let wait = listener.config.timeouts.head.ticks();
-                parts.conns.set_deadline(relay.client, wait);
+                relay.origin = Origin::Unrouted(ReadBuffer::of(bytes));
+                let timeouts = parts.listeners.timeouts(relay.listener);
+                let wait = timeouts.map_or(0, |timeouts| timeouts.head.ticks());
+                return parts.conns.set_deadline(relay.client, wait);
             }
-            target => self.go_to(parts, id, target, &[]),
+        };
+        relay.placement.group = Some(group);
+        parts.conns.set_deadline(relay.client, relay.idle());
+        let first = relay.first_segments(parts, bytes);
+        self.connect(parts, id, first);
+        if let Some(relay) = self.find_mut(id)
+            && !bytes.is_empty()
+        {
+            relay.moved(parts, true, bytes.len() as u64);
         }
     }
 
@@ -143,21 +153,15 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return parts.conns.give_back(segment);
         };
-        let Origin::Unrouted(pending) = &mut relay.origin else {
+        let Origin::Unrouted(received) = &mut relay.origin else {
             return parts.conns.give_back(segment);
         };
-        pending.bytes.extend_from_slice(segment.bytes());
+        received.append(segment.bytes());
         parts.conns.give_back(segment);
-        if matches!(read_client_hello(&pending.bytes), ClientHello::NeedMore) {
-            return;
-        }
-        let Origin::Unrouted(pending) = std::mem::replace(&mut relay.origin, Origin::Tcp(None))
-        else {
-            return;
-        };
-        let table = PinnedTable::clone(&relay.placement.table);
-        if let Some(listener) = table.listener(relay.listener) {
-            self.route_by_hello(parts, id, listener, &pending);
+        if read_client_hello(received.bytes()) != ClientHello::NeedMore {
+            let received = received.take();
+            relay.origin = Origin::Tcp(None);
+            self.route(parts, id, received.bytes());
         }
     }
 
@@ -170,82 +174,71 @@ impl Relays {
         listener: &Listener,
         client: Key,
     ) {
-        let pending = PendingRelay {
-            chance: chance(parts.conns.clock.now.unix_micros(), client.index()),
-            bytes: remove_tls(&mut parts.conns, client),
-        };
+        let bytes = tls::remove_tls(&mut parts.conns, client);
         let id = match parts.conns.role(client) {
             Some(Role::Relay(side)) => Some(side.relay),
             _ => self.add(parts, table, listener, Arrival::Named(client)),
         };
         if let Some(id) = id {
-            self.route_by_hello(parts, id, listener, &pending);
+            self.route(parts, id, &bytes);
         }
     }
 
-    /// Connects a relay to a backend by the first message of its client.
-    fn route_by_hello<D: Driver>(
+    /// Connects a relay to another backend after one has not accepted its connection.
+    pub(super) fn connect_again<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
         id: RelayId,
-        listener: &Listener,
-        pending: &PendingRelay,
+        mut first: SendQueue,
     ) {
-        let Some(relay) = self.at_mut(id) else {
-            return;
-        };
-        let bytes = &pending.bytes;
-        let parsed = read_client_hello(bytes);
-        let hello = match &parsed {
-            ClientHello::Found(name) => Extracted::Key(name),
-            ClientHello::Absent | ClientHello::NeedMore => Extracted::Missing,
-            ClientHello::NotTls if bytes.len() >= HELLO_BYTES_MAX => Extracted::Oversized,
-            ClientHello::NotTls => Extracted::Malformed,
-        };
-        let target = relay.choose_target(parts, listener, pending.chance, hello);
-        self.go_to(parts, id, target, bytes);
-    }
-
-    /// Connects a relay to a backend of its group, which gets `bytes` first, or resets it.
-    fn go_to<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: RelayId,
-        target: RelayTarget,
-        bytes: &[u8],
-    ) {
-        match target {
-            RelayTarget::Group(group) => self.begin(parts, id, group, bytes),
-            RelayTarget::Refused(fault) => self.reset(parts, id, fault),
-            RelayTarget::Unread => self.reset(parts, id, Fault::ClientBadRequest),
+        let rerouted = self
+            .at_mut(id)
+            .map(|relay| relay.route_again(parts, &mut first));
+        if let Some(Err(fault)) = rerouted {
+            parts.conns.give_back_all(first);
+            return self.reset(parts, id, fault);
         }
-    }
-
-    /// Connects to a backend of `group`, which gets `bytes` first.
-    fn begin<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: RelayId,
-        group: GroupIndex,
-        bytes: &[u8],
-    ) {
-        let Some(relay) = self.at_mut(id) else {
-            return;
-        };
-        relay.placement.group = Some(group);
-        parts.conns.set_deadline(relay.client, relay.idle());
-        let header = header_for(relay.placement.table.group(group), || {
-            endpoints(&parts.conns, relay.client)
-        });
-        let first = match header {
-            None => SendQueue::of(bytes, parts.conns.driver.buffers()),
-            Some(header) => SendQueue::of(&[&header, bytes].concat(), parts.conns.driver.buffers()),
-        };
         self.connect(parts, id, first);
-        if let Some(relay) = self.find_mut(id)
-            && !bytes.is_empty()
-        {
-            relay.moved(parts, true, bytes.len() as u64);
+    }
+
+    /// Routes a waiting relay again if there is a newer table. This may end its wait.
+    fn follow_table<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        let Origin::Queued(waiting) = &mut relay.origin else {
+            return;
+        };
+        let mut first = std::mem::take(&mut waiting.first);
+        match (relay.route_again(parts, &mut first), &mut relay.origin) {
+            (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => waiting.first = first,
+            (Ok(_), _) => {
+                relay.end_wait(parts.conns.clock.now.micros);
+                parts.conns.set_deadline(relay.client, relay.idle());
+                parts.conns.resume_reading(relay.client);
+                self.connect(parts, id, first);
+            }
+            (Err(fault), _) => {
+                parts.conns.give_back_all(first);
+                self.reset(parts, id, fault);
+            }
+        }
+    }
+
+    /// Handles the deadline of a waiting relay: it waits on, by the latest table, or has waited long
+    /// enough.
+    pub(super) fn wait_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+        self.follow_table(parts, id);
+        let Some(relay) = self.find(id) else {
+            return;
+        };
+        let Origin::Queued(waiting) = &relay.origin else {
+            return;
+        };
+        let waited = parts.conns.clock.now.micros - waiting.since_micros;
+        match reroute::next_check(&relay.placement, waited) {
+            Some(wait) => parts.conns.set_deadline(relay.client, ticks(wait)),
+            None => self.reset(parts, id, Fault::GroupFull),
         }
     }
 
@@ -293,7 +286,8 @@ impl Relays {
         id: RelayId,
         call: &Call,
     ) {
-        let Some(relay) = self.at_mut(id) else {
+        self.follow_table(parts, id);
+        let Some(relay) = self.find_mut(id) else {
             return;
         };
         match &relay.origin {
@@ -302,9 +296,6 @@ impl Relays {
         }
         if parts.conns.has_left(relay.client) {
             return self.reset(parts, id, Fault::ClientAborted);
-        }
-        if let Some(latest) = parts.listeners.table(relay.listener) {
-            relay.placement.renew(latest);
         }
         match relay.start_attempt(parts, id) {
             Ok(upstream) => {
@@ -396,10 +387,7 @@ impl Relay {
         if !first.is_empty() {
             parts.conns.pause_reading(self.client);
         }
-        let name = match &mut self.origin {
-            Origin::Tcp(name) => name.take(),
-            _ => None,
-        };
+        let name = self.replace_name(None);
         self.origin = Origin::Queued(Box::new(QueuedRelay {
             ticket,
             first,
@@ -410,49 +398,192 @@ impl Relay {
             .placement
             .group()
             .map(|group| group.queue.limits.timeout);
-        parts
-            .conns
-            .set_deadline(self.client, ticks(timeout.unwrap_or_default()));
+        let wait = timeout.unwrap_or_default().min(reroute::CHECK_INTERVAL);
+        parts.conns.set_deadline(self.client, ticks(wait));
         Ok(())
     }
 
-    /// Finds the site of the connection, if its listener has sites, and the group to which the site
-    /// or the listener leads.
+    /// Returns the latest table, if the relay has an older one.
+    fn newer_table<D>(&self, parts: &Parts<D>) -> Option<PinnedTable> {
+        let latest = parts.listeners.table(self.listener)?;
+        (self.placement.table.epoch < latest.epoch).then(|| PinnedTable::clone(latest))
+    }
+
+    /// Routes the connection by the latest table, if that is newer. `first` is all that its backend
+    /// is to get; its PROXY header is replaced by the one for the new group.
+    ///
+    /// # Errors
+    /// If the latest table does not admit the client.
+    #[cold]
+    fn route_again<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        first: &mut SendQueue,
+    ) -> Result<QueuePlace, Fault> {
+        let Some(latest) = self.newer_table(parts) else {
+            return Ok(QueuePlace::Kept);
+        };
+        let header = self.proxy_header(parts).unwrap_or_default();
+        let unsent: Vec<&[u8]> = first.segments(0).map(Segment::bytes).collect();
+        let unsent = unsent.concat();
+        // Without the address of the client, the header cannot be told from its bytes.
+        let bytes = unsent.strip_prefix(&*header).ok_or(Fault::ClientAborted)?;
+        let previous = std::mem::replace(&mut self.placement, Placement::new(latest));
+        let previous_name = self.replace_name(None);
+        let previous_idle = self.idle;
+        let target = self.choose_target(parts, bytes, Routing::Again);
+        let name = self.replace_name(None);
+        let previous_site = self.site_in(&previous, previous_name.as_deref());
+        let site = self.site_in(&self.placement, name.as_deref());
+        let is_same_site =
+            previous_site.is_none_or(|previous| site.is_some_and(|site| site.succeeds(previous)));
+        match target {
+            RelayTarget::Group(group) if is_same_site => {
+                self.replace_name(name);
+                self.placement.group = Some(group);
+                let rewritten = self.first_segments(parts, bytes);
+                parts
+                    .conns
+                    .give_back_all(std::mem::replace(first, rewritten));
+                self.find_affinity(parts);
+                let is_same_line = self.placement.inherit(previous);
+                Ok(if is_same_line {
+                    QueuePlace::Kept
+                } else {
+                    QueuePlace::Lost
+                })
+            }
+            RelayTarget::Group(_) | RelayTarget::Unread => {
+                self.replace_name(previous_name);
+                self.placement = previous;
+                self.idle = previous_idle;
+                Ok(QueuePlace::Kept)
+            }
+            RelayTarget::Refused(fault) => {
+                self.replace_name(name);
+                Err(fault)
+            }
+        }
+    }
+
+    /// Returns the site that a name has in the table of a placement.
+    fn site_in<'p>(
+        &self,
+        placement: &'p Placement,
+        name: Option<&ConnectionName>,
+    ) -> Option<&'p Site> {
+        Some(placement.table.listener(self.listener)?.site(name?.site?))
+    }
+
+    /// Sets the name of a TCP connection, and returns the previous one.
+    fn replace_name(&mut self, name: Option<Box<ConnectionName>>) -> Option<Box<ConnectionName>> {
+        match &mut self.origin {
+            Origin::Tcp(kept) => std::mem::replace(kept, name),
+            Origin::Queued(waiting) => std::mem::replace(&mut waiting.name, name),
+            Origin::Unrouted(_) | Origin::Tunnel(_) => None,
+        }
+    }
+
+    fn proxy_header<D: Driver>(&self, parts: &Parts<D>) -> Option<Vec<u8>> {
+        header_for(self.placement.group()?, || {
+            endpoints(&parts.conns, self.client)
+        })
+    }
+
+    /// Returns what a backend of its group gets first, if the client has sent `bytes`.
+    fn first_segments<D: Driver>(&self, parts: &mut Parts<D>, bytes: &[u8]) -> SendQueue {
+        match self.proxy_header(parts) {
+            None => SendQueue::of(bytes, parts.conns.driver.buffers()),
+            Some(header) => SendQueue::of(&[&header, bytes].concat(), parts.conns.driver.buffers()),
+        }
+    }
+
+    /// Finds where the table of the relay sends it. `bytes` is what the client has sent.
     fn choose_target<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        bytes: &[u8],
+        routing: Routing,
+    ) -> RelayTarget {
+        let table = PinnedTable::clone(&self.placement.table);
+        let Some(listener) = table.listener(self.listener) else {
+            return RelayTarget::Refused(Fault::NoRoute);
+        };
+        let now = parts.conns.clock.now.unix_time();
+        let Some(handshake) = tls::handshake_mut(&mut parts.conns, self.client) else {
+            return self.choose_by_hello(parts, listener, bytes, routing);
+        };
+        let is_accepted = listener
+            .tls_for(handshake.server_name())
+            .is_some_and(|tls| {
+                handshake.verify(tls, now);
+                handshake.is_accepted_by(tls)
+            });
+        let name = tls::server_name(&parts.conns, self.client);
+        let is_terminated = listener.config.protocol == Protocol::Tcp
+            && listener.handshake_for(name) != SiteHandshake::Passthrough;
+        if !is_accepted || !is_terminated {
+            return RelayTarget::Refused(Fault::Denied);
+        }
+        let hello = name.map_or(Extracted::Missing, |name| Extracted::Key(name.as_bytes()));
+        self.choose_by_name(parts, listener, hello, routing)
+    }
+
+    /// Finds the target of a connection that weir does not decrypt.
+    fn choose_by_hello<D: Driver>(
         &mut self,
         parts: &Parts<D>,
         listener: &Listener,
-        chance: u64,
+        bytes: &[u8],
+        routing: Routing,
+    ) -> RelayTarget {
+        let parsed = read_client_hello(bytes);
+        let (name, hello) = match &parsed {
+            ClientHello::Found(name) => (Some(&**name), Extracted::Key(name.as_bytes())),
+            ClientHello::Absent => (None, Extracted::Missing),
+            ClientHello::NeedMore => (None, Extracted::Unread),
+            ClientHello::NotTls if bytes.len() >= HELLO_BYTES_MAX => (None, Extracted::Oversized),
+            ClientHello::NotTls => (None, Extracted::Malformed),
+        };
+        // The listener may have changed its protocol or got TLS since the client connected.
+        let is_relayed = match listener.tls {
+            None => listener.config.protocol == Protocol::Tcp,
+            Some(_) => listener.handshake_for(name) == SiteHandshake::Passthrough,
+        };
+        if !is_relayed {
+            return RelayTarget::Refused(Fault::Denied);
+        }
+        self.choose_by_name(parts, listener, hello, routing)
+    }
+
+    /// Finds the site of the connection, if its listener has sites, and the group to which the site
+    /// or the listener routes it.
+    fn choose_by_name<D: Driver>(
+        &mut self,
+        parts: &Parts<D>,
+        listener: &Listener,
         hello: Extracted<'_>,
+        routing: Routing,
     ) -> RelayTarget {
         let has_sites = !listener.sites.is_empty();
         let name = match hello {
-            Extracted::Unread if has_sites => return RelayTarget::Unread,
             Extracted::Key(name) => name,
             _ => b"",
         };
-        let mut site = None;
-        if has_sites {
-            site = listener.site_of_connection(name);
-            self.idle = listener.relay_idle(site).few_ticks();
-        }
+        let is_unread = has_sites && hello == Extracted::Unread;
+        let site = listener.site_of_connection(name).filter(|_| !is_unread);
+        self.idle = listener.relay_idle(site).few_ticks();
         if site.is_some() || !name.is_empty() && parts.journal.is_logging() {
             let text = name.into();
-            self.origin = Origin::Tcp(Some(Box::new(ConnectionName { text, site })));
+            self.replace_name(Some(Box::new(ConnectionName { text, site })));
         }
-        if let Some(site) = site
-            && listener.has_access_rules
+        if listener.has_access_rules
+            && let Err(fault) = self.check_access(parts, listener, site, routing)
         {
-            let now = parts.conns.clock.now.unix_micros();
-            // A connection that has already ended has no address.
-            let address = parts.conns.address(self.client).ok_or(Fault::ClientAborted);
-            let checked = address.and_then(|client| {
-                let checked = listener.check_relay(site, client.ip(), now);
-                checked.map_err(Denial::fault)
-            });
-            if let Err(fault) = checked {
-                return RelayTarget::Refused(fault);
-            }
+            return RelayTarget::Refused(fault);
+        }
+        if is_unread {
+            return RelayTarget::Unread;
         }
         let destination = match site {
             Some(site) => listener.route(site).destination,
@@ -460,10 +591,34 @@ impl Relay {
         };
         match destination {
             Some(Destination::Group(group)) => RelayTarget::Group(group),
-            Some(Destination::Shard(shard)) => self.choose_owner(parts, shard, chance, hello),
+            Some(Destination::Shard(shard)) => self.choose_owner(parts, shard, hello),
             // Only HTTP requests can get a local response.
             Some(Destination::Local) | None => RelayTarget::Refused(Fault::NoRoute),
         }
+    }
+
+    /// Checks the address of the client. The rules of a tcp listener may have changed since they
+    /// admitted it.
+    fn check_access<D: Driver>(
+        &self,
+        parts: &Parts<D>,
+        listener: &Listener,
+        site: Option<RoutePosition>,
+        routing: Routing,
+    ) -> Result<(), Fault> {
+        // A connection that has already ended has no address.
+        let address = parts.conns.address(self.client);
+        let client = address.ok_or(Fault::ClientAborted)?.ip();
+        if !listener.admits_address(Some(client), site) {
+            return Err(Fault::Denied);
+        }
+        let Some(site) = site.filter(|_| routing == Routing::First) else {
+            return Ok(());
+        };
+        let now = parts.conns.clock.now.unix_micros();
+        listener
+            .check_relay(site, client, now)
+            .map_err(Denial::fault)
     }
 
     /// Follows the shard rules, beginning with `first`, to the owner of the key, and remembers the
@@ -472,13 +627,13 @@ impl Relay {
         &mut self,
         parts: &Parts<D>,
         first: ShardIndex,
-        chance: u64,
         hello: Extracted<'_>,
     ) -> RelayTarget {
         let address = parts.conns.address(self.client);
         let view = ConnectionView {
             client: address.map(|address| address.ip()),
-            chance,
+            // It stays the same when the connection is routed again.
+            chance: chance(self.started_micros, self.client.index()),
             hello,
         };
         let table = &self.placement.table;

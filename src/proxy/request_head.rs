@@ -1,7 +1,7 @@
 //! Routes requests to a group and a preferred backend in it, and writes the head for the backend.
 //!
-//! A request is routed once, with the table that its exchange keeps to its end. The head for the
-//! backend is written anew from the parsed one (`http::write_request`). It is placed right before
+//! A request is routed by one table, which its exchange keeps; if it has to wait, it may be routed
+//! again by a newer one (`reroute.rs`). The head for the backend is written anew from the parsed one (`http::write_request`). It is placed right before
 //! the body bytes that came with it, in the block they were received into, so an ordinary request
 //! is one receive and one send without a copy of its body.
 
@@ -30,8 +30,8 @@ use weir_http::{
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::line_buffer::{IP_BYTES_MAX, LineBuffer, put_ip};
 
-use crate::body_key::{BodyKeyScan, route_by_body};
-use crate::client::HTTP2_START;
+use crate::body_key::route_by_body;
+use crate::client::{HTTP2_START, verify_client};
 use crate::client_access::{Passage, check_request};
 use crate::clock::LoopTime;
 use crate::exchange::Exchange;
@@ -66,22 +66,17 @@ pub(super) enum RouteDecision {
     Unauthenticated(Fault),
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct Routed {
     pub(super) decision: RouteDecision,
     pub(super) matched: MatchedBy,
-    /// True if the client was sent 100 (Continue).
-    pub(super) continued: bool,
 }
 
 impl Routed {
-    /// Returns the decision about a request whose body was not needed.
-    #[inline]
-    fn by_head(decision: RouteDecision, matched: MatchedBy) -> Option<Routed> {
-        Some(Routed {
-            decision,
-            matched,
-            continued: false,
-        })
+    /// Returns the decision about a request that gets no route.
+    fn without_route(decision: RouteDecision) -> Routed {
+        let matched = MatchedBy::default();
+        Routed { decision, matched }
     }
 }
 
@@ -113,10 +108,10 @@ pub(super) struct ShardedRoute {
 
 /// Finds the route of a request, and the group to which it leads.
 #[inline(always)]
-fn find_route(
+fn find_route<D: Driver>(
     table: &Table,
     listener: &Listener,
-    view: &impl RequestView,
+    view: &HeadView<'_, '_, '_, D>,
     now: LoopTime,
 ) -> FoundRoute {
     if listener.owns_path(view.path()) {
@@ -127,16 +122,14 @@ fn find_route(
 
 /// Finds the group to which the route of a request leads.
 #[inline(always)]
-pub(super) fn follow_route(
+pub(super) fn follow_route<D: Driver>(
     table: &Table,
     listener: &Listener,
     route: Option<RoutePosition>,
-    view: &impl RequestView,
+    view: &HeadView<'_, '_, '_, D>,
     now: LoopTime,
 ) -> FoundRoute {
-    if unlikely(listener.tls_by_site.is_some())
-        && listener.is_misdirected(route, view.server_name())
-    {
+    if unlikely(listener.tls.is_some()) && !listener.has_accepted(route, view.handshake()) {
         let matched = MatchedBy {
             route,
             ..MatchedBy::default()
@@ -184,20 +177,19 @@ pub(super) fn follow_rules(
 }
 
 /// Routes a request. Returns `None` if it has to wait: for a part of the body that may contain a
-/// shard key, or for its authentication. `received` is the request as far as it has arrived.
+/// shard key, or for its authentication. It is then routed again from the start, by the table of
+/// that moment. `received` is the request as far as it has arrived.
 #[inline(always)]
 pub(super) fn route_request<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
 ) -> Option<Routed> {
-    let client = parts.conns.client(request.client)?;
-    let is_refused = client.refused;
-    if let Some(scan) = unlikely(client.scan.take()) {
-        return route_by_body(parts, request, scan, received);
+    if unlikely(parts.conns.client(request.client)?.refused) {
+        return Some(Routed::without_route(RouteDecision::Shed));
     }
-    if unlikely(is_refused) {
-        return Routed::by_head(RouteDecision::Shed, MatchedBy::default());
+    if unlikely(request.listener.tls.is_some()) && !verify_client(parts, request) {
+        return Some(Routed::without_route(RouteDecision::Misdirected));
     }
     let view = HeadView::new(request, &parts.conns);
     let mut found = find_route(
@@ -211,18 +203,14 @@ pub(super) fn route_request<D: Driver>(
         if request.listener.has_access_rules {
             match check_request(parts, request, &found) {
                 (Passage::Passes, _) => {}
-                (Passage::Refused(decision), matched) => return Routed::by_head(decision, matched),
+                (Passage::Refused(decision), matched) => return Some(Routed { decision, matched }),
                 (Passage::Waits, _) => return None,
             }
         }
     }
     match found {
-        FoundRoute::Decided(decision, matched) => Routed::by_head(decision, matched),
-        FoundRoute::NeedsBody(start) => {
-            let chance = HeadView::new(request, &parts.conns).chance();
-            let scan = BodyKeyScan::new(request, start, chance);
-            route_by_body(parts, request, Box::new(scan), received)
-        }
+        FoundRoute::Decided(decision, matched) => Some(Routed { decision, matched }),
+        FoundRoute::NeedsBody(start) => route_by_body(parts, request, start, received),
     }
 }
 
@@ -399,8 +387,9 @@ pub(super) const NO_URL: Reply = Reply {
     close: false,
 };
 
-/// The response to a request for a site whose TLS settings differ from those of the site that the
-/// handshake named. Browsers then send it over another connection (RFC 9110 section 15.5.20).
+/// The response to a request for a site whose TLS settings have not accepted the client: the
+/// handshake named another site, or the settings have changed since. Browsers then send it over
+/// another connection (RFC 9110 section 15.5.20).
 const MISDIRECTED: Reply = Reply {
     status: 421,
     detail: Cow::Borrowed("this site needs a TLS connection of its own"),

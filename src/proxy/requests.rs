@@ -25,8 +25,8 @@ use weir_telemetry::overload::Shed;
 use crate::buffering::{self, response::SlowClientChecks};
 use crate::changed_body::compressed;
 use crate::client::{
-    Client, announce_end_if_due, begin_http2, buffer, check_certificate, close_idle_client,
-    keep_partial, keep_rest, request_progress, resume_client, take_body,
+    Client, announce_end_if_due, begin_http2, buffer, close_idle_client, keep_partial, keep_rest,
+    note_handshake, request_progress, resume_client, take_body,
 };
 use crate::connection_age::retire_if_old;
 use crate::connections::peer::{Arrival, admit};
@@ -45,7 +45,8 @@ use crate::request_head::{
     MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, head_limits, parse_head,
     route_request, write_head,
 };
-use crate::{authentication, mirror};
+use crate::trace::Trace;
+use crate::{authentication, mirror, reroute};
 
 /// Time for the request of a client that will get 503 because of overload.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
@@ -100,7 +101,9 @@ impl Http {
         let mut client = Client::new(listener.slot, refused);
         let tls = listener.tls.as_ref();
         client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
-        let key = admit(&mut parts.conns, arrival, tls, |_| Role::Client(client));
+        let key = admit(&mut parts.conns, arrival, tls.is_some(), |_| {
+            Role::Client(client)
+        });
         // Every request is counted for its client.
         parts.conns.remember_address(key);
         let timeouts = listener.config.timeouts;
@@ -230,8 +233,8 @@ impl Http {
             return HeadOutcome::Answered(bytes.len());
         };
         let slot = client.listener;
-        let table = client.own_table().or_else(|| parts.listeners.table(slot));
-        let Some(table) = table.map(PinnedTable::clone) else {
+        let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
+        let Some(table) = parts.listeners.table(slot).map(PinnedTable::clone) else {
             return HeadOutcome::Answered(bytes.len());
         };
         let Some(listener) = table.listener(slot) else {
@@ -249,6 +252,8 @@ impl Http {
                     table: &table,
                     listener,
                     head,
+                    routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
+                    authenticated_by: None,
                 };
                 match route_request(parts, &request, bytes) {
                     Some(routed) => self.begin(parts, &request, routed, bytes),
@@ -268,30 +273,26 @@ impl Http {
         routed: Routed,
         bytes: &[u8],
     ) -> HeadOutcome {
-        let (mut decision, matched) = (routed.decision, routed.matched);
+        let Routed { decision, matched } = routed;
+        let client = request.client;
         let received = request.head.head_len();
-        let without_expectation =
-            unlikely(routed.continued).then(|| request.head.without_expectation());
+        let scan = parts
+            .conns
+            .client(client)
+            .and_then(|client| client.scan.take());
+        let continued = unlikely(scan.as_ref()).filter(|scan| scan.continued);
+        let without_expectation = continued.map(|_| request.head.without_expectation());
         let request = &IncomingRequest {
             head: without_expectation.as_ref().unwrap_or(request.head),
             ..*request
         };
-        let (client, listener) = (request.client, request.listener);
         let Some(exchange) = begin_exchange(&mut self.exchanges, parts, request, matched.route)
         else {
             return HeadOutcome::Answered(received);
         };
         let id = exchange.id;
-        if unlikely(listener.tls.is_some())
-            && let Err(denial) = check_certificate(parts, exchange, listener)
-        {
-            decision = RouteDecision::Denied(denial);
-        }
-        if let RouteDecision::Group(group) = decision {
-            assign(parts, exchange, request, group, matched.former);
-        }
-        keep_facts(parts, exchange, request, matched);
-        let trace = parts.journal.begin(exchange, request, matched);
+        exchange.original.keep(request, &bytes[..received], scan);
+        let trace = apply_route(parts, exchange, request, routed);
         if parts.journal.is_reportable(exchange.readers) {
             // The address is looked up now, because the kernel may have forgotten it when the
             // request ends.
@@ -323,6 +324,7 @@ impl Http {
             parts.conns.remember_address(client)
         });
         let head = with_proxy_header(parts, exchange, head);
+        exchange.original.set_written(head.len());
         mirror::offer(self, parts, id, request, matched.route, trace, bytes);
         HeadOutcome::Dispatched { id, head, received }
     }
@@ -533,13 +535,11 @@ impl Http {
         id: ExchangeId,
         call: &Call,
     ) {
-        let Some(exchange) = self.exchanges.at(id) else {
+        reroute::follow_table(self, parts, id);
+        let exchange = self.exchanges.find(id);
+        let Some(exchange) = exchange.filter(|exchange| exchange.is_called(call)) else {
             return;
         };
-        match &exchange.phase {
-            Phase::Queued(waiting) if waiting.ticket.is_called(call) => {}
-            _ => return,
-        }
         if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
             return self.abort(parts, id, Fault::ClientAborted);
         }
@@ -576,13 +576,35 @@ fn begin_exchange<'e, D: Driver>(
     } else if is_last || closes || is_old {
         exchange.persistence = Persistence::WeirCloses;
     }
-    exchange.route = route;
-    exchange.named_client = request.source.client;
-    exchange.label.client = (request.source.client).or_else(|| parts.conns.address(request.client));
     exchange.label.copy_from(head);
-    let limits = route.and_then(|at| listener.route(at).limits);
-    exchange.placement.limits = limits.map(Box::new);
     Some(exchange)
+}
+
+/// Stores all that follows from the route of a request in its exchange, which has the table of the
+/// request. Returns its trace.
+#[inline(always)]
+pub(super) fn apply_route<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    routed: Routed,
+) -> Option<Trace> {
+    let Routed { decision, matched } = routed;
+    let listener = request.listener;
+    exchange.route = matched.route;
+    exchange.named_client = request.source.client;
+    let named = request.source.client;
+    exchange.label.client = named.or_else(|| parts.conns.address(request.client));
+    let limits = matched.route.and_then(|at| listener.route(at).limits);
+    exchange.placement.limits = limits.map(Box::new);
+    if unlikely(listener.tls.is_some()) {
+        note_handshake(parts, exchange, listener);
+    }
+    if let RouteDecision::Group(group) = decision {
+        assign(parts, exchange, request, group, matched.former);
+    }
+    keep_facts(parts, exchange, request, matched);
+    parts.journal.begin(exchange, request, matched)
 }
 
 /// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.
@@ -597,6 +619,10 @@ fn keep_facts<D: Driver>(
         let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
         exchange.facts = Some(RequestFacts::of(parts, request, exchange, shard));
     }
+    if let Some(client) = parts.conns.client(request.client) {
+        // The route may have lost its authentication while the request waited for the result.
+        client.forget_authentication();
+    }
     if unlikely(exchange.facts.is_some() || !request.listener.trusted_proxies.is_empty()) {
         exchange.request.drop_trailers();
     }
@@ -605,7 +631,7 @@ fn keep_facts<D: Driver>(
 /// Returns the response to a request that is not sent to a backend because of this decision, or
 /// because its body is too long.
 #[cold]
-fn refusal_of<D: Driver>(
+pub(super) fn refusal_of<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &Exchange,
     table: &PinnedTable,

@@ -350,6 +350,7 @@ impl Http {
             return;
         };
         client.exchange = None;
+        client.forget_authentication();
         client.requests = client.requests.saturating_add(1);
         let is_last = exchange.persistence.is_over();
         let is_unread = unlikely(is_last) && client.has_unread_input(&exchange);

@@ -48,17 +48,12 @@ pub(super) fn route_on_trial<D: Driver>(
     // The address is needed again when the request is counted.
     let peer = parts.conns.remember_address(request.client);
     let site = trial.site_for(present.site, request.source.client.or(peer)?.ip())?;
-    // A request that has waited for its authentication stays with the site that asked for it.
-    let is_open = match &parts.conns.client(request.client)?.authentication {
-        Some(authentication) => authentication.is_on_trial,
-        None => trial.live.is_open(),
-    };
-    if !is_open {
+    if !trial.live.is_open() {
         return None;
     }
     (parts.journal.trial_requests).remember(request.client, request.head);
     let (view, now) = (HeadView::new(request, &parts.conns), parts.conns.clock.now);
-    let route = Some(listener.choose_in(site, &view));
+    let route = listener.choose_in(site, &view);
     Some(follow_route(request.table, listener, route, &view, now))
 }
 

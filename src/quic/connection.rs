@@ -375,15 +375,18 @@ impl Http3Connection {
 
     /// Begins HTTP/3 after the handshake.
     fn begin(&mut self, context: &mut EndpointContext) -> Result<(), Http3Code> {
-        let client = self.quic.crypto_session().handshake_data();
-        let client = client.and_then(|client| client.downcast::<QuicClient>().ok());
-        let mut client = client.ok_or(Http3Code::InternalError)?;
+        let handshake = self.quic.crypto_session().handshake_data();
+        let handshake = handshake.and_then(|handshake| handshake.downcast().ok());
+        let client = Box::new(QuicClient {
+            address: self.address,
+            local: self.quic.local_ip(),
+            handshake: *handshake.ok_or(Http3Code::InternalError)?,
+        });
         let control = self.quic.streams().open(Dir::Uni);
         let control = control.ok_or(Http3Code::GeneralProtocolError)?;
         let _ = self.quic.send_stream(control).set_priority(1);
         self.control = Some(control);
         self.write_control();
-        (client.address, client.local) = (self.address, self.quic.local_ip());
         self.phase = ConnectionPhase::Open;
         context.unfinished -= 1;
         let event = QuicEvent::Connected(self.key, client);

@@ -21,7 +21,7 @@ use crate::backlog::HandshakeBacklog;
 use crate::connection::{EndpointContext, Http3Connection};
 use crate::event::{QuicEvent, ReadProgress, WriteProgress};
 use crate::handshake::SharedHandshakeState;
-use crate::settings::{TokenClock, endpoint_config, transport_config};
+use crate::settings::{endpoint_config, transport_config};
 
 /// Number of unfinished handshakes, or of waiting datagrams, from which a new client must prove its
 /// address by a Retry.
@@ -69,7 +69,7 @@ impl QuicEndpoint {
         let shared = Arc::new(SharedHandshakeState::new(Arc::clone(listener)));
         // The key for tokens is that of this socket alone: the answer to a Retry carries our id.
         let mut config = ServerConfig::with_crypto(shared.clone());
-        config.time_source(Arc::new(TokenClock));
+        config.time_source(shared.clone());
         let mut endpoint = QuicEndpoint {
             quic: Endpoint::new(Arc::new(endpoint_config(identity)), None, true, None),
             config,
@@ -107,7 +107,7 @@ impl QuicEndpoint {
     /// Sets the time for the calls that follow, and does what is due. `unix_time` is the time since
     /// 1970.
     pub fn advance(&mut self, now: Instant, unix_time: Duration) {
-        weir_tls::set_call_time(unix_time);
+        self.shared.state().unix_time = unix_time;
         self.context.now = now;
         self.context.micros = now.duration_since(self.started).as_micros() as u64;
         while let Some(&(_, key)) = self.timers.first().filter(|(at, _)| *at <= now) {

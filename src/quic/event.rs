@@ -1,11 +1,9 @@
 //! The events and results that an endpoint reports to its worker.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use weir_base::slab::Key;
-use weir_base::tls_suite::TlsSuite;
-use weir_tls::ClientCertificate;
+use weir_tls::ClientHandshake;
 
 /// An event of an endpoint. A [`Key`] names a connection, a number one of its request streams.
 #[derive(Debug)]
@@ -38,12 +36,7 @@ pub struct QuicClient {
     pub address: SocketAddr,
     /// The address that it has sent its packets to, without the port.
     pub local: Option<std::net::IpAddr>,
-    /// The name that it asked for.
-    pub server_name: Option<Box<str>>,
-    pub suite: Option<TlsSuite>,
-    pub certificate: Option<Arc<ClientCertificate>>,
-    /// The `ServerTls::verification` of its handshake.
-    pub verification: Option<[u8; 32]>,
+    pub handshake: ClientHandshake,
 }
 
 /// The state of a request after a read.

@@ -5,6 +5,7 @@
 
 use std::any::Any;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::crypto::{
@@ -12,16 +13,13 @@ use quinn_proto::crypto::{
     UnsupportedVersion,
 };
 use quinn_proto::transport_parameters::TransportParameters;
-use quinn_proto::{ConnectionId, Side, TransportError, TransportErrorCode};
+use quinn_proto::{ConnectionId, Side, TimeSource, TransportError, TransportErrorCode};
 use rustls::AlertDescription;
-use rustls::quic::{KeyChange, Secrets, ServerConnection, Space};
+use rustls::quic::{KeyChange, Secrets, Space};
 use weir_balance::handshake::SiteHandshake;
 use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::Listener;
-use weir_base::tls_suite::TlsSuite;
-use weir_tls::{ClientCertificate, HANDSHAKE_BYTES_MAX, TlsError};
-
-use crate::event::QuicClient;
+use weir_tls::{HANDSHAKE_BYTES_MAX, QuicSession, TlsError};
 
 const UNREADABLE: &str = "the first message of the client is invalid or longer than 16 KiB";
 const NO_PARAMETERS: &str = "the client has sent no transport parameters for QUIC version 1";
@@ -48,14 +46,19 @@ pub(crate) struct SharedHandshakeState(Mutex<HandshakeState>);
 
 pub(crate) struct HandshakeState {
     pub(crate) listener: Arc<Listener>,
+    /// The time since 1970.
+    pub(crate) unix_time: Duration,
     /// Why the last handshake has failed, and the name that its client asked for.
     pub(crate) failure: Option<(&'static str, Box<str>)>,
 }
 
 impl SharedHandshakeState {
     pub(crate) fn new(listener: Arc<Listener>) -> SharedHandshakeState {
-        let failure = None;
-        SharedHandshakeState(Mutex::new(HandshakeState { listener, failure }))
+        SharedHandshakeState(Mutex::new(HandshakeState {
+            listener,
+            unix_time: Duration::ZERO,
+            failure: None,
+        }))
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, HandshakeState> {
@@ -70,6 +73,13 @@ impl SharedHandshakeState {
             frame: None,
             reason: String::new(),
         }
+    }
+}
+
+/// The clock for the tokens of Retry packets.
+impl TimeSource for SharedHandshakeState {
+    fn now(&self) -> SystemTime {
+        UNIX_EPOCH + self.state().unix_time
     }
 }
 
@@ -95,7 +105,6 @@ impl crypto::ServerConfig for SharedHandshakeState {
             hello: Vec::new(),
             received: 0,
             tls: None,
-            verification: None,
             secrets: None,
         })
     }
@@ -109,8 +118,7 @@ struct QuicHandshake {
     hello: Vec<u8>,
     /// Number of bytes of all its messages.
     received: usize,
-    tls: Option<ServerConnection>,
-    verification: Option<[u8; 32]>,
+    tls: Option<QuicSession>,
     /// The source of the keys after the next key update.
     secrets: Option<Secrets>,
 }
@@ -119,10 +127,9 @@ impl QuicHandshake {
     /// Begins TLS with the settings for the name in a complete first message.
     fn begin(&mut self, hello: &[u8]) -> Result<(), TransportError> {
         let listener = Arc::clone(&self.shared.state().listener);
-        let refuse = |reason, name: &[u8]| {
-            let name = String::from_utf8_lossy(name);
-            self.shared
-                .fail(AlertDescription::HandshakeFailure, reason, &name)
+        let refuse = |reason, name: Option<&str>| {
+            let alert = AlertDescription::HandshakeFailure;
+            self.shared.fail(alert, reason, name.unwrap_or_default())
         };
         // rustls would also accept the extension of QUIC's drafts in its place.
         if has_extension(hello, TRANSPORT_PARAMETERS) == Some(false) {
@@ -130,24 +137,24 @@ impl QuicHandshake {
                 .shared
                 .fail(AlertDescription::MissingExtension, NO_PARAMETERS, ""));
         }
-        let mut name = Vec::new();
-        if listener.tls_by_site.is_some() {
-            let [high, low] = (hello.len() as u16).to_be_bytes();
-            match read_client_hello(&[&[22, 3, 1, high, low], hello].concat()) {
-                ClientHello::Found(found) => name = found,
-                ClientHello::Absent => {}
-                // If TLS accepted the message, its client would evade the settings of the site.
-                ClientHello::NeedMore | ClientHello::NotTls => return Err(refuse(UNREADABLE, b"")),
+        let [high, low] = (hello.len() as u16).to_be_bytes();
+        let name = match read_client_hello(&[&[22, 3, 1, high, low], hello].concat()) {
+            ClientHello::Found(name) => Some(name),
+            ClientHello::Absent => None,
+            // If TLS accepted the message, its client would evade the settings of the site.
+            ClientHello::NeedMore | ClientHello::NotTls => {
+                let alert = AlertDescription::DecodeError;
+                return Err(self.shared.fail(alert, UNREADABLE, ""));
             }
-        }
-        let settings = match listener.handshake_for(&name) {
+        };
+        let name = name.as_deref();
+        let settings = match listener.handshake_for(name) {
             SiteHandshake::Passthrough => None,
             handshake => listener.tls_of(handshake),
         };
-        let settings = settings.ok_or_else(|| refuse(PASSED_THROUGH, &name))?;
-        let tls = settings.accept_quic(std::mem::take(&mut self.parameters));
-        self.tls = Some(tls.map_err(|error| refuse(error.client_problem(), &name))?);
-        self.verification = settings.verification;
+        let settings = settings.ok_or_else(|| refuse(PASSED_THROUGH, name))?;
+        let tls = settings.accept_quic(name, std::mem::take(&mut self.parameters));
+        self.tls = Some(tls.map_err(|error| refuse(error.client_problem(), name))?);
         Ok(())
     }
 
@@ -161,11 +168,10 @@ impl QuicHandshake {
             Some(_) if tls.is_handshaking() => Space::Handshake,
             Some(_) => Space::ApplicationData,
         };
-        tls.read_hs_in_space(bytes, space).map_err(|error| {
-            let alert = tls.alert().unwrap_or(AlertDescription::DecodeError);
-            let reason = TlsError::Protocol(error).client_problem();
-            self.shared
-                .fail(alert, reason, tls.server_name().unwrap_or_default())
+        let now = self.shared.state().unix_time;
+        tls.receive(bytes, space, now).map_err(|error| {
+            let name = tls.handshake().server_name().unwrap_or_default();
+            self.shared.fail(tls.alert(), error.client_problem(), name)
         })
     }
 }
@@ -176,19 +182,9 @@ impl crypto::Session for QuicHandshake {
         keys.expect("version 1 is supported")
     }
 
-    /// Returns a [`QuicClient`], whose addresses the caller fills in.
+    /// Returns a [`ClientHandshake`](weir_tls::ClientHandshake).
     fn handshake_data(&self) -> Option<Box<dyn Any>> {
-        let tls = self.tls.as_ref()?;
-        let suite = tls.negotiated_cipher_suite();
-        let certificate = tls.peer_certificates().and_then(<[_]>::first);
-        Some(Box::new(QuicClient {
-            address: ([0, 0, 0, 0], 0).into(),
-            local: None,
-            server_name: tls.server_name().map(Box::from),
-            suite: suite.and_then(|suite| TlsSuite::of(suite.suite().into())),
-            certificate: certificate.map(|it| Arc::new(ClientCertificate::new(it))),
-            verification: self.verification,
-        }))
+        Some(Box::new(self.tls.as_ref()?.handshake().clone()))
     }
 
     fn peer_identity(&self) -> Option<Box<dyn Any>> {
@@ -231,14 +227,14 @@ impl crypto::Session for QuicHandshake {
 
     fn transport_parameters(&self) -> Result<Option<TransportParameters>, TransportError> {
         let tls = self.tls.as_ref();
-        let Some(mut encoded) = tls.and_then(|tls| tls.quic_transport_parameters()) else {
+        let Some(mut encoded) = tls.and_then(|tls| tls.transport_parameters()) else {
             return Ok(None);
         };
         Ok(Some(TransportParameters::read(Side::Server, &mut encoded)?))
     }
 
     fn write_handshake(&mut self, out: &mut Vec<u8>) -> Option<Keys> {
-        let rustls::quic::Keys { local, remote } = match self.tls.as_mut()?.write_hs(out)? {
+        let rustls::quic::Keys { local, remote } = match self.tls.as_mut()?.send(out)? {
             KeyChange::Handshake { keys } => keys,
             KeyChange::OneRtt { keys, next } => {
                 self.secrets = Some(next);

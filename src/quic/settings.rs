@@ -2,11 +2,11 @@
 //! set here.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quinn_proto::crypto::{CryptoError, HmacKey};
 use quinn_proto::{
-    ConnectionId, ConnectionIdGenerator, EndpointConfig, RandomConnectionIdGenerator, TimeSource,
+    ConnectionId, ConnectionIdGenerator, EndpointConfig, RandomConnectionIdGenerator,
     TransportConfig, VarInt,
 };
 use sha2::{Digest as _, Sha256};
@@ -94,14 +94,5 @@ impl HmacKey for ResetKey {
     /// Refuses everything: only clients verify these tokens.
     fn verify(&self, _id: &[u8], _signature: &[u8]) -> Result<(), CryptoError> {
         Err(CryptoError)
-    }
-}
-
-/// The clock for the tokens of Retry packets: that of TLS.
-pub(crate) struct TokenClock;
-
-impl TimeSource for TokenClock {
-    fn now(&self) -> SystemTime {
-        UNIX_EPOCH + weir_tls::call_time()
     }
 }

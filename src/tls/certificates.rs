@@ -11,8 +11,8 @@ use sha2::{Digest as _, Sha256};
 use weir_config::ListenerCertificate;
 
 use crate::acme::{self, Challenges};
+use crate::call;
 use crate::certificate::{Certificate, KeyKind};
-use crate::clock;
 use crate::self_signed::SelfSigned;
 use crate::server::prefers_p384;
 
@@ -346,7 +346,7 @@ impl ByKeyKind {
 }
 
 fn is_valid(certificate: &Arc<Certificate>) -> bool {
-    clock::now() < certificate.not_after
+    call::now() < certificate.not_after
 }
 
 /// The certificates of a listener.
@@ -365,8 +365,7 @@ pub(crate) struct Resolver {
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().map(str::to_ascii_lowercase);
-        clock::set_server_name(name.as_deref());
-        clock::set_prefers_p384(prefers_p384(hello.named_groups().unwrap_or_default()));
+        call::set_prefers_p384(prefers_p384(hello.named_groups().unwrap_or_default()));
         if acme::is_challenge(&hello) {
             return self.challenges.certificate(&name?);
         }

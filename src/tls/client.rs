@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -13,8 +14,8 @@ use sha2::{Digest as _, Sha256};
 use weir_config::GroupTls;
 
 use crate::authorities::Authorities;
+use crate::call::CallTime;
 use crate::certificate::Certificate;
-use crate::clock::CallTime;
 use crate::server::{PROVIDER, provider, versions};
 use crate::session::{Session, TlsError};
 use crate::verifiers::AlternativeNames;
@@ -127,12 +128,12 @@ impl ClientTls {
         Arc::new(config)
     }
 
-    /// Begins a connection to a backend.
+    /// Begins a connection to a backend. `now` is the time since 1970.
     ///
     /// # Errors
     /// If no connection can be created.
-    pub fn connect(&self, name: VerifiedName) -> Result<Session, TlsError> {
-        Session::client(Arc::clone(&self.config), name)
+    pub fn connect(&self, name: VerifiedName, now: Duration) -> Result<Session, TlsError> {
+        Session::client(Arc::clone(&self.config), name, now)
     }
 }
 

@@ -3,12 +3,14 @@
 
 mod acme;
 mod authorities;
+mod call;
 mod certificate;
 mod certificates;
 mod client;
 mod client_certificate;
-mod clock;
+mod client_handshake;
 mod files;
+mod quic_session;
 mod self_signed;
 mod server;
 mod session;
@@ -23,9 +25,10 @@ pub use certificate::{Certificate, KeyKind};
 pub use certificates::{CertificateOrigin, CertificateSet, CertificateSource};
 pub use client::{ClientTls, VerifiedName};
 pub use client_certificate::{ClientCertificate, hex};
-pub use clock::{now as call_time, set as set_call_time};
+pub use client_handshake::{ClientHandshake, ClientVerdict};
 pub use files::{SharedTls, TlsFiles};
+pub use quic_session::QuicSession;
 pub use self_signed::{SelfSigned, self_signed};
-pub use server::ServerTls;
+pub use server::{ServerTls, Verification};
 pub use session::{HANDSHAKE_BYTES_MAX, Output, PeerMistake, RECORD_BYTES_MAX, Session, TlsError};
 pub use tickets::TicketKeys;

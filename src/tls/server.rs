@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup};
 use rustls::ffdhe_groups::FfdheGroup;
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{
@@ -20,12 +20,14 @@ use weir_config::{ClientAuth, ClientAuthMode, ListenerTls, TlsVersion};
 
 use crate::acme::CHALLENGE_PROTOCOL;
 use crate::authorities::Authorities;
+use crate::call::{self, CallTime};
 use crate::certificates::Resolver;
-use crate::clock::{self, CallTime};
+use crate::client_handshake::{ClientHandshake, ClientVerdict};
 use crate::files::{SharedTls, TlsFiles};
+use crate::quic_session::QuicSession;
 use crate::session::{Session, TlsError};
 use crate::tickets::Ticketer;
-use crate::verifiers::InvalidAsAbsent;
+use crate::verifiers::VerifyLater;
 
 /// The TLS settings of a listener, ready for its connections.
 #[derive(Clone)]
@@ -35,15 +37,26 @@ pub struct ServerTls {
     config: Option<Arc<ServerConfig>>,
     /// Verifies the certificates of clients, if they are asked for one.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// `None` if clients are not asked for a certificate.
+    mode: Option<ClientAuthMode>,
+    verification: Verification,
+    min_version: TlsVersion,
     /// Maximum duration of a handshake.
     pub handshake_timeout: Timeout,
-    /// Identifies the settings by which client certificates are verified; `None` if clients are not
-    /// asked for a certificate.
-    pub verification: Option<[u8; 32]>,
-    /// True if clients must have certificates.
-    pub requires_certificate: bool,
     /// True if backends get the certificates of clients.
     pub forwards_certificate: bool,
+}
+
+/// A digest of the settings that decide about client certificates: the mode, the CAs and the
+/// revocation lists. Settings with the same digest accept the same clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Verification([u8; 32]);
+
+impl Verification {
+    /// Clients are not asked for a certificate.
+    const NONE: Verification = Verification([0; 32]);
+    /// A file is missing, so no client is accepted.
+    const IMPOSSIBLE: Verification = Verification([0xff; 32]);
 }
 
 impl fmt::Debug for ServerTls {
@@ -71,7 +84,8 @@ impl ServerTls {
         settings.update(certificates.digest());
         settings.update(options.min_version.name());
         settings.update(options.default_certificate.as_deref().unwrap_or(""));
-        let (mut verifying, mut verification) = (None, [0; 32]);
+        let mut verifying = None;
+        let mut verification = Verification::NONE;
         let builder = match &options.client_auth {
             None => builder.with_no_client_auth(),
             Some(auth) => match verifier(auth, &shared.files) {
@@ -79,11 +93,11 @@ impl ServerTls {
                     verification = digest;
                     verifying = Some(Arc::clone(&verifier));
                     builder.with_client_cert_verifier(match auth.mode {
-                        ClientAuthMode::Requested => Arc::new(InvalidAsAbsent(verifier)),
+                        ClientAuthMode::Requested => Arc::new(VerifyLater(verifier)),
                         ClientAuthMode::Required | ClientAuthMode::Optional => verifier,
                     })
                 }
-                None => return ServerTls::of(options, None, None, verification),
+                None => return ServerTls::of(options, None, None, Verification::IMPOSSIBLE),
             },
         };
         let mut config = builder.with_cert_resolver(Arc::new(Resolver {
@@ -126,52 +140,99 @@ impl ServerTls {
         options: &ListenerTls,
         config: Option<Arc<ServerConfig>>,
         verifier: Option<Arc<dyn ClientCertVerifier>>,
-        verification: [u8; 32],
+        verification: Verification,
     ) -> ServerTls {
         let auth = options.client_auth.as_ref();
         ServerTls {
             config,
             verifier,
+            mode: auth.map(|auth| auth.mode),
+            verification,
+            min_version: options.min_version,
             handshake_timeout: options.handshake_timeout,
-            verification: auth.map(|_| verification),
-            requires_certificate: auth.is_some_and(|auth| auth.mode == ClientAuthMode::Required),
             forwards_certificate: auth.is_some_and(|auth| auth.forward),
         }
     }
 
-    /// Whether these settings accept the client of an established connection. `now` is the time
-    /// since 1970.
-    #[must_use]
-    pub fn accepts(&self, session: &Session, now: Duration) -> bool {
-        let Some(verifier) = &self.verifier else {
-            return self.verification.is_none();
-        };
-        let now = UnixTime::since_unix_epoch(now);
-        match session.client_chain() {
-            [first, others @ ..] => verifier.verify_client_cert(first, others, now).is_ok(),
-            [] => !self.requires_certificate,
-        }
-    }
-
-    /// Begins a connection from a client.
+    /// Begins a connection from a client. `server_name` is the name in its ClientHello, by which
+    /// these settings were chosen.
     ///
     /// # Errors
     /// If clients cannot be authenticated.
-    pub fn accept(&self) -> Result<Session, TlsError> {
-        Session::server(self.config.clone().ok_or(TlsError::NoAuthorities)?)
+    pub fn accept(&self, server_name: Option<&str>) -> Result<Session, TlsError> {
+        let config = self.config.clone().ok_or(TlsError::NoAuthorities)?;
+        Session::server(config, ClientHandshake::begin(self, server_name))
     }
 
-    /// Begins the handshake of a client of HTTP/3, with our encoded transport parameters. The time
-    /// for each of its steps comes from [`set_call_time`](crate::set_call_time).
+    /// Does the same as [`ServerTls::accept`] for a client of HTTP/3, which gets these encoded
+    /// transport parameters.
     ///
     /// # Errors
     /// If clients cannot be authenticated.
-    pub fn accept_quic(&self, parameters: Vec<u8>) -> Result<quic::ServerConnection, TlsError> {
+    pub fn accept_quic(
+        &self,
+        server_name: Option<&str>,
+        parameters: Vec<u8>,
+    ) -> Result<QuicSession, TlsError> {
         let shared = self.config.as_deref().ok_or(TlsError::NoAuthorities)?;
         let mut config = shared.clone();
         config.alpn_protocols = vec![b"h3".to_vec()];
-        quic::ServerConnection::new(Arc::new(config), quic::Version::V1, parameters)
-            .map_err(TlsError::Protocol)
+        let connection =
+            quic::ServerConnection::new(Arc::new(config), quic::Version::V1, parameters)?;
+        let handshake = ClientHandshake::begin(self, server_name);
+        Ok(QuicSession::new(connection, handshake))
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn verification(&self) -> Verification {
+        self.verification
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn asks_for_certificate(&self) -> bool {
+        self.mode.is_some()
+    }
+
+    /// Reports whether a client that has presented no certificate is accepted.
+    #[must_use]
+    pub fn accepts_anonymous(&self) -> bool {
+        self.verify(&[], Duration::ZERO) != ClientVerdict::Rejected
+    }
+
+    #[inline]
+    pub(crate) fn min_version(&self) -> TlsVersion {
+        self.min_version
+    }
+
+    /// Reports whether an invalid certificate ends the handshake.
+    pub(crate) fn verifies_in_handshake(&self) -> bool {
+        matches!(
+            self.mode,
+            Some(ClientAuthMode::Required | ClientAuthMode::Optional)
+        )
+    }
+
+    /// Verifies the certificates that a client has presented. `now` is the time since 1970.
+    pub(crate) fn verify(&self, chain: &[CertificateDer<'_>], now: Duration) -> ClientVerdict {
+        let Some(mode) = self.mode else {
+            return ClientVerdict::Anonymous;
+        };
+        let Some(verifier) = &self.verifier else {
+            return ClientVerdict::Rejected;
+        };
+        let now = UnixTime::since_unix_epoch(now);
+        if let [first, others @ ..] = chain
+            && verifier.verify_client_cert(first, others, now).is_ok()
+        {
+            return ClientVerdict::Authenticated;
+        }
+        match mode {
+            ClientAuthMode::Requested => ClientVerdict::Anonymous,
+            ClientAuthMode::Optional if chain.is_empty() => ClientVerdict::Anonymous,
+            ClientAuthMode::Optional | ClientAuthMode::Required => ClientVerdict::Rejected,
+        }
     }
 }
 
@@ -179,7 +240,7 @@ impl ServerTls {
 fn verifier(
     auth: &ClientAuth,
     files: &TlsFiles,
-) -> Option<(Arc<dyn ClientCertVerifier>, [u8; 32])> {
+) -> Option<(Arc<dyn ClientCertVerifier>, Verification)> {
     let authorities = match &auth.ca {
         Some(text) => Authorities::from_pem(text.as_bytes()).ok()?,
         None => files.authorities.get(&Some(auth.ca_file.clone()?))?.clone(),
@@ -200,7 +261,8 @@ fn verifier(
     if auth.mode != ClientAuthMode::Required {
         builder = builder.allow_unauthenticated();
     }
-    Some((builder.build().ok()?, settings.finalize().into()))
+    let verification = Verification(settings.finalize().into());
+    Some((builder.build().ok()?, verification))
 }
 
 pub(crate) fn versions(lowest: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
@@ -263,6 +325,6 @@ impl SupportedKxGroup for PreferredP384 {
     }
 
     fn usable_for_version(&self, _version: ProtocolVersion) -> bool {
-        clock::prefers_p384()
+        call::prefers_p384()
     }
 }

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::UnbufferedClientConnection;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
 use rustls::{AlertDescription, CertificateError, ClientConfig, PeerIncompatible, ServerConfig};
-use weir_base::tls_suite::TlsSuite;
 
 use crate::acme::CHALLENGE_PROTOCOL;
-use crate::client_certificate::ClientCertificate;
-use crate::clock;
+use crate::call;
+use crate::client_handshake::ClientHandshake;
 
 /// Maximum number of bytes that the other end may send in a handshake. A chain of client
 /// certificates has a few thousand.
@@ -221,9 +220,8 @@ pub struct Session {
     received: usize,
     established: bool,
     closed: bool,
-    /// True if the client was admitted with an invalid certificate.
-    is_client_invalid: bool,
-    server_name: Option<Box<str>>,
+    /// `None` on a connection to a backend.
+    handshake: Option<ClientHandshake>,
 }
 
 enum Side {
@@ -242,28 +240,31 @@ enum Step {
 }
 
 impl Session {
-    pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Session, TlsError> {
+    pub(crate) fn server(
+        config: Arc<ServerConfig>,
+        handshake: ClientHandshake,
+    ) -> Result<Session, TlsError> {
         let connection = UnbufferedServerConnection::new(config)?;
-        Ok(Session::new(Side::Server(connection)))
+        Ok(Session::new(Side::Server(connection), Some(handshake)))
     }
 
     pub(crate) fn client(
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
+        now: Duration,
     ) -> Result<Session, TlsError> {
-        let connection = UnbufferedClientConnection::new(config, name)?;
-        Ok(Session::new(Side::Client(connection)))
+        let connection = call::at(now, || UnbufferedClientConnection::new(config, name))?;
+        Ok(Session::new(Side::Client(connection), None))
     }
 
-    fn new(side: Side) -> Session {
+    fn new(side: Side, handshake: Option<ClientHandshake>) -> Session {
         Session {
             side,
             partial: Vec::new(),
             received: 0,
             established: false,
             closed: false,
-            is_client_invalid: false,
-            server_name: None,
+            handshake,
         }
     }
 
@@ -285,20 +286,16 @@ impl Session {
         self.established && self.partial.is_empty()
     }
 
-    /// Returns the name that the client asked for.
+    /// Returns the record of the handshake, if the other end is a client.
+    #[inline]
     #[must_use]
-    pub fn server_name(&self) -> Option<&str> {
-        self.server_name.as_deref()
+    pub fn handshake(&self) -> Option<&ClientHandshake> {
+        self.handshake.as_ref()
     }
 
-    /// Returns the cipher suite on which both ends have agreed.
-    #[must_use]
-    pub fn suite(&self) -> Option<TlsSuite> {
-        let suite = match &self.side {
-            Side::Client(connection) => connection.negotiated_cipher_suite(),
-            Side::Server(connection) => connection.negotiated_cipher_suite(),
-        };
-        TlsSuite::of(suite?.suite().into())
+    #[inline]
+    pub fn handshake_mut(&mut self) -> Option<&mut ClientHandshake> {
+        self.handshake.as_mut()
     }
 
     /// Whether both ends have agreed on HTTP/2 (ALPN).
@@ -311,22 +308,6 @@ impl Session {
         protocol == Some(b"h2")
     }
 
-    /// Returns the certificate with which the client has authenticated.
-    #[must_use]
-    pub fn client_certificate(&self) -> Option<ClientCertificate> {
-        let first = self.client_chain().first()?;
-        Some(ClientCertificate::new(first))
-    }
-
-    /// Returns the certificate with which the client has authenticated, and those sent with it.
-    pub(crate) fn client_chain(&self) -> &[CertificateDer<'static>] {
-        match &self.side {
-            Side::Client(_) => &[],
-            Side::Server(_) if self.is_client_invalid => &[],
-            Side::Server(connection) => connection.peer_certificates().unwrap_or_default(),
-        }
-    }
-
     /// Processes received bytes, which are overwritten. The first call for a connection to a
     /// backend has no bytes. `now` is the time since 1970.
     ///
@@ -334,11 +315,18 @@ impl Session {
     /// If the connection cannot continue. `output` may then have an alert to send.
     pub fn receive(
         &mut self,
-        mut bytes: &mut [u8],
+        bytes: &mut [u8],
         now: Duration,
         output: &mut impl Output,
     ) -> Result<(), TlsError> {
-        clock::set(now);
+        call::at(now, || self.receive_records(bytes, output))
+    }
+
+    fn receive_records(
+        &mut self,
+        mut bytes: &mut [u8],
+        output: &mut impl Output,
+    ) -> Result<(), TlsError> {
         if !self.established {
             self.received = self.received.saturating_add(bytes.len());
         }
@@ -432,17 +420,12 @@ impl Session {
         loop {
             let (discard, step) = self.side.step(&mut bytes[used..], output);
             used += discard;
-            if !self.established {
-                self.server_name = clock::take_server_name().or(self.server_name.take());
-                self.is_client_invalid |= clock::take_client_invalid();
-            }
             match step {
                 Ok(Step::Again) => {}
                 Ok(Step::Closed) => self.closed = true,
                 Ok(Step::Wait | Step::Established) => {
                     if matches!(step, Ok(Step::Established)) && !self.established {
-                        self.established = true;
-                        self.closed |= self.side.is_challenge();
+                        self.establish();
                     }
                     // Bytes after a close_notify are ignored.
                     return Ok(if self.closed { bytes.len() } else { used });
@@ -456,6 +439,15 @@ impl Session {
                 }
             }
         }
+    }
+
+    fn establish(&mut self) {
+        if let (Side::Server(connection), Some(handshake)) = (&self.side, &mut self.handshake) {
+            handshake.complete(connection);
+            // An ACME CA wants nothing but the certificate.
+            self.closed |= connection.alpn_protocol() == Some(CHALLENGE_PROTOCOL);
+        }
+        self.established = true;
     }
 }
 
@@ -475,14 +467,6 @@ impl Side {
         match self {
             Side::Client(connection) => connection.wants_write(),
             Side::Server(connection) => connection.wants_write(),
-        }
-    }
-
-    /// Whether the client is an ACME authority, which wants nothing but a certificate.
-    fn is_challenge(&self) -> bool {
-        match self {
-            Side::Client(_) => false,
-            Side::Server(connection) => connection.alpn_protocol() == Some(CHALLENGE_PROTOCOL),
         }
     }
 

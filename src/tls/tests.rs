@@ -109,10 +109,9 @@ fn data_arrives_unchanged_wherever_it_is_cut() {
     for version in [&TLS12, &TLS13] {
         for cut in [1, 2, 7, 1_000, 16_384, usize::MAX] {
             let mut client = client(authority.clients_of(&[version]), "a.test");
-            let mut session = server.accept().unwrap();
+            let mut session = server.accept(None).unwrap();
             settle(&mut client, &mut session, cut).unwrap();
             assert!(session.is_established());
-            assert_eq!(session.server_name(), Some("a.test"));
             client.write(&long);
             assert_eq!(settle(&mut client, &mut session, cut).unwrap().plain, long);
             let records = send(&mut session, &long);
@@ -135,7 +134,7 @@ fn data_arrives_unchanged_wherever_it_is_cut() {
 /// Returns the server certificate that a client gets when it asks for `name`.
 fn served(server: &ServerTls, authority: &Authority, name: &str) -> Result<Vec<u8>, String> {
     let mut client = client(authority.clients(), name);
-    settle(&mut client, &mut server.accept().unwrap(), usize::MAX)?;
+    settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX)?;
     let chain = client.connection.peer_certificates().unwrap();
     Ok(chain[0].to_vec())
 }
@@ -218,7 +217,7 @@ fn client_without_ecdsa_gets_the_rsa_certificate_of_the_same_name() {
     provider.cipher_suites.retain(is_rsa);
     config = authority.clients_over(provider, &[&TLS12]);
     let mut client = client(config, "a.test");
-    settle(&mut client, &mut server.accept().unwrap(), usize::MAX).unwrap();
+    settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX).unwrap();
     assert_eq!(
         client.connection.peer_certificates().unwrap()[0].to_vec(),
         der(&rsa)
@@ -271,7 +270,7 @@ fn client_below_the_minimum_version_is_refused() {
     };
     let server = server(&[&authority.issue(&["a.test"])], &options);
     let mut client = client(authority.clients_of(&[&TLS12]), "a.test");
-    let mut session = server.accept().unwrap();
+    let mut session = server.accept(None).unwrap();
     let mut collected = Collected::default();
     let refused = session.receive(&mut client.output(), NOW, &mut collected);
     assert!(refused.is_err());
@@ -288,13 +287,13 @@ fn broken_and_truncated_bytes_end_in_an_error_or_wait() {
         for flipped in [0x01, 0x80, 0xff] {
             let mut broken = hello.clone();
             broken[at] ^= flipped;
-            let mut session = server.accept().unwrap();
+            let mut session = server.accept(None).unwrap();
             let _ = session.receive(&mut broken, NOW, &mut Collected::default());
             assert!(!session.is_established());
         }
     }
     let mut peer = client(authority.clients(), "a.test");
-    let mut session = server.accept().unwrap();
+    let mut session = server.accept(None).unwrap();
     settle(&mut peer, &mut session, usize::MAX).unwrap();
     peer.write(b"a whole record");
     let mut record = peer.output();
@@ -315,7 +314,7 @@ fn broken_and_truncated_bytes_end_in_an_error_or_wait() {
 fn endless_handshake_is_refused() {
     let authority = Authority::new();
     let server = server(&[&authority.issue(&["a.test"])], &ListenerTls::default());
-    let mut session = server.accept().unwrap();
+    let mut session = server.accept(None).unwrap();
     // A ClientHello in records of 1,000 bytes. Its declared length exceeds the limit.
     let mut record = vec![22, 3, 1, 3, 232];
     record.extend([1, 0, 255, 255]);
@@ -485,7 +484,7 @@ fn an_authority_gets_the_certificate_of_its_challenge_and_nothing_else() {
                 .set_certificate_verifier(Arc::new(Unverified));
             config.alpn_protocols = vec![protocol.to_vec()];
             let mut client = client(config, name);
-            let mut session = server.accept().unwrap();
+            let mut session = server.accept(None).unwrap();
             settle(&mut client, &mut session, usize::MAX)?;
             let chain = client.connection.peer_certificates().unwrap();
             Ok::<_, String>((chain[0].to_vec(), session.is_closed()))
@@ -518,7 +517,7 @@ fn session_is_not_resumed_where_clients_are_authenticated() {
         config.resumption = Resumption::in_memory_sessions(8);
         for _ in 0..2 {
             let mut client = client(config.clone(), "a.test");
-            let mut session = ServerTls::new(&options, &shared).accept().unwrap();
+            let mut session = ServerTls::new(&options, &shared).accept(None).unwrap();
             settle(&mut client, &mut session, usize::MAX).unwrap();
             let kind = client.connection.handshake_kind();
             assert_eq!(kind, Some(HandshakeKind::Full), "{version:?}");
@@ -527,23 +526,51 @@ fn session_is_not_resumed_where_clients_are_authenticated() {
 }
 
 #[test]
-fn requested_certificate_counts_only_if_it_is_valid() {
+fn certificate_counts_only_for_settings_that_have_verified_it() {
+    use ClientVerdict::{Anonymous, Authenticated, Rejected};
     let authority = Authority::new();
+    let other = Authority::new();
     let shared = shared(&[&authority.issue(&["a.test"])], &Authority::new());
-    let options = ListenerTls {
-        client_auth: Some(ClientAuth {
-            mode: ClientAuthMode::Requested,
-            ca: Some(authority.pem.as_str().into()),
+    let settings = |mode, issuer: &Authority| {
+        let client_auth = Some(ClientAuth {
+            mode,
+            ca: Some(issuer.pem.as_str().into()),
             ..ClientAuth::default()
-        }),
-        ..ListenerTls::default()
+        });
+        let options = ListenerTls {
+            client_auth,
+            ..ListenerTls::default()
+        };
+        ServerTls::new(&options, &shared)
     };
-    for (issuer, counts) in [(&Authority::new(), false), (&authority, true)] {
-        let config = authority.clients_with(&issuer.issue(&["client.test"]));
-        let mut session = ServerTls::new(&options, &shared).accept().unwrap();
-        settle(&mut client(config, "a.test"), &mut session, 100).unwrap();
-        assert!(session.is_established());
-        assert_eq!(session.client_certificate().is_some(), counts);
+    let first = settings(ClientAuthMode::Requested, &other);
+    let config = authority.clients_with(&authority.issue(&["client.test"]));
+    let mut session = first.accept(None).unwrap();
+    assert_eq!(
+        session.handshake_mut().unwrap().verify(&first, NOW),
+        Rejected
+    );
+    settle(&mut client(config, "a.test"), &mut session, 100).unwrap();
+    let handshake = session.handshake_mut().unwrap();
+    assert!(handshake.certificate().is_none());
+    for (settings, verdict) in [
+        (first, Anonymous),
+        (
+            settings(ClientAuthMode::Requested, &authority),
+            Authenticated,
+        ),
+        (settings(ClientAuthMode::Optional, &other), Rejected),
+        (
+            settings(ClientAuthMode::Required, &authority),
+            Authenticated,
+        ),
+        (ServerTls::new(&ListenerTls::default(), &shared), Anonymous),
+        (settings(ClientAuthMode::Required, &other), Rejected),
+    ] {
+        assert!(!handshake.is_accepted_by(&settings));
+        assert_eq!(handshake.verify(&settings, NOW), verdict);
+        assert_eq!(handshake.is_accepted_by(&settings), verdict != Rejected);
+        assert_eq!(handshake.certificate().is_some(), verdict == Authenticated);
     }
 }
 
@@ -593,7 +620,7 @@ fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
         let connect_to = |options: &ListenerTls, shared: &SharedTls| {
             let mut client = client(config.clone(), "a.test");
             // As after a reload: the settings are made anew, the keys of the tickets stay.
-            let mut session = ServerTls::new(options, shared).accept().unwrap();
+            let mut session = ServerTls::new(options, shared).accept(None).unwrap();
             settle(&mut client, &mut session, usize::MAX)?;
             Ok::<_, String>(client.connection.handshake_kind().unwrap())
         };
@@ -626,7 +653,7 @@ fn nodes_of_a_cluster_resume_only_sessions_of_tls_1_3() {
         for expected in [HandshakeKind::Full, expected] {
             let mut client = client(config.clone(), "a.test");
             let server = ServerTls::new(&ListenerTls::default(), &shared);
-            settle(&mut client, &mut server.accept().unwrap(), usize::MAX).unwrap();
+            settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX).unwrap();
             assert_eq!(client.connection.handshake_kind(), Some(expected));
         }
     }

@@ -16,7 +16,7 @@ use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305};
 use rustls::server::ProducesTickets;
 use sha2::{Digest as _, Sha256};
 
-use crate::clock;
+use crate::call;
 use crate::server::provider;
 
 /// Time for which a key encrypts new tickets.
@@ -78,7 +78,7 @@ impl TicketKeys {
 
     /// Returns the newest key; makes one if that is too old.
     fn newest(&self) -> Option<TicketKey> {
-        let now = clock::now();
+        let now = call::now();
         if let Some(secret) = self.0.secrets.first() {
             let period = now.as_secs() / SEALS_FOR.as_secs();
             return Some(TicketKey::derived(secret, period));
@@ -105,7 +105,7 @@ impl TicketKeys {
 
     /// Returns the keys that have this name and are not too old.
     fn named(&self, name: [u8; NAME_BYTES]) -> Vec<TicketKey> {
-        let now = clock::now();
+        let now = call::now();
         let mut keys: Vec<TicketKey> = match &self.0.secrets[..] {
             [] => self.0.random.load().iter().cloned().collect(),
             secrets => {
@@ -221,7 +221,7 @@ mod tests {
             keys,
             settings: [0; 32],
         };
-        let hour = |hour: u64| clock::set(Duration::from_secs(hour * 3600));
+        let hour = |hour: u64| Duration::from_secs(hour * 3600);
         let shared = |secrets: &[u8]| {
             let secrets = secrets.iter().map(|secret| [*secret; 32]);
             ticketer(TicketKeys::derived_from(secrets.collect()))
@@ -229,19 +229,19 @@ mod tests {
         let alone = ticketer(TicketKeys::default());
         // While a secret is replaced, some nodes encrypt with the new one already.
         let (a, b, c) = (shared(&[1, 2]), shared(&[2, 1]), shared(&[3]));
-        hour(1200);
-        let ticket = a.encrypt(STATE).unwrap();
-        let own = alone.encrypt(STATE).unwrap();
+        let ticket = call::at(hour(1200), || a.encrypt(STATE).unwrap());
+        let own = call::at(hour(1200), || alone.encrypt(STATE).unwrap());
         for (now, opens) in [(1189, true), (1200, true), (1235, true), (1236, false)] {
-            hour(now);
-            assert_eq!(b.decrypt(&ticket).is_some(), opens, "hour {now}");
-            assert_eq!(alone.decrypt(&own).is_some(), now < 1236);
-            assert_eq!(c.decrypt(&ticket), None);
-            assert_eq!(alone.decrypt(&ticket), None);
+            call::at(hour(now), || {
+                assert_eq!(b.decrypt(&ticket).is_some(), opens, "hour {now}");
+                assert_eq!(alone.decrypt(&own).is_some(), now < 1236);
+                assert_eq!(c.decrypt(&ticket), None);
+                assert_eq!(alone.decrypt(&ticket), None);
+            });
         }
-        hour(1180);
-        assert_eq!(b.decrypt(&ticket), None, "far in the future");
-        let corrected = alone.encrypt(STATE).unwrap();
+        let early = call::at(hour(1180), || b.decrypt(&ticket));
+        assert_eq!(early, None, "far in the future");
+        let corrected = call::at(hour(1180), || alone.encrypt(STATE).unwrap());
         assert_ne!(corrected[..NAME_BYTES], own[..NAME_BYTES]);
     }
 }

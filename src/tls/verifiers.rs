@@ -16,7 +16,6 @@ use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use crate::clock;
 use crate::server::provider;
 
 /// Accepts backends whose certificates have one of some names, whichever name weir has asked for.
@@ -27,9 +26,10 @@ pub(crate) struct AlternativeNames {
     pub(crate) names: Vec<Arc<str>>,
 }
 
-/// Admits clients with an invalid certificate, and notes that it must not count.
+/// Lets a client complete its handshake with any certificate whose key it has. The certificate does
+/// not count until [`ClientHandshake::verify`](crate::ClientHandshake::verify) has found it valid.
 #[derive(Debug)]
-pub(crate) struct InvalidAsAbsent(pub(crate) Arc<dyn ClientCertVerifier>);
+pub(crate) struct VerifyLater(pub(crate) Arc<dyn ClientCertVerifier>);
 
 impl ServerCertVerifier for AlternativeNames {
     fn verify_server_cert(
@@ -102,7 +102,7 @@ fn written_names(certificate: &CertificateDer<'_>) -> Vec<String> {
         .collect()
 }
 
-impl ClientCertVerifier for InvalidAsAbsent {
+impl ClientCertVerifier for VerifyLater {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -113,15 +113,11 @@ impl ClientCertVerifier for InvalidAsAbsent {
 
     fn verify_client_cert(
         &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.0.verify_client_cert(certificate, intermediates, now);
-        Ok(verified.unwrap_or_else(|_| {
-            clock::set_client_invalid();
-            ClientCertVerified::assertion()
-        }))
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -41,6 +41,10 @@ impl AttemptedBackends {
         unlikely(self.count > 0) && self.indices[..usize::from(self.count)].contains(&backend.0)
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = BackendIndex> {
+        self.indices[..self.len()].iter().copied().map(BackendIndex)
+    }
+
     /// Returns the number of backends tried.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -52,7 +52,7 @@ fn hello(extensions: &[u8]) -> Vec<u8> {
 const OTHER: &[u8] = &[0, 43, 0, 3, 2, 3, 4];
 
 fn found(name: &str) -> ClientHello {
-    ClientHello::Found(name.as_bytes().to_vec())
+    ClientHello::Found(name.to_owned())
 }
 
 #[test]
@@ -64,6 +64,7 @@ fn the_name_is_found() {
             [names(&["x_1.a.org"]), OTHER.to_vec()].concat(),
             found("x_1.a.org"),
         ),
+        (names(&["2001:db8::1"]), ClientHello::Absent),
         (OTHER.to_vec(), ClientHello::Absent),
         (Vec::new(), ClientHello::Absent),
     ] {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use weir_balance::handshake::WithheldHosts;
 use weir_balance::hosts::HostMap;
 use weir_balance::network_set::NetworkSet;
 use weir_balance::redirect::HttpsRedirects;
@@ -11,7 +12,7 @@ use weir_balance::table::{Listener, OwnPaths};
 use weir_balance::trial::ListenerTrial;
 use weir_base::address::Address;
 use weir_base::id::ListenerSlot;
-use weir_config::{Config, ListenerConfig, ObjectList, SiteConfig, is_trial_name};
+use weir_config::{Config, ListenerConfig, ObjectList, Protocol, SiteConfig, is_trial_name};
 use weir_tls::{ServerTls, SharedTls};
 use weir_trial::LiveTrial;
 
@@ -27,6 +28,8 @@ pub(super) struct CompiledListeners {
     site_defaults: Arc<SiteConfig>,
     tls: SharedTls,
     has_trial: bool,
+    /// The sites of http listeners that ask for client certificates, or are passed through.
+    protected: Arc<[Arc<SiteConfig>]>,
 }
 
 #[derive(Clone)]
@@ -51,6 +54,8 @@ struct ServedSites {
     hosts: HostMap,
     count: SiteCounts,
     trial: Option<ListenerTrial>,
+    /// The protected sites of all listeners.
+    protected: Arc<[Arc<SiteConfig>]>,
 }
 
 /// Numbers of sites that need something of their listener.
@@ -131,7 +136,7 @@ impl ServedSites {
             sites,
             hosts,
             count,
-            trial: None,
+            ..ServedSites::default()
         }
     }
 
@@ -171,7 +176,8 @@ impl CompiledListeners {
         let before = context.registry.live_listeners();
         let mut open = Vec::new();
         let are_same = self.list.iter().map(|it| &it.config).eq(&config.listeners);
-        let have_new_inputs = !Arc::ptr_eq(&self.tls.files, &shared.files)
+        let have_new_inputs = self.find_protected(changes, are_same, config)
+            || !Arc::ptr_eq(&self.tls.files, &shared.files)
             || self.tls.tickets != shared.tickets
             || self.site_defaults != *config.site_defaults
             || self.has_trial
@@ -200,6 +206,7 @@ impl CompiledListeners {
             if !changes.is_empty() {
                 served = served.after(&changes);
             }
+            served.protected = Arc::clone(&self.protected);
             let all = match trial {
                 Some(live) => served.clone().with_trial(live, &sites.on_trial(at, config)),
                 None => served.clone(),
@@ -220,6 +227,27 @@ impl CompiledListeners {
             context.registry.retire_listener(*slot);
         }
         ListenerChanges { open, closed }
+    }
+
+    /// Updates the list of protected sites; returns whether it may have changed.
+    fn find_protected(
+        &mut self,
+        changes: &[SiteChange],
+        has_same_listeners: bool,
+        config: &Config,
+    ) -> bool {
+        let mut changed = changes
+            .iter()
+            .flat_map(|change| change.former.iter().chain(&change.now));
+        if has_same_listeners && !changed.any(|compiled| compiled.site.config.needs_tls()) {
+            return false;
+        }
+        let protected = config.sites.iter().filter(|site| {
+            let mut listeners = config.listeners_of(site);
+            site.needs_tls() && listeners.any(|(_, listener)| listener.protocol == Protocol::Http)
+        });
+        self.protected = protected.cloned().collect();
+        true
     }
 
     fn listeners(&self) -> impl Iterator<Item = &Arc<Listener>> {
@@ -316,6 +344,7 @@ fn listener_at(
     let shared = &context.resolved.tls;
     let limits = Arc::clone(&context.registry.client_limits);
     let access = access::of_listener(listener, &limits);
+    let protected_hosts = served.protected.iter().flat_map(|site| &site.hosts);
     let has_own_tls = served.count.with_tls > 0;
     let has_access_rules = access.is_some() || served.count.with_access_rules > 0;
     Listener {
@@ -323,6 +352,9 @@ fn listener_at(
         address: address.clone(),
         config: Arc::clone(listener),
         hosts: served.hosts.clone(),
+        withheld_hosts: (listener.protocol == Protocol::Http)
+            .then(|| WithheldHosts::new(&served.hosts, protected_hosts))
+            .flatten(),
         sites: served.sites.clone(),
         site_defaults: Arc::clone(&context.config.site_defaults),
         relay_to: listener

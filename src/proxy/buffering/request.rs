@@ -30,6 +30,7 @@ use crate::proxy_header::with_proxy_header;
 use crate::read_buffer::Input;
 use crate::request_head::{Reply, write_head};
 use crate::requests::Http;
+use crate::reroute;
 use crate::trace::Trace;
 
 /// Maximum number of blocks in one system call, after which other connections are served.
@@ -40,10 +41,23 @@ pub(crate) struct BufferedRequest {
     /// The head as backends get it.
     head: Vec<u8>,
     pub(super) body: BodyBuffer,
+    /// How the head must announce the body, once that is known.
+    framing: Option<BufferedFraming>,
     /// The length of the body at which a backend is chosen in any case.
     limit: u64,
     /// The connection to which it is being sent; `None` until the next attempt.
     upstream: Option<Key>,
+}
+
+/// The framing with which backends get a buffered body.
+#[derive(Clone, Copy)]
+enum BufferedFraming {
+    /// The client has declared the length.
+    Declared,
+    /// A chunked body is complete, and has this length.
+    Length(u64),
+    /// This many bytes of a chunked body are here, and become its first chunk.
+    FirstChunk(u64),
 }
 
 impl BufferedRequest {
@@ -92,6 +106,7 @@ pub(crate) fn begin<D: Driver>(
     exchange.buffered = Some(Box::new(BufferedRequest {
         head: write_head(&request, exchange, trace, || peer),
         body: BodyBuffer::new(client, mark, limit),
+        framing: None,
         limit,
         upstream: None,
     }));
@@ -162,9 +177,14 @@ pub(super) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
             Growth::Denied => {}
         }
     }
-    complete_head(parts, exchange);
-    exchange.phase = Phase::Awaiting;
+    end_buffering(parts, exchange);
     parts.journal.forwarded.requests += 1;
+    if reroute::is_outdated(parts, exchange) {
+        reroute::suspend(parts, exchange);
+        request_progress(parts, exchange);
+        return reroute::route_again(http, parts, id);
+    }
+    exchange.phase = Phase::Awaiting;
     let reason = DispatchReason::NewRequest;
     match http.dispatcher.dispatch(parts, exchange, reason) {
         Ok(()) => request_progress(parts, exchange),
@@ -180,29 +200,50 @@ fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
     late > BUFFERED_RATE_GRACE && ticks(late) > exchange.client_timeout()
 }
 
-/// Gives the head what is known only now: the framing of a chunked body, and the PROXY header.
-fn complete_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    // An upload can take minutes, in which backends come and go.
-    if let Some(latest) = parts.listeners.table(exchange.listener) {
-        exchange.placement.renew(latest);
-    }
-    let Some(mut request) = exchange.buffered.take() else {
+/// Decides the framing of the body, and completes the head.
+fn end_buffering<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    let is_complete = exchange.has_request();
+    let Some(request) = &mut exchange.buffered else {
         return;
     };
     let length = request.body.len();
-    let is_chunked = exchange.request.remaining().is_none();
-    if is_chunked && exchange.has_request() {
-        request.head = with_length(&request.head, length);
-    } else if is_chunked {
+    request.framing = Some(if exchange.request.remaining().is_some() {
+        BufferedFraming::Declared
+    } else if is_complete {
+        BufferedFraming::Length(length)
+    } else {
+        // The chunk is not empty, or the body would have found space.
         exchange.request.set_output(BodyFraming::Chunked);
-        // All that is here becomes the first chunk. There is something, or it would have found
-        // space.
-        request.head.extend(format!("{length:x}\r\n").bytes());
-        (request.body.tail).extend(b"\r\n", parts.conns.driver.buffers());
-    }
-    request.head = with_proxy_header(parts, exchange, std::mem::take(&mut request.head));
+        let buffers = parts.conns.driver.buffers();
+        request.body.tail.extend(b"\r\n", buffers);
+        BufferedFraming::FirstChunk(length)
+    });
     request.body.count_memory(&parts.conns.store);
-    exchange.buffered = Some(request);
+    let head = std::mem::take(&mut request.head);
+    set_head(parts, exchange, head);
+}
+
+/// Sets the head for the backends. After the buffering has ended, it gets the framing of the body and
+/// the PROXY header.
+pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut head: Vec<u8>) {
+    if let Some(framing) = exchange
+        .buffered
+        .as_ref()
+        .and_then(|request| request.framing)
+    {
+        if let BufferedFraming::Length(length) = framing {
+            head = with_length(&head, length);
+        }
+        head = with_proxy_header(parts, exchange, head);
+        // The buffer of an incomplete request may be freed before a backend has taken its bytes.
+        exchange.original.set_written(head.len());
+        if let BufferedFraming::FirstChunk(length) = framing {
+            head.extend(format!("{length:x}\r\n").bytes());
+        }
+    }
+    if let Some(request) = &mut exchange.buffered {
+        request.head = head;
+    }
 }
 
 /// Makes the next attempt get the request from its beginning. That is the attempt on the connection

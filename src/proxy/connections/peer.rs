@@ -9,7 +9,6 @@ use weir_base::cold::unlikely;
 use weir_base::slab::Key;
 use weir_http::proxy_protocol::Endpoints;
 use weir_runtime::driver::Driver;
-use weir_tls::ServerTls;
 
 use super::Connections;
 use super::conn::{Role, Transport};
@@ -88,12 +87,12 @@ impl Arrival {
 pub(crate) fn admit<D: Driver>(
     conns: &mut Connections<D>,
     arrival: Arrival,
-    tls: Option<&ServerTls>,
+    has_tls: bool,
     role: impl FnOnce(Key) -> Role,
 ) -> Key {
     match arrival {
         Arrival::Accepted(socket, peer) => {
-            let key = tls::accept(conns, socket, tls, role);
+            let key = tls::accept(conns, socket, has_tls, role);
             if let Some(peer) = unlikely(peer)
                 && let Some(conn) = conns.conns.at_mut(key)
             {

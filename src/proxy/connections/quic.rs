@@ -70,7 +70,7 @@ pub(crate) fn carrier<D>(conns: &Connections<D>, key: Key) -> Option<&QuicCarrie
     }
 }
 
-fn carrier_mut<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut QuicCarrier> {
+pub(super) fn carrier_mut<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut QuicCarrier> {
     match &mut conns.conns.find_mut(key)?.role {
         Role::Quic(QuicRole::Carrier(carrier)) => Some(carrier),
         _ => None,

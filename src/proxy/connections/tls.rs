@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -17,10 +16,9 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_base::ticks::Timeout;
 use weir_base::tls_suite::TlsSuite;
-use weir_quic::QuicClient;
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Completion, Driver};
-use weir_tls::{ClientCertificate, Output, ServerTls, Session};
+use weir_tls::{ClientHandshake, Output, Session};
 
 use super::closing::free_when_idle;
 use super::conn::{Role, Transport};
@@ -31,9 +29,9 @@ use super::{Connections, quic};
 mod failure;
 mod hello;
 
-use failure::{TlsFailure, explain_failure};
+use failure::TlsFailure;
 pub(crate) use failure::{end_handshake, error_of, failed_handshake, mistake_of};
-pub(crate) use hello::{await_hello, first_bytes, remove_tls, set_settings};
+pub(crate) use hello::{await_hello, begin_session, first_bytes, refuse_hello, remove_tls};
 
 pub(super) struct TlsSocket {
     pub(super) socket: OwnedFd,
@@ -50,10 +48,6 @@ pub(super) struct TlsSocket {
     awaits_hello: bool,
     /// Set when nothing more comes from the socket.
     pub(super) end: Option<SocketEnd>,
-    /// The certificate with which the client has authenticated.
-    pub(super) certificate: Option<Arc<ClientCertificate>>,
-    /// The `ServerTls::verification` with which the handshake began.
-    verification: Option<[u8; 32]>,
     /// True if the other end must see an abort: no close_notify is sent.
     pub(super) aborted: bool,
     /// True if close_notify was sent.
@@ -70,8 +64,8 @@ pub(super) enum SocketEnd {
 }
 
 enum State {
-    /// Nothing was received, so there is nothing to hold but the settings.
-    New(ServerTls),
+    /// The ClientHello, whose name chooses the settings, has not been read yet.
+    New,
     Open(Box<Session>),
     Failed(TlsFailure),
 }
@@ -117,8 +111,6 @@ impl TlsSocket {
             waiting: Vec::new(),
             awaits_hello: false,
             end: None,
-            certificate: None,
-            verification: None,
             aborted: false,
             closed: false,
             is_counted: false,
@@ -135,11 +127,15 @@ impl TlsSocket {
         segments.for_each(|segment| buffers.give(segment));
     }
 
-    pub(super) fn server_name(&self) -> Option<&str> {
+    fn handshake(&self) -> Option<&ClientHandshake> {
         match &self.state {
-            State::Open(session) => session.server_name(),
-            State::New(_) | State::Failed(_) => None,
+            State::Open(session) => session.handshake(),
+            State::New | State::Failed(_) => None,
         }
+    }
+
+    fn server_name(&self) -> Option<&str> {
+        self.handshake()?.server_name()
     }
 }
 
@@ -182,14 +178,14 @@ fn tls_of<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut TlsSocket> {
 pub(crate) fn accept<D: Driver>(
     conns: &mut Connections<D>,
     socket: OwnedFd,
-    tls: Option<&ServerTls>,
+    has_tls: bool,
     role: impl FnOnce(Key) -> Role,
 ) -> Key {
-    let Some(tls) = unlikely(tls) else {
-        return conns.add(socket, role);
-    };
-    let state = State::New(tls.clone());
-    conns.add_over(TlsSocket::over(socket, state), role)
+    if unlikely(has_tls) {
+        conns.add_over(TlsSocket::over(socket, State::New), role)
+    } else {
+        conns.add(socket, role)
+    }
 }
 
 /// Adds a connection to a backend that is being established, with TLS if its group uses it.
@@ -202,7 +198,8 @@ pub(crate) fn connect<D: Driver>(
     let Some(tls) = unlikely(tls) else {
         return conns.add(socket, role);
     };
-    let session = tls.client.connect(tls.name.clone());
+    let now = conns.clock.now.unix_time();
+    let session = tls.client.connect(tls.name.clone(), now);
     let state = match session {
         Ok(session) => State::Open(Box::new(session)),
         Err(error) => State::Failed(TlsFailure::new(&error, None)),
@@ -265,35 +262,44 @@ pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key
     };
     let mut bytes = std::mem::take(&mut tls.waiting);
     conns.resume_reading(key);
-    let progress = process(conns, key, &mut bytes);
-    if progress.failed {
-        explain_failure(conns, key, &bytes);
+    process(conns, key, &mut bytes)
+}
+
+/// Returns the record of a client's handshake, over TCP or QUIC; `None` without TLS. A stream has
+/// that of the connection that carries it.
+#[inline]
+pub(crate) fn handshake<D>(conns: &Connections<D>, key: Key) -> Option<&ClientHandshake> {
+    match &conns.conns.at(key)?.transport {
+        Transport::Socket(_) => None,
+        Transport::Tls(tls) => tls.handshake(),
+        Transport::Stream(stream) => handshake(conns, stream.carrier),
+        Transport::Sink => Some(&quic::carrier(conns, key)?.client.handshake),
     }
-    progress
+}
+
+pub(crate) fn handshake_mut<D>(
+    conns: &mut Connections<D>,
+    key: Key,
+) -> Option<&mut ClientHandshake> {
+    let key = super::streams::carrier_key(conns, key).unwrap_or(key);
+    if let Transport::Sink = conns.conns.at(key)?.transport {
+        return Some(&mut quic::carrier_mut(conns, key)?.client.handshake);
+    }
+    match &mut tls_of(conns, key)?.state {
+        State::Open(session) => session.handshake_mut(),
+        State::New | State::Failed(_) => None,
+    }
 }
 
 /// Returns the cipher suite of the connection to a client, if it uses TLS.
 #[inline]
 pub(crate) fn suite<D>(conns: &Connections<D>, key: Key) -> Option<TlsSuite> {
-    match &conns.conns.at(key)?.transport {
-        Transport::Socket(_) => None,
-        Transport::Sink => quic_client(conns, key)?.suite,
-        Transport::Stream(stream) => suite(conns, stream.carrier),
-        Transport::Tls(tls) => match &tls.state {
-            State::Open(session) => session.suite(),
-            State::New(_) | State::Failed(_) => None,
-        },
-    }
+    handshake(conns, key)?.suite()
 }
 
 /// Returns the name that a client asked for in its handshake.
 pub(crate) fn server_name<D>(conns: &Connections<D>, key: Key) -> Option<&str> {
-    match &conns.conns.at(key)?.transport {
-        Transport::Tls(tls) => tls.server_name(),
-        Transport::Stream(stream) => server_name(conns, stream.carrier),
-        Transport::Sink => quic_client(conns, key)?.server_name.as_deref(),
-        Transport::Socket(_) => None,
-    }
+    handshake(conns, key)?.server_name()
 }
 
 /// Whether a client has negotiated HTTP/2.
@@ -306,26 +312,9 @@ pub(crate) fn is_http2<D>(conns: &Connections<D>, key: Key) -> bool {
     }
 }
 
-#[cold]
-pub(crate) fn certificate_of<D>(
-    conns: &Connections<D>,
-    key: Key,
-) -> Option<&Arc<ClientCertificate>> {
-    match socket_of(conns, key) {
-        Some(tls) => tls.certificate.as_ref(),
-        None => quic_client(conns, key)?.certificate.as_ref(),
-    }
-}
-
-/// Whether the handshake verified the client in the way that these settings require.
-pub(crate) fn is_verified_by<D>(conns: &Connections<D>, key: Key, settings: &ServerTls) -> bool {
-    let over_tcp = socket_of(conns, key).map(|tls| tls.verification);
-    over_tcp.or_else(|| Some(quic_client(conns, key)?.verification)) == Some(settings.verification)
-}
-
-/// Queues a client whose certificate must be verified again.
-pub(crate) fn verify_later<D>(conns: &mut Connections<D>, key: Key) {
-    conns.tls.unverified.push(key);
+/// Sets the clients whose certificates must be verified again.
+pub(crate) fn verify_later<D>(conns: &mut Connections<D>, clients: impl Iterator<Item = Key>) {
+    conns.tls.unverified = clients.collect();
 }
 
 /// Returns the next client whose certificate must be verified again.
@@ -333,37 +322,10 @@ pub(crate) fn next_unverified<D>(conns: &mut Connections<D>) -> Option<Key> {
     conns.tls.unverified.pop()
 }
 
-/// Verifies the certificate of a client again, with the present settings of its listener. Returns
-/// whether the client is still accepted. A client that has not completed its handshake is accepted.
-pub(crate) fn verify_again<D>(conns: &mut Connections<D>, key: Key, settings: &ServerTls) -> bool {
-    let now = conns.clock.now.unix_time();
-    let Some(tls) = tls_of(conns, key) else {
-        return !settings.requires_certificate;
-    };
-    match &tls.state {
-        State::Open(session) if session.is_established() => {
-            let is_accepted = settings.accepts(session, now);
-            tls.verification = settings.verification;
-            is_accepted
-        }
-        _ => true,
-    }
-}
-
-/// Returns the TLS socket of a connection, or of the one that carries it.
-fn socket_of<D>(conns: &Connections<D>, key: Key) -> Option<&TlsSocket> {
-    match &conns.conns.at(key)?.transport {
-        Transport::Tls(tls) => Some(tls),
-        Transport::Stream(stream) => socket_of(conns, stream.carrier),
-        Transport::Socket(_) | Transport::Sink => None,
-    }
-}
-
-/// Returns the client of an HTTP/3 connection, or of one of its streams.
-#[cold]
-fn quic_client<D>(conns: &Connections<D>, key: Key) -> Option<&QuicClient> {
-    let key = super::streams::carrier_key(conns, key).unwrap_or(key);
-    Some(&quic::carrier(conns, key)?.client)
+/// Reports whether clients wait to be verified again.
+#[inline]
+pub(crate) fn has_unverified<D>(conns: &Connections<D>) -> bool {
+    !conns.tls.unverified.is_empty()
 }
 
 /// Counts a new handshake. If there are too many, aborts the oldest by letting its deadline expire.
@@ -392,7 +354,7 @@ pub(crate) fn processed<D>(conns: &mut Connections<D>, time: Duration) {
 
 /// Whether handshakes or verifications of certificates are pending.
 pub(crate) fn has_handshakes<D>(conns: &Connections<D>) -> bool {
-    !conns.tls.handshakes.is_empty() || !conns.tls.unverified.is_empty()
+    !conns.tls.handshakes.is_empty() || has_unverified(conns)
 }
 
 /// Reports, only once, how the input of a connection has ended; `None` while bytes are still to be
@@ -454,13 +416,6 @@ fn process<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &mut [u8]) ->
     let Transport::Tls(tls) = &mut conn.transport else {
         return Progress::default();
     };
-    if let State::New(settings) = &tls.state {
-        tls.verification = settings.verification;
-        tls.state = match settings.accept() {
-            Ok(session) => State::Open(Box::new(session)),
-            Err(error) => State::Failed(TlsFailure::new(&error, None)),
-        };
-    }
     let State::Open(session) = &mut tls.state else {
         return Progress {
             failed: true,
@@ -481,12 +436,9 @@ fn process<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &mut [u8]) ->
     if progress.established || progress.failed {
         conns.tls.handshakes.end(&mut tls.is_counted);
     }
-    if progress.established && matches!(conn.role, Role::Client(_)) {
-        tls.certificate = session.client_certificate().map(Arc::new);
-    }
     if let Err(error) = result {
         tracing::debug!(%error, "TLS failed");
-        tls.state = State::Failed(TlsFailure::new(&error, session.server_name()));
+        tls.state = State::Failed(TlsFailure::new(&error, tls.server_name()));
         conn.ended = true;
     }
     progress

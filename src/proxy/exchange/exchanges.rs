@@ -26,8 +26,8 @@ const RECORD_BYTES_MAX: usize = 1024;
 
 /// The exchanges of a worker.
 ///
-/// A finished exchange keeps only the memory for its log record. Above all it must not keep a
-/// table: a replaced table returns to the control thread as soon as no exchange needs it.
+/// A finished exchange keeps only the memory for its head and its log record. Above all it must
+/// not keep a table: a replaced table returns to the control thread as soon as no exchange needs it.
 pub(crate) struct Exchanges {
     active: Slab<Box<Exchange>>,
     #[expect(clippy::vec_box, reason = "it is the boxes that are kept")]
@@ -64,7 +64,7 @@ impl Exchanges {
         exchange.client = client;
         exchange.listener = listener;
         exchange.placement.epoch = table.epoch;
-        exchange.placement.table = table.into();
+        exchange.placement.table = table;
         exchange.times.started = began_micros;
         exchange.times.head = now_micros.saturating_sub(began_micros);
         ExchangeId(self.active.insert_with(|key| {
@@ -102,7 +102,9 @@ impl Exchanges {
             return;
         }
         let record = std::mem::take(&mut exchange.record);
+        let original = exchange.original.recycle();
         *exchange = Exchange::new(PinnedTable::clone(&self.no_table));
+        exchange.original = original;
         if record.memory_bytes() <= RECORD_BYTES_MAX {
             exchange.record = record;
             exchange.record.clear();

@@ -98,7 +98,7 @@ fn queued(mut exchange: Exchange) -> Exchange {
         .unwrap();
     exchange.placement.attempt = None;
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {
-        ticket,
+        ticket: Some(ticket),
         bytes: b"GET".to_vec(),
         since_micros: 100,
     }));

@@ -97,7 +97,7 @@ impl<'p, D: Driver> Activity<'p, D> {
 
     fn with_relay(self, relay: &'p Relay) -> Self {
         let (phase, label) = match &relay.origin {
-            Origin::Tunnel(exchange) => (RequestPhase::Tunnel, &exchange.label),
+            Origin::Tunnel(upgraded) => (RequestPhase::Tunnel, &upgraded.exchange.label),
             Origin::Queued(_) => (RequestPhase::Queue, self.label),
             _ if relay.placement.attempt.is_none() => (RequestPhase::Head, self.label),
             _ if self.is_connecting(&relay.placement) => (RequestPhase::Connect, self.label),

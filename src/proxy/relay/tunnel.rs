@@ -1,15 +1,17 @@
 //! The relay that follows an upgraded request.
 
 use weir_base::slab::Key;
+use weir_http::FieldStorage;
 use weir_runtime::driver::Driver;
 
-use super::{Origin, Relay, RelayId, RelaySide, Relays, verify_if_outdated};
+use super::{Origin, Relay, RelayId, RelaySide, Relays};
 use crate::connections::Role;
 use crate::exchange::Exchange;
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::placement::Placement;
 use crate::read_buffer::ReadBuffer;
+use crate::request_head::parse_head;
 
 /// Two connections that are a tunnel from now on.
 pub(crate) struct Tunnel {
@@ -21,6 +23,27 @@ pub(crate) struct Tunnel {
     pub(crate) ahead: ReadBuffer,
     /// Bytes that came behind the head of the response.
     pub(crate) early: Vec<u8>,
+}
+
+/// The request that has opened a tunnel.
+pub(crate) struct UpgradedRequest {
+    pub(crate) exchange: Exchange,
+    /// Its host, which chooses the TLS settings that must go on accepting the client.
+    pub(super) host: Box<str>,
+}
+
+impl UpgradedRequest {
+    /// Keeps only the host of the head, because a tunnel may last for days.
+    fn new(mut exchange: Exchange) -> UpgradedRequest {
+        let original = std::mem::take(&mut exchange.original);
+        let mut storage = FieldStorage::new();
+        let head = exchange.listener().and_then(|listener| {
+            parse_head(original.head(), &listener.config.limits, None, &mut storage).ok()
+        });
+        let host = head.as_ref().map_or(&[][..], |head| head.host());
+        let host = String::from_utf8_lossy(host).into();
+        UpgradedRequest { exchange, host }
+    }
 }
 
 impl Tunnel {
@@ -46,9 +69,8 @@ impl Tunnel {
             queue_micros: 0,
             idle: timeout.map_or(0, |timeout| timeout.few_ticks()),
             lost: None,
-            origin: Origin::Tunnel(exchange),
+            origin: Origin::Tunnel(Box::new(UpgradedRequest::new(*exchange))),
         }));
-        verify_if_outdated(parts, client, listener);
         if let Some(role) = parts.conns.role_mut(client) {
             *role = Role::Relay(RelaySide::client(id));
         }
@@ -64,6 +86,10 @@ impl Tunnel {
             *role = Role::Relay(RelaySide::upstream(id, permits));
         }
         parts.conns.clear_deadline(upstream);
+        // The TLS settings may have changed since the request was sent.
+        if !relays.verify(parts, id) {
+            return;
+        }
         if let Some(relay) = relays.at_mut(id) {
             relay.moved(parts, false, early.len() as u64);
             relay.moved(parts, true, ahead.len() as u64);

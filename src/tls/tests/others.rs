@@ -31,8 +31,8 @@ x7enitXQLddjtBNNwj5DAT2NOiJwc+JAv1q0m25CJJeF2iMX6WLb1xdJ
 fn connect(client: &GroupTls, authorities: &str, server: &ServerTls) -> Result<(), TlsError> {
     let authorities = Authorities::from_pem(authorities.as_bytes()).ok();
     let client = ClientTls::new(client, authorities.as_ref(), None);
-    let mut client = client.connect("a.test".try_into().unwrap()).unwrap();
-    let mut server = server.accept().unwrap();
+    let mut client = client.connect("a.test".try_into().unwrap(), NOW).unwrap();
+    let mut server = server.accept(None).unwrap();
     let (mut sent, mut answered) = (Collected::default(), Collected::default());
     client.receive(&mut [], NOW, &mut sent)?;
     while !sent.records.is_empty() {
@@ -90,7 +90,7 @@ fn p384_is_only_for_clients_that_prefer_it() {
             let mut provider = server::provider().clone();
             provider.kx_groups.clone_from(&groups);
             let mut client = client(authority.clients_over(provider, &[version]), "a.test");
-            settle(&mut client, &mut server.accept().unwrap(), usize::MAX).unwrap();
+            settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX).unwrap();
             let connection = &client.connection;
             let group = connection.negotiated_key_exchange_group().unwrap();
             assert_eq!(format!("{:?}", group.name()), expected, "{version:?}");
@@ -115,12 +115,12 @@ fn client_of_http_1_0_is_served_and_others_learn_that_no_protocol_fits() {
             config.alpn_protocols = vec![protocol.to_vec()];
             client(config, "a.test")
         };
-        let mut session = server.accept().unwrap();
+        let mut session = server.accept(None).unwrap();
         settle(&mut client_of(b"http/1.0"), &mut session, usize::MAX).unwrap();
         assert!(session.is_established() && !session.is_http2());
 
         let (mut client, mut output) = (client_of(b"foo"), Collected::default());
-        let mut session = server.accept().unwrap();
+        let mut session = server.accept(None).unwrap();
         let refused = session.receive(&mut client.output(), NOW, &mut output);
         assert_eq!(refused, Err(Error::NoApplicationProtocol.into()));
         let alert = Error::AlertReceived(AlertDescription::NoApplicationProtocol);

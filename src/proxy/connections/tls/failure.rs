@@ -1,7 +1,6 @@
 //! Why TLS has failed.
 
 use rustix::io::Errno;
-use weir_balance::sni::{ClientHello, read_client_hello};
 use weir_base::slab::Key;
 use weir_http::proxy_protocol::begins_proxy_header;
 use weir_http::{LocalReply, Method, write_local_reply};
@@ -67,12 +66,6 @@ pub(super) fn explain_failure<D: Driver>(conns: &mut Connections<D>, key: Key, b
     } else if begins_proxy_header(bytes) {
         failure.reason = UNEXPECTED;
     }
-    // The session knows the name only if it has looked for a certificate.
-    if failure.server_name.is_empty()
-        && let ClientHello::Found(name) = read_client_hello(bytes)
-    {
-        failure.server_name = String::from_utf8_lossy(&name).into();
-    }
 }
 
 /// Replaces the alert for a client that has sent HTTP without TLS by a response in plain text,
@@ -103,7 +96,7 @@ pub(crate) fn end_handshake<D>(conns: &mut Connections<D>, key: Key, reason: &'s
         return false;
     };
     let is_begun = match &tls.state {
-        State::New(_) => !tls.waiting.is_empty(),
+        State::New => !tls.waiting.is_empty(),
         State::Open(_) => true,
         State::Failed(_) => return false,
     };
@@ -131,7 +124,7 @@ fn failure_of<D>(conns: &Connections<D>, key: Key) -> Option<&TlsFailure> {
     match &conns.conns.find(key)?.transport {
         Transport::Tls(tls) => match &tls.state {
             State::Failed(failure) => Some(failure),
-            State::New(_) | State::Open(_) => None,
+            State::New | State::Open(_) => None,
         },
         _ => None,
     }

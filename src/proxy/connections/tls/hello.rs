@@ -1,10 +1,11 @@
-//! The first message of a TLS client, read before the handshake begins if the name in it decides
-//! how the connection goes on.
+//! The first message of a TLS client, which is read before the handshake begins because the name in
+//! it decides how the connection goes on.
 
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 use weir_tls::ServerTls;
 
+use super::failure::{TlsFailure, end_handshake, explain_failure};
 use super::{State, tls_of};
 use crate::connections::Connections;
 use crate::connections::conn::{Conn, Transport};
@@ -12,7 +13,7 @@ use crate::connections::conn::{Conn, Transport};
 /// Returns what a client has sent; `None` if its handshake has begun.
 pub(crate) fn first_bytes<D>(conns: &Connections<D>, key: Key) -> Option<&[u8]> {
     match &conns.conns.find(key)?.transport {
-        Transport::Tls(tls) if matches!(tls.state, State::New(_)) => Some(&tls.waiting),
+        Transport::Tls(tls) if matches!(tls.state, State::New) => Some(&tls.waiting),
         _ => None,
     }
 }
@@ -25,10 +26,27 @@ pub(crate) fn await_hello<D: Driver>(conns: &mut Connections<D>, key: Key) {
     }
 }
 
-/// Sets the settings for a handshake that has not begun.
-pub(crate) fn set_settings<D>(conns: &mut Connections<D>, key: Key, settings: &ServerTls) {
+/// Begins the handshake of a client that has asked for `name`.
+pub(crate) fn begin_session<D>(
+    conns: &mut Connections<D>,
+    key: Key,
+    settings: &ServerTls,
+    name: Option<&str>,
+) {
     if let Some(tls) = tls_of(conns, key) {
-        tls.state = State::New(settings.clone());
+        tls.state = match settings.accept(name) {
+            Ok(session) => State::Open(Box::new(session)),
+            Err(error) => State::Failed(TlsFailure::new(&error, name)),
+        };
+    }
+}
+
+/// Ends the handshake of a client whose first bytes TLS must not get.
+pub(crate) fn refuse_hello<D: Driver>(conns: &mut Connections<D>, key: Key, reason: &'static str) {
+    end_handshake(conns, key, reason);
+    if let Some(tls) = tls_of(conns, key) {
+        let bytes = std::mem::take(&mut tls.waiting);
+        explain_failure(conns, key, &bytes);
     }
 }
 

@@ -1,0 +1,76 @@
+//! The head of a request as its client sent it, which is kept so that the request can be routed
+//! again if it has to wait.
+
+use weir_base::epoch::Epoch;
+
+use crate::body_key::BodyKeyScan;
+use crate::incoming_request::IncomingRequest;
+
+/// Maximum size in bytes of a buffer that is kept for the next exchange.
+const SPARE_BYTES_MAX: usize = 2048;
+
+/// The head is copied for every request, because only later does it turn out which ones wait: a
+/// pooled connection is dead, and the backend refuses a new one.
+#[derive(Default)]
+pub(crate) struct OriginalRequest {
+    head: Vec<u8>,
+    /// The length of the head as it was written for the backend, with its PROXY header.
+    written: usize,
+    routed_micros: u64,
+    /// The epoch of the last table that has routed the request.
+    epoch: Epoch,
+    /// The shard keys that were found in its body.
+    pub(crate) scan: Option<Box<BodyKeyScan>>,
+}
+
+impl OriginalRequest {
+    #[inline(always)]
+    pub(crate) fn keep(
+        &mut self,
+        request: &IncomingRequest<'_, '_, '_>,
+        head: &[u8],
+        scan: Option<Box<BodyKeyScan>>,
+    ) {
+        self.head.extend_from_slice(head);
+        self.routed_micros = request.routed_micros;
+        self.epoch = request.table.epoch;
+        self.scan = scan;
+    }
+
+    pub(crate) fn head(&self) -> &[u8] {
+        &self.head
+    }
+
+    pub(crate) fn written(&self) -> usize {
+        self.written
+    }
+
+    #[inline]
+    pub(crate) fn set_written(&mut self, length: usize) {
+        self.written = length;
+    }
+
+    /// Returns when the request was first routed, in microseconds since 1970.
+    pub(crate) fn routed_micros(&self) -> u64 {
+        self.routed_micros
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+    }
+
+    /// Returns an empty value with the memory of this one, unless that is large.
+    #[inline(always)]
+    pub(super) fn recycle(&mut self) -> OriginalRequest {
+        let mut spare = OriginalRequest::default();
+        if self.head.capacity() <= SPARE_BYTES_MAX {
+            spare.head = std::mem::take(&mut self.head);
+            spare.head.clear();
+        }
+        spare
+    }
+}

@@ -1,0 +1,263 @@
+//! Routes a waiting request again after the table has changed.
+//!
+//! A request that no backend has seen belongs to its site, not to a group: the name of the group may
+//! mean other backends by now. So the latest table decides everything again, from the head that the
+//! client sent: the TLS settings, the route, the access rules, the authentication, the group, and
+//! the head for the backend. No part of an earlier decision is combined with a later one.
+//!
+//! A request is routed again before it leaves a queue, when its buffered body is complete, and when
+//! a backend has not accepted its connection. One that stays in a queue looks for a new table every
+//! [`CHECK_INTERVAL`], which spreads the work of a change over time. If it stays with its group, it
+//! keeps its place.
+//!
+//! In two cases it keeps its previous table as a whole, if the latest one admits its client:
+//!
+//! - its host has passed to another site, such as a wildcard after its own was removed;
+//! - the shard key is in a part of the body that is not at hand.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::fault::Fault;
+use weir_base::ticks::ticks;
+use weir_http::{FieldStorage, NoHead};
+use weir_runtime::driver::Driver;
+
+use crate::buffering;
+use crate::connections::streams;
+use crate::detached::outlives_client;
+use crate::exchange::{Exchange, ExchangeId, Phase, QueuedRequest};
+use crate::incoming_request::{IncomingRequest, RequestSource};
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::placement::Placement;
+use crate::proxy_header::with_proxy_header;
+use crate::request_head::{Reply, RouteDecision, Routed, parse_head, route_request, write_head};
+use crate::requests::{Http, apply_route, refusal_of};
+
+/// The longest time that a request or a connection in a queue does not notice a new table.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What the latest table says about a waiting request.
+enum Rerouted {
+    To(Routed),
+    /// The client may pass, and the request keeps its previous table.
+    AsBefore,
+    /// The request waits for its authentication, for at most this time.
+    Waits(Duration),
+}
+
+/// Returns the time until the next deadline of something that has been in the queue of its group
+/// for `waited_micros`; `None` if it has waited long enough.
+pub(super) fn next_check(placement: &Placement, waited_micros: u64) -> Option<Duration> {
+    let timeout = placement.group()?.queue.limits.timeout;
+    let left = timeout.saturating_sub(Duration::from_micros(waited_micros));
+    (!left.is_zero()).then(|| left.min(CHECK_INTERVAL))
+}
+
+/// Reports whether there is a newer table than the one that has routed a request.
+pub(super) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
+    let latest = parts.listeners.table(exchange.listener);
+    latest.is_some_and(|latest| exchange.original.epoch() < latest.epoch)
+}
+
+/// Makes a request wait outside any queue, until [`follow_table`] has routed it again.
+pub(super) fn suspend<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    exchange.phase = Phase::Queued(Box::new(QueuedRequest {
+        ticket: None,
+        bytes: Vec::new(),
+        since_micros: parts.conns.clock.now.micros,
+    }));
+    parts.conns.cancel_transfer(exchange.client);
+}
+
+/// Routes a request again if it waits and its table is outdated. This may end its wait.
+pub(super) fn follow_table<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    let exchange = http.exchanges.find(id);
+    if exchange.is_some_and(|exchange| is_outdated(parts, exchange)) {
+        route_again(http, parts, id);
+    }
+}
+
+/// Routes a request by the latest table, unless it no longer waits.
+#[cold]
+pub(super) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    let Some(exchange) = http.exchanges.find(id) else {
+        return;
+    };
+    if !matches!(exchange.phase, Phase::Buffering | Phase::Queued(_)) {
+        return;
+    }
+    let client = exchange.client;
+    let slot = exchange.listener;
+    let Some(table) = parts.listeners.table(slot).map(PinnedTable::clone) else {
+        return;
+    };
+    let Some(listener) = table.listener(slot) else {
+        return;
+    };
+    let received = received_bytes(exchange);
+    let is_stream = parts
+        .conns
+        .client(client)
+        .is_some_and(|client| client.is_stream);
+    let stream = is_stream.then(|| streams::version(&parts.conns, client));
+    let mut storage = FieldStorage::new();
+    let head = match parse_head(&received, &listener.config.limits, stream, &mut storage) {
+        Ok(head) => head,
+        // The limits of the listener were lowered.
+        Err(NoHead::Refused(refusal)) => return http.respond(parts, id, Reply::from(refusal)),
+        Err(NoHead::Partial) => return http.respond(parts, id, Fault::ClientBadRequest.into()),
+    };
+    // Only the backend may send 100 (Continue) now, and only if weir has not done so.
+    let without_expectation = head.without_expectation();
+    let route = exchange.matched_route();
+    let passed = route.and_then(|route| route.authentication.as_ref().map(Arc::clone));
+    let mut request = IncomingRequest {
+        client,
+        source: RequestSource::of(&mut parts.conns, client, listener, &head),
+        table: &table,
+        listener,
+        head: &without_expectation,
+        routed_micros: exchange.original.routed_micros(),
+        authenticated_by: passed.as_ref().map(|rules| &rules.method),
+    };
+    let rerouted = decide(parts, exchange, &request, &received);
+    if exchange.wants_continue {
+        request.head = &head;
+    }
+    match rerouted {
+        Rerouted::Waits(timeout) => {
+            if let Phase::Queued(waiting) = &mut exchange.phase {
+                waiting.ticket = None;
+                parts.conns.set_deadline(client, ticks(timeout));
+            }
+            return;
+        }
+        Rerouted::AsBefore => {}
+        Rerouted::To(routed) => {
+            switch_table(parts, exchange, &request, routed);
+            if !matches!(routed.decision, RouteDecision::Group(_)) {
+                return respond(http, parts, id, &request, routed.decision);
+            }
+        }
+    }
+    exchange.original.set_epoch(table.epoch);
+    if let Some(client) = parts.conns.client(client) {
+        client.forget_authentication();
+    }
+    if !exchange.is_queued() || exchange.ticket().is_some() {
+        return;
+    }
+    if parts.conns.has_left(client) && !outlives_client(exchange) {
+        http.abort(parts, id, Fault::ClientAborted);
+    } else if let Err(fault) = http.dispatcher.resume(parts, exchange) {
+        http.respond(parts, id, Reply::from(fault));
+    }
+}
+
+/// Returns the head that the client sent, with the part of the body that waits in memory.
+fn received_bytes(exchange: &Exchange) -> Vec<u8> {
+    let body = match &exchange.phase {
+        Phase::Queued(waiting) => waiting.bytes.get(exchange.original.written()..),
+        _ => None,
+    };
+    [exchange.original.head(), body.unwrap_or_default()].concat()
+}
+
+fn decide<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    received: &[u8],
+) -> Rerouted {
+    if let Some(client) = parts.conns.client(request.client) {
+        client.scan = exchange.original.scan.take();
+    }
+    let routed = route_request(parts, request, received);
+    let mut wait = None;
+    if let Some(client) = parts.conns.client(request.client) {
+        exchange.original.scan = client.scan.take();
+        wait = client.waits_for_authentication();
+    }
+    let Some(routed) = routed else {
+        return wait.map_or(Rerouted::AsBefore, Rerouted::Waits);
+    };
+    let site = routed.matched.route.map(|at| request.listener.site(at));
+    let is_other_site = site
+        .zip(exchange.site())
+        .is_some_and(|(site, previous)| !site.succeeds(previous));
+    if is_other_site && matches!(routed.decision, RouteDecision::Group(_)) {
+        Rerouted::AsBefore
+    } else {
+        Rerouted::To(routed)
+    }
+}
+
+/// Replaces all that an exchange has from its previous table.
+fn switch_table<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    routed: Routed,
+) {
+    let placement = Placement::new(PinnedTable::clone(request.table));
+    let previous = std::mem::replace(&mut exchange.placement, placement);
+    let previous_facts = exchange.facts.take();
+    let number = exchange.number;
+    exchange.certificate = None;
+    exchange.record.clear();
+    let trace = apply_route(parts, exchange, request, routed);
+    if number != 0 {
+        // A mirror may have got the request with this id.
+        exchange.number = number;
+    }
+    if !exchange.placement.inherit(previous) {
+        exchange.pause = None;
+        if let Phase::Queued(waiting) = &mut exchange.phase {
+            waiting.ticket = None;
+        }
+    }
+    if exchange.placement.group.is_none() {
+        return;
+    }
+    let route = exchange.matched_route();
+    if route.is_some_and(|route| route.authentication.is_some())
+        && let (Some(facts), Some(previous)) = (&mut exchange.facts, previous_facts)
+    {
+        facts.inherit_authentication(*previous);
+    }
+    let head = write_head(request, exchange, trace, || {
+        parts.conns.remember_address(request.client)
+    });
+    if exchange.buffered.is_some() {
+        return buffering::request::set_head(parts, exchange, head);
+    }
+    let head = with_proxy_header(parts, exchange, head);
+    let replaced = exchange.original.written();
+    exchange.original.set_written(head.len());
+    if let Phase::Queued(waiting) = &mut exchange.phase {
+        waiting.bytes.splice(..replaced, head);
+    }
+}
+
+/// Responds to a request that no longer goes to a group.
+fn respond<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    request: &IncomingRequest<'_, '_, '_>,
+    decision: RouteDecision,
+) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    if decision == RouteDecision::Local && exchange.detached.is_none() {
+        buffering::request::release(parts, exchange);
+        exchange.end_wait(parts.conns.clock.now.micros);
+        http.respond_locally(parts, id, request);
+    } else {
+        let reply = refusal_of(parts, exchange, request.table, decision);
+        http.respond(parts, id, reply);
+    }
+}
