@@ -32,12 +32,13 @@ section! {
     ///
     /// Instead of a section, tls = "passthrough" relays the connections of the site undecrypted to
     /// its group or shard rule, beside other sites on the same port. It needs no certificate, and
-    /// the keys for HTTP are not available.
+    /// the keys for HTTP are not available. Its hosts are protected like those of client_auth.
     pub struct SiteTlsSettings {
         /// The lowest version that is accepted. Default: that of the listener.
         min_version: Option<TlsVersion>, like "1.3";
         /// As for a listener, but only for clients of this site. Listeners without TLS then do not
-        /// serve the site.
+        /// serve the site. On a listener that does not serve it, its hosts get 404 from a wildcard or
+        /// a site without hosts, which may only redirect them.
         client_auth: Option<ClientAuth>;
     }
 }

@@ -138,9 +138,9 @@ choices! {
 
 section! {
     /// Certificates of clients (mTLS), verified before a request is read. When these settings or
-    /// files change, open http connections end with their next request, which is refused if the
-    /// client lacks a required certificate. Open tcp connections and WebSockets are verified again
-    /// at once, and reset if their client would be refused now.
+    /// files change, the clients of open connections are verified again. An http connection ends
+    /// with its next request, which gets 421 if the client is no longer accepted. The tcp
+    /// connections and WebSockets of such a client are reset at once.
     pub struct ClientAuth {
         mode: ClientAuthMode = ClientAuthMode::Required;
         /// PEM file with the authorities that issue the certificates of clients.

@@ -8,7 +8,10 @@ use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
-use rustls::{AlertDescription, CertificateError, ClientConfig, PeerIncompatible, ServerConfig};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, InvalidMessage, PeerIncompatible,
+    ServerConfig,
+};
 
 use crate::acme::CHALLENGE_PROTOCOL;
 use crate::call;
@@ -138,6 +141,11 @@ impl TlsError {
     #[must_use]
     pub fn client_problem(&self) -> &'static str {
         let error = match self {
+            TlsError::Protocol(rustls::Error::InvalidMessage(
+                InvalidMessage::InvalidServerName,
+            )) => {
+                return "the server name is not a valid host name";
+            }
             TlsError::Protocol(error) => error,
             TlsError::HandshakeTooLong => return "the handshake of the client is too long",
             TlsError::KeysExhausted => return "too many records for one key",

@@ -216,7 +216,7 @@ fn changed_verification_applies_to_open_connections() {
     let refused = unknown.get("/");
     assert_eq!(
         (refused.status(), refused.field("connection")),
-        (403, Some("close"))
+        (421, Some("close"))
     );
 
     let issued = authority.issue(&["client"]);

@@ -1,6 +1,7 @@
 //! HTTP/3 in whole workers, with quinn-proto as the client.
 
 mod attacks;
+mod certificates;
 mod floods;
 mod h3spec;
 mod interop;

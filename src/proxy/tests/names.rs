@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use weir_fixtures::certificates::Authority;
+
+use crate::tests::client_certificates::client_auth;
 use crate::tests::message::Message;
 use crate::tests::peers::{Act, Ending, Service};
 use crate::tests::rule::Rule;
@@ -175,13 +178,55 @@ fn padded(hello: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn handshake_too_long_for_its_name_to_be_read_evades_no_settings() {
-    let site = |tls| format!("[[site]]\nhosts = 'a.test'\ngroup = 'g1'\n{tls}\n");
-    let hello = padded(&SITE.1.hello("a.test"));
-    for (tls, is_answered) in [("", true), ("tls.min_version = '1.3'", false)] {
-        let mut world = relaying(&(config("tls = {}", &site(tls)) + CERTIFICATE));
-        let client = connect(&mut world, &hello, 10_000);
-        assert_eq!(!received(&client).is_empty(), is_answered, "{tls}");
-        assert_eq!(ending(&client).is_none(), is_answered, "{tls}");
+fn handshake_that_weir_cannot_read_is_not_answered() {
+    const WARNING_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 1, 90];
+    let hello = SITE.1.hello("a.test");
+    for tls in ["", "tls.min_version = '1.3'"] {
+        let site = format!("[[site]]\nhosts = 'a.test'\ngroup = 'g1'\n{tls}\n");
+        let mut world = relaying(&(config("tls = {}", &site) + CERTIFICATE));
+        for (bytes, is_answered) in [
+            (hello.clone(), true),
+            (padded(&hello), false),
+            ([&WARNING_ALERT[..], &hello].concat(), false),
+        ] {
+            let client = connect(&mut world, &bytes, 10_000);
+            assert_eq!(!received(&client).is_empty(), is_answered, "{tls}");
+            assert_eq!(ending(&client).is_none(), is_answered, "{tls}");
+        }
+    }
+}
+
+#[test]
+fn host_of_a_protected_site_reaches_no_backend_through_another_site() {
+    let client_auth = client_auth("required", &Authority::new());
+    let secure = "[[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\ntls = {}\n";
+    for (protection, hosts) in [
+        (&*client_auth, ""),
+        ("tls = 'passthrough'", "hosts = '*.test'"),
+    ] {
+        let sites = format!(
+            "{secure}[[site]]\nname = 'rest'\n{hosts}\nlisteners = 'web'\ngroup = 'g1'\n\
+             route = [{{ path = '/away', redirect = {{ scheme = 'https' }} }}]\n\
+             [[site]]\nhosts = 'open.b.test'\nlisteners = 'web'\ngroup = 'g1'\n"
+        );
+        let protected =
+            format!("[[site]]\nhosts = ['b.test', '*.b.test']\ngroup = 'g1'\n{protection}\n");
+        let mut world = World::new(1, Rule::FAIR);
+        world.backend(1, |_, _| vec![reply("")]);
+        for (sites, status) in [(sites.clone() + &protected, 404), (sites, 200)] {
+            world.publish(&load(&(config("", &sites) + CERTIFICATE)));
+            world.network().secure_clients = None;
+            world.run_for(millis(1));
+            for (host, target, status) in [
+                ("b.test", "/", status),
+                ("X.b.test.:80", "/", status),
+                ("b.test", "/away", 302),
+                ("open.b.test", "/", 200),
+                ("c.test", "/", 200),
+            ] {
+                let request = format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+                assert_eq!(world.fetch(&request).0, status, "{host}{target}");
+            }
+        }
     }
 }

@@ -1,0 +1,175 @@
+//! Clients whose connections outlast the TLS settings that have verified them.
+
+use weir_fixtures::certificates::Authority;
+
+use crate::tests::peers::{Act, Ending, Service};
+use crate::tests::rule::Rule;
+use crate::tests::secure::{SITE, SecureClients};
+use crate::tests::site::{Caller, WEB, ending, millis, reply, send, text};
+use crate::tests::world::{World, load};
+
+/// Returns the key that verifies clients with this CA.
+pub(super) fn client_auth(mode: &str, authority: &Authority) -> String {
+    let pem = &authority.pem;
+    format!("tls.client_auth = {{ mode = '{mode}', ca = {pem:?} }}")
+}
+
+/// Returns the settings of clients with a certificate of this CA.
+pub(super) fn clients_of(authority: &Authority) -> SecureClients {
+    let mut config = SITE.1.0.clone();
+    let with_certificate = authority.clients_with(&authority.issue(&["client.test"]));
+    config.client_auth_cert_resolver = with_certificate.client_auth_cert_resolver;
+    SecureClients(config)
+}
+
+fn publish(world: &mut World, listener: &str, sites: &str) {
+    world.publish(&load(&format!(
+        "[[certificate]]\ncert_file = 'a.pem'\n\
+         [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n\
+         [[listener]]\nname = 'web'\naddress = '{WEB}'\n{listener}\n{sites}"
+    )));
+    world.run_for(millis(1));
+}
+
+fn connect(world: &mut World, clients: SecureClients) -> Caller {
+    world.network().secure_clients = Some(clients);
+    let client = world.client(WEB, Vec::new());
+    world.run_for(millis(20));
+    client
+}
+
+const GET: &str = "GET / HTTP/1.1\r\nHost: a.test\r\n\r\n";
+
+#[test]
+fn request_is_served_only_if_the_current_settings_accept_its_client() {
+    let issuer = Authority::new();
+    let other = Authority::new();
+    let site = |tls: &str| format!("[[site]]\nhosts = 'a.test'\ngroup = 'app'\n{tls}\n");
+    for (after, status, body) in [
+        (client_auth("required", &other), 421, None),
+        (client_auth("optional", &other), 421, None),
+        (client_auth("requested", &other), 200, Some("anonymous")),
+        (client_auth("optional", &issuer), 200, Some("known")),
+    ] {
+        let mut world = World::new(1, Rule::FAIR);
+        world.backend(1, |request, _| {
+            let is_known = request.field("client-cert").is_some();
+            vec![reply(if is_known { "known" } else { "anonymous" })]
+        });
+        publish(
+            &mut world,
+            "tls = {}",
+            &site(&client_auth("required", &issuer)),
+        );
+        let client = connect(&mut world, clients_of(&issuer));
+        assert_eq!(text(&world.ask(&client, GET).unwrap()), "known");
+        publish(&mut world, "tls = {}", &site(&after));
+        let response = world.ask(&client, GET).unwrap();
+        assert_eq!(response.status(), status);
+        assert!(body.is_none_or(|body| text(&response) == body));
+        assert_eq!(response.field("connection"), Some("close"));
+    }
+}
+
+#[test]
+fn connection_without_tls_is_not_served_after_its_listener_has_got_tls() {
+    let mut world = World::new(1, Rule::FAIR);
+    world.backend(1, |_, _| vec![reply("")]);
+    publish(&mut world, "", "[[site]]\ngroup = 'app'");
+    let client = world.connect();
+    assert_eq!(world.ask(&client, GET).unwrap().status(), 200);
+    publish(&mut world, "tls = {}", "[[site]]\ngroup = 'app'");
+    assert_eq!(world.ask(&client, GET).unwrap().status(), 421);
+}
+
+#[test]
+fn tunnel_is_verified_again_by_the_settings_of_its_own_site() {
+    let issuer = Authority::new();
+    let other = Authority::new();
+    let sites = |of_a, of_b| {
+        let site = |host, authority| {
+            let tls = client_auth("requested", authority);
+            format!("[[site]]\nhosts = '{host}'\ngroup = 'app'\n{tls}\n")
+        };
+        site("a.test", of_a) + &site("b.test", of_b)
+    };
+    for (after, expected) in [
+        (sites(&issuer, &other), Some(Ending::Reset)),
+        (sites(&other, &issuer), None),
+    ] {
+        let mut world = World::new(1, Rule::FAIR);
+        let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        world.backend(1, move |_, _| vec![send(switch)]);
+        publish(&mut world, "tls = {}", &sites(&issuer, &issuer));
+        // Its handshake is for a.test.
+        let client = connect(&mut world, clients_of(&issuer));
+        let upgrade =
+            "GET / HTTP/1.1\r\nHost: b.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        world.go_on(&client, vec![send(upgrade)]);
+        world.run_for(millis(20));
+        assert_eq!(client.borrow().talk.reader.messages[0].status(), 101);
+        publish(&mut world, "tls = {}", &after);
+        world.run_for(millis(20));
+        assert_eq!(ending(&client), expected);
+    }
+}
+
+#[test]
+fn relay_whose_handshake_began_with_previous_settings_sends_nothing() {
+    let issuer = Authority::new();
+    let listener = |authority| {
+        format!(
+            "protocol = 'tcp'\ngroup = 'app'\n{}",
+            client_auth("required", authority)
+        )
+    };
+    let other = Authority::new();
+    // The change comes at each moment of the handshake in turn.
+    for micros in (0..1500).step_by(50) {
+        let mut world = World::new(1, Rule::FAIR);
+        let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
+        let backend = world.serve("10.0.0.1:80", Service::Plain, silent);
+        publish(&mut world, &listener(&issuer), "");
+        world.network().secure_clients = Some(clients_of(&issuer));
+        let client = world.client(WEB, vec![send("secret")]);
+        world.run_for(std::time::Duration::from_micros(micros));
+        if world.attempts_at(1) > 0 {
+            assert!(micros > 0, "no moment was tried");
+            return;
+        }
+        publish(&mut world, &listener(&other), "");
+        world.run_for(millis(50));
+        assert!(ending(&client).is_some());
+        assert!(
+            backend
+                .borrow()
+                .requests()
+                .all(|stream| stream.body.is_empty()),
+            "{micros}"
+        );
+    }
+    panic!("the handshake takes longer");
+}
+
+#[test]
+fn passed_through_connection_outlasts_a_new_ca_of_its_listener() {
+    let sites = "[[site]]\nhosts = 'b.test'\ngroup = 'app'\ntls = 'passthrough'\n";
+    let mut world = World::new(1, Rule::FAIR);
+    let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
+    world.serve("10.0.0.1:80", Service::Plain, silent);
+    publish(
+        &mut world,
+        &client_auth("required", &Authority::new()),
+        sites,
+    );
+    world.network().secure_clients = None;
+    let client = world.client(WEB, vec![Act::Send(SITE.1.hello("b.test"))]);
+    world.run_for(millis(20));
+    publish(
+        &mut world,
+        &client_auth("required", &Authority::new()),
+        sites,
+    );
+    world.run_for(millis(20));
+    assert_eq!((world.connections_of(1), ending(&client)), (1, None));
+}
