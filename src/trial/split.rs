@@ -41,8 +41,8 @@ impl ClientSplit {
     pub fn cell_of(self, client: IpAddr) -> Option<ClientCell> {
         let hash = match client.to_canonical() {
             IpAddr::V4(address) => hash_key(self.seed, &address.octets()),
-            // A host changes its address within its /64 network (RFC 8981).
-            IpAddr::V6(address) => hash_key(self.seed, &address.octets()[..8]),
+            // One customer can have a whole /48, and must not count as thousands of clients.
+            IpAddr::V6(address) => hash_key(self.seed, &address.octets()[..6]),
         };
         let (steps, width) = (100 * CELLS_ON_TRIAL, usize::from(self.percent));
         let cell = (hash % steps as u64) as usize / width;
@@ -89,10 +89,10 @@ mod tests {
     }
 
     #[test]
-    fn client_keeps_its_cell_with_a_mapped_or_temporary_address() {
-        let cell_of = |text: &str| ClientSplit::new(3, 10).cell_of(text.parse().unwrap());
+    fn client_keeps_its_cell_with_a_mapped_address_or_within_its_ipv6_48() {
+        let cell_of = |text: &str| ClientSplit::new(3, 50).cell_of(text.parse().unwrap());
         assert_eq!(cell_of("192.0.2.7"), cell_of("::ffff:192.0.2.7"));
-        assert_eq!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:0:1:a:b:c:d"));
-        assert_ne!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:0:2::1"));
+        assert_eq!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:0:ff00:a::d"));
+        assert_ne!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:1:1::1"));
     }
 }
