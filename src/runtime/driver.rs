@@ -374,7 +374,7 @@ pub trait SystemCalls {
         &self,
         fd: BorrowedFd<'_>,
         socket: &DatagramSocket,
-        datagrams: &OutgoingDatagrams,
+        datagrams: &mut OutgoingDatagrams,
     ) -> Result<(), Errno> {
         socket.send(fd, datagrams)
     }

@@ -181,20 +181,14 @@ pub(crate) fn send<D: Driver>(conns: &mut Connections<D>, key: Key) {
             return outgoing.bytes.clear();
         }
         let (fd, count) = (socket.fd.as_fd(), outgoing.each().len());
-        match conns.driver.send_datagrams(fd, &socket.features, outgoing) {
-            Ok(()) => stats.sent.add(count as u64),
+        let result = conns.driver.send_datagrams(fd, &socket.features, outgoing);
+        let unsent = result.map_or(outgoing.each().len(), |()| 0);
+        stats.sent.add((count - unsent) as u64);
+        match result {
+            Ok(()) => {}
             Err(Errno::AGAIN) => return wait(conns, key, Readiness::Writable),
             // QUIC treats them as lost, and sends their content again.
-            Err(error) => {
-                stats.dropped_by_send.add(count as u64);
-                if socket.features.segments_max() < segments_max {
-                    tracing::warn!(
-                        %error,
-                        "UDP segmentation offload does not work on this network card: large \
-                         responses over HTTP/3 take more than twice the CPU"
-                    );
-                }
-            }
+            Err(_) => stats.dropped_by_send.add(unsent as u64),
         }
         outgoing.bytes.clear();
         sent += count;

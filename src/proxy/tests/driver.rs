@@ -222,7 +222,7 @@ impl SystemCalls for SimulatedDriver {
         &self,
         _fd: BorrowedFd<'_>,
         _socket: &DatagramSocket,
-        datagrams: &OutgoingDatagrams,
+        datagrams: &mut OutgoingDatagrams,
     ) -> Result<(), Errno> {
         udp::send(&mut self.network.borrow_mut(), datagrams)
     }
