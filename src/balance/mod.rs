@@ -12,6 +12,7 @@ pub mod breaker;
 pub mod client_limits;
 mod conditions;
 pub mod failure;
+pub mod fair_queue;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod handshake;

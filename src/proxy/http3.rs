@@ -279,11 +279,12 @@ fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
             if is_overloaded {
                 pressure.count_shed(Shed::Reset);
             }
-            // The permits are given back: the address may be forged, and must not use up those of
-            // its owner.
-            *service != SocketService::Finishing(0)
-                && !is_overloaded
-                && listener.is_some_and(|it| take_permits(it, client).is_ok())
+            if is_overloaded || *service == SocketService::Finishing(0) {
+                return Err(Fault::Overload);
+            }
+            // Only a finished handshake counts for the limit that all clients share.
+            let (_, of_client) = take_permits(listener.ok_or(Fault::Overload)?, client)?;
+            Ok(of_client)
         }) {
             if let SocketService::Finishing(waiting) = service {
                 *waiting = waiting.saturating_sub(1);

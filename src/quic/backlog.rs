@@ -3,41 +3,90 @@
 //! They wait as they arrived, so a flood costs no cryptography beyond the time that the worker
 //! grants to handshakes.
 
-use std::collections::VecDeque;
-
 use bytes::BytesMut;
+use weir_balance::fair_queue::FairQueue;
 use weir_base::datagram::DatagramPath;
 
 /// Maximum number of datagrams in each of the two queues, 3 MB in all.
 const DATAGRAMS_MAX: usize = 1024;
 
-#[derive(Default)]
 pub(crate) struct HandshakeBacklog {
-    /// Datagrams to an id of ours. These answer a Retry, and come first.
-    answers: VecDeque<(DatagramPath, BytesMut)>,
-    others: VecDeque<(DatagramPath, BytesMut)>,
+    /// Datagrams to an id of ours. These answer a Retry, and do not wait behind a flood of others.
+    answers: FairQueue<(DatagramPath, BytesMut)>,
+    others: FairQueue<(DatagramPath, BytesMut)>,
+    /// The queues take turns, because any client that has seen an id of ours can fill `answers`.
+    is_turn_of_answers: bool,
 }
 
 impl HandshakeBacklog {
-    /// Adds a datagram; returns false if there is no room.
+    pub(crate) fn new() -> HandshakeBacklog {
+        HandshakeBacklog {
+            answers: FairQueue::new(DATAGRAMS_MAX),
+            others: FairQueue::new(DATAGRAMS_MAX),
+            is_turn_of_answers: false,
+        }
+    }
+
+    /// Adds a datagram; returns false if it, or another one, was dropped for lack of room.
     pub(crate) fn push(&mut self, path: DatagramPath, bytes: &[u8], has_our_id: bool) -> bool {
         let queue = if has_our_id {
             &mut self.answers
         } else {
             &mut self.others
         };
-        let has_room = queue.len() < DATAGRAMS_MAX;
-        if has_room {
-            queue.push_back((path, bytes.into()));
+        let client = Some(path.remote.ip());
+        if !queue.admits(client) {
+            return false;
         }
-        has_room
+        let (_, displaced) = queue.push(client, (path, bytes.into()));
+        displaced.is_none()
     }
 
     pub(crate) fn pop(&mut self) -> Option<(DatagramPath, BytesMut)> {
-        self.answers.pop_front().or_else(|| self.others.pop_front())
+        self.is_turn_of_answers = !self.is_turn_of_answers;
+        if self.is_turn_of_answers {
+            self.answers.pop().or_else(|| self.others.pop())
+        } else {
+            self.others.pop().or_else(|| self.answers.pop())
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
         self.answers.len() + self.others.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn path(remote: &str) -> DatagramPath {
+        DatagramPath {
+            remote: remote.parse().unwrap(),
+            local: None,
+            ecn: 0,
+        }
+    }
+
+    fn flood(backlog: &mut HandshakeBacklog) {
+        let flooder = path("192.0.2.1:1");
+        while backlog.push(flooder, b"", false) {}
+        while backlog.push(flooder, b"", true) {}
+    }
+
+    #[test]
+    fn flood_from_one_address_does_not_starve_another_client() {
+        let honest = path("192.0.2.2:1");
+        for has_our_id in [false, true] {
+            let mut backlog = HandshakeBacklog::new();
+            flood(&mut backlog);
+            backlog.push(honest, b"", has_our_id);
+            let is_served = (0..2 * DATAGRAMS_MAX).any(|_| {
+                flood(&mut backlog);
+                assert_eq!(backlog.len(), 2 * DATAGRAMS_MAX);
+                backlog.pop().unwrap().0 == honest
+            });
+            assert!(is_served);
+        }
     }
 }

@@ -10,6 +10,8 @@ use quinn_proto::{
     Connection, ConnectionError, ConnectionHandle, Dir, Event, ReadError, Side, StreamEvent,
     StreamId, Transmit,
 };
+use weir_balance::client_limits::ClientPermit;
+use weir_balance::fair_queue::{FairQueue, QueueTicket};
 use weir_base::slab::Key;
 use weir_http::h2::{AbuseCounts, Room};
 use weir_http::h3::{Http3Code, Http3Error, Http3Session, RequestContext, UnidirectionalReader};
@@ -48,8 +50,15 @@ pub(crate) struct EndpointContext {
     pub(crate) events: VecDeque<QuicEvent>,
     pub(crate) room: Room,
     pub(crate) stats: Arc<WorkerStats>,
-    /// Number of connections whose handshake is in progress.
-    pub(crate) unfinished: usize,
+    pub(crate) unfinished: FairQueue<UnfinishedHandshake>,
+}
+
+/// A connection whose handshake is in progress.
+pub(crate) struct UnfinishedHandshake {
+    pub(crate) key: Key,
+    pub(crate) client: SocketAddr,
+    /// Counts the handshake for `connections_max_per_client`.
+    pub(crate) _permit: Option<ClientPermit>,
 }
 
 /// The phase of a connection. At the time that it names, the connection is dropped.
@@ -85,6 +94,8 @@ pub(crate) struct Http3Connection {
     pub(crate) quic: Connection,
     pub(crate) marks: QueueMarks,
     phase: ConnectionPhase,
+    /// Its entry among the unfinished handshakes.
+    ticket: QueueTicket,
     session: Http3Session,
     /// The last address at which the client has proved to receive packets.
     address: SocketAddr,
@@ -121,6 +132,7 @@ impl Http3Connection {
         quic: Connection,
         head_bytes: usize,
         deadline: Instant,
+        ticket: QueueTicket,
     ) -> Http3Connection {
         let mut control_bytes = Vec::new();
         Http3Connection {
@@ -131,6 +143,7 @@ impl Http3Connection {
             quic,
             marks: QueueMarks::default(),
             phase: ConnectionPhase::Handshake(deadline),
+            ticket,
             session: Http3Session::new(head_bytes, &mut control_bytes),
             control: None,
             control_bytes,
@@ -361,7 +374,7 @@ impl Http3Connection {
     pub(crate) fn end(&mut self, context: &mut EndpointContext) {
         match self.phase {
             ConnectionPhase::Handshake(_) => {
-                context.unfinished -= 1;
+                context.unfinished.remove(self.ticket);
                 context.stats.http3.handshakes_failed.inc();
             }
             ConnectionPhase::Open => context.events.push_back(QuicEvent::Closed(self.key)),
@@ -388,7 +401,7 @@ impl Http3Connection {
         self.control = Some(control);
         self.write_control();
         self.phase = ConnectionPhase::Open;
-        context.unfinished -= 1;
+        context.unfinished.remove(self.ticket);
         let event = QuicEvent::Connected(self.key, client);
         context.events.push_back(event);
         Ok(())

@@ -1,7 +1,7 @@
 //! The QUIC connections of one socket: their packets, their admission and their timers.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,19 @@ use bytes::BytesMut;
 use quinn_proto::{
     DatagramEvent, EcnCodepoint, Endpoint, EndpointEvent, Incoming, ServerConfig, Transmit,
 };
+use weir_balance::client_limits::ClientPermit;
+use weir_balance::fair_queue::FairQueue;
 use weir_balance::table::Listener;
 use weir_base::connection_id::{SocketIdentity, destination_id};
 use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
+use weir_base::fault::Fault;
 use weir_base::slab::{Key, Slab};
 use weir_http::h2::Room;
 use weir_http::h3::Http3Code;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::backlog::HandshakeBacklog;
-use crate::connection::{EndpointContext, Http3Connection};
+use crate::connection::{EndpointContext, Http3Connection, UnfinishedHandshake};
 use crate::event::{QuicEvent, ReadProgress, WriteProgress};
 use crate::handshake::SharedHandshakeState;
 use crate::settings::{endpoint_config, transport_config};
@@ -27,8 +30,11 @@ use crate::settings::{endpoint_config, transport_config};
 /// address by a Retry.
 const RETRY_FROM: usize = 256;
 
-/// Maximum number of unfinished handshakes.
+/// Maximum number of unfinished handshakes. A further one displaces the oldest of the client that
+/// has the most.
 const UNFINISHED_MAX: usize = 4096;
+
+const DISPLACED: &str = "too many handshakes are unfinished, so an old one was dropped";
 
 /// Maximum number of waiting replies that belong to no connection.
 const REPLIES_MAX: usize = 256;
@@ -82,14 +88,14 @@ impl QuicEndpoint {
                 events: VecDeque::new(),
                 room: Room::default(),
                 stats,
-                unfinished: 0,
+                unfinished: FairQueue::new(UNFINISHED_MAX),
             },
             connections: Slab::default(),
             by_handle: Vec::new(),
             polled: VecDeque::new(),
             sending: VecDeque::new(),
             timers: BTreeSet::new(),
-            backlog: HandshakeBacklog::default(),
+            backlog: HandshakeBacklog::new(),
             replies: VecDeque::new(),
         };
         endpoint.configure(listener);
@@ -119,9 +125,7 @@ impl QuicEndpoint {
             if connection.handle_timeout(&mut self.context) {
                 self.touch(key);
             } else {
-                self.quic
-                    .handle_event(connection.handle, EndpointEvent::drained());
-                self.remove(key);
+                self.discard(key);
             }
         }
     }
@@ -129,6 +133,9 @@ impl QuicEndpoint {
     /// Handles a datagram. That of a new client only waits for [`QuicEndpoint::admit_next`].
     pub fn receive(&mut self, path: DatagramPath, bytes: &[u8]) {
         self.context.stats.http3.received.inc();
+        if !permits_reply(path) {
+            return self.context.stats.http3.dropped_by_address.inc();
+        }
         let identity = &self.identity;
         let number = destination_id(bytes).map(|id| identity.secret.decode(id));
         let is_ours = number == Some(identity.number);
@@ -151,8 +158,14 @@ impl QuicEndpoint {
     }
 
     /// Handles the next waiting datagram of a new client, which can take as long as a TLS
-    /// handshake. `is_admitted` decides whether a client may connect. Returns false if none waits.
-    pub fn admit_next(&mut self, is_admitted: impl FnOnce(SocketAddr) -> bool) -> bool {
+    /// handshake. Returns false if none waits.
+    ///
+    /// `admit` decides whether a client may connect. The handshake holds the permit that it returns
+    /// only if the client has proved its address: a forged one must not use up its owner's permits.
+    pub fn admit_next(
+        &mut self,
+        admit: impl FnOnce(SocketAddr) -> Result<Option<ClientPermit>, Fault>,
+    ) -> bool {
         let Some((path, bytes)) = self.backlog.pop() else {
             return false;
         };
@@ -160,18 +173,16 @@ impl QuicEndpoint {
             return true;
         };
         let (stats, mut reply) = (&self.context.stats.http3, Vec::new());
-        let transmit = if self.context.unfinished >= UNFINISHED_MAX {
-            stats.dropped_by_backlog.inc();
-            self.quic.ignore(incoming);
-            None
-        } else if !is_admitted(path.remote) {
-            stats.handshakes_refused.inc();
-            Some(self.quic.refuse(incoming, &mut reply))
-        } else if self.is_flooded() && incoming.may_retry() {
-            stats.retries.inc();
-            self.quic.retry(incoming, &mut reply).ok()
-        } else {
-            self.accept(incoming, &mut reply)
+        let transmit = match admit(path.remote) {
+            Err(_) => {
+                stats.handshakes_refused.inc();
+                Some(self.quic.refuse(incoming, &mut reply))
+            }
+            Ok(_) if self.is_flooded() && incoming.may_retry() => {
+                stats.retries.inc();
+                self.quic.retry(incoming, &mut reply).ok()
+            }
+            Ok(permit) => self.accept(incoming, permit, &mut reply),
         };
         if let Some(transmit) = transmit {
             self.reply(&transmit, reply);
@@ -182,7 +193,7 @@ impl QuicEndpoint {
     /// Whether so many handshakes are unfinished, or wait, that their addresses may be forged.
     #[must_use]
     pub fn is_flooded(&self) -> bool {
-        self.context.unfinished.max(self.backlog()) >= RETRY_FROM
+        self.unfinished().max(self.backlog()) >= RETRY_FROM
     }
 
     /// Returns the number of datagrams that wait for [`QuicEndpoint::admit_next`].
@@ -194,7 +205,7 @@ impl QuicEndpoint {
     /// Returns the number of handshakes in progress.
     #[must_use]
     pub fn unfinished(&self) -> usize {
-        self.context.unfinished
+        self.context.unfinished.len()
     }
 
     /// Whether it has no connection, and nothing to send.
@@ -330,7 +341,13 @@ impl QuicEndpoint {
     }
 
     /// Begins a handshake; returns the reply if it fails at once.
-    fn accept(&mut self, incoming: Incoming, reply: &mut Vec<u8>) -> Option<Transmit> {
+    fn accept(
+        &mut self,
+        incoming: Incoming,
+        permit: Option<ClientPermit>,
+        reply: &mut Vec<u8>,
+    ) -> Option<Transmit> {
+        let is_proved = incoming.remote_address_validated();
         let (client, now) = (incoming.remote_address(), self.context.now);
         self.shared.state().failure = None;
         let accepted = self.quic.accept(incoming, now, reply, None);
@@ -346,17 +363,33 @@ impl QuicEndpoint {
         let head_bytes = listener.config.limits.head_bytes.size();
         let timeout = listener.tls.as_ref().map(|tls| tls.handshake_timeout);
         let deadline = now + timeout.map_or(Duration::ZERO, |timeout| timeout.duration());
+        let mut displaced = None;
         let key = self.connections.insert_with(|key| {
+            let handshake = UnfinishedHandshake {
+                key,
+                client,
+                _permit: permit.filter(|_| is_proved),
+            };
+            let counted_for = is_proved.then_some(client.ip());
+            let (ticket, oldest) = self.context.unfinished.push(counted_for, handshake);
+            displaced = oldest;
             Box::new(Http3Connection::new(
-                key, handle, quic, head_bytes, deadline,
+                key, handle, quic, head_bytes, deadline, ticket,
             ))
         });
         if self.by_handle.len() <= handle.0 {
             self.by_handle.resize(handle.0 + 1, None);
         }
         self.by_handle[handle.0] = Some(key);
-        self.context.unfinished += 1;
         self.touch(key);
+        if let Some(displaced) = displaced {
+            self.discard(displaced.key);
+            self.context.events.push_back(QuicEvent::HandshakeFailed {
+                client: displaced.client,
+                reason: DISPLACED,
+                name: Box::default(),
+            });
+        }
         None
     }
 
@@ -434,6 +467,15 @@ impl QuicEndpoint {
         }
     }
 
+    /// Drops a connection without notifying its client.
+    fn discard(&mut self, key: Key) {
+        if let Some(connection) = self.connections.find(key) {
+            self.quic
+                .handle_event(connection.handle, EndpointEvent::drained());
+            self.remove(key);
+        }
+    }
+
     /// Drops a connection that quinn-proto has forgotten.
     fn remove(&mut self, key: Key) {
         let Some(mut connection) = self.connections.remove(key) else {
@@ -445,6 +487,19 @@ impl QuicEndpoint {
             self.timers.remove(&(at, key));
         }
     }
+}
+
+/// Reports whether a datagram was sent from one host to one host, and from a port that can receive.
+fn permits_reply(path: DatagramPath) -> bool {
+    let is_unicast = |address: IpAddr| match address.to_canonical() {
+        IpAddr::V4(address) => !address.is_multicast() && !address.is_broadcast(),
+        IpAddr::V6(address) => !address.is_multicast(),
+    };
+    let source = path.remote.ip().to_canonical();
+    path.remote.port() != 0
+        && !source.is_unspecified()
+        && is_unicast(source)
+        && path.local.is_none_or(is_unicast)
 }
 
 /// Sets the destination and the length of datagrams whose bytes are in `out` already.

@@ -20,10 +20,12 @@ pub struct Http3Stats {
     pub lost: Counter,
     /// Packets that the kernel dropped, because the receive buffer of the socket was full.
     pub dropped_by_socket: Counter,
-    /// Packets of new clients that found too many handshakes waiting or unfinished.
+    /// Packets of new clients that found too many others waiting.
     pub dropped_by_backlog: Counter,
     /// Packets whose id belongs to no connection of this worker.
     pub dropped_as_foreign: Counter,
+    /// Packets from or to an address that permits no reply.
+    pub dropped_by_address: Counter,
     /// Packets that the kernel refused to send.
     pub dropped_by_send: Counter,
     /// Validated changes of a client's address or port.

@@ -74,6 +74,7 @@ const LABELLED: [(&str, &str, &str, LabelledCounts); 5] = [
         "reason",
         &[
             ("handshake_backlog", |stats| &stats.dropped_by_backlog),
+            ("invalid_address", |stats| &stats.dropped_by_address),
             ("send_failed", |stats| &stats.dropped_by_send),
             ("socket_full", |stats| &stats.dropped_by_socket),
             ("unknown_id", |stats| &stats.dropped_as_foreign),

@@ -8,7 +8,9 @@ use weir_http::h3::client::{data_frame, last_go_away};
 use super::raw_client::{HANDSHAKE, INITIAL, RawClient, SHORT, crypto_frame, varint};
 use super::*;
 use crate::connections::quic_sockets::with_endpoint;
+use crate::tests::operations::Text;
 use crate::tests::peers::{Act, Service};
+use crate::tests::udp::UdpStep;
 
 /// The beginning of a first message of TLS, which keeps a handshake unfinished at no cost.
 const UNFINISHED: [u8; 4] = [1, 0, 1, 0];
@@ -51,22 +53,81 @@ fn forged_first_packets_get_a_retry_and_honest_clients_get_through() {
     assert_eq!(unfinished(&mut world), 0);
 }
 
-#[test]
-fn clients_that_answer_a_retry_hold_4096_handshakes_at_most() {
-    let mut world = world();
-    for _ in 0..42 {
-        for (client, at) in begin_handshakes(&mut world, 100) {
-            if !client.borrow().token.is_empty() {
-                client
-                    .borrow_mut()
-                    .send(INITIAL, 0, &crypto_frame(&UNFINISHED));
-                udp::run_peer(&mut world.network(), at);
-            }
+/// Begins 100 handshakes that are never finished. Their clients answer a Retry.
+fn hold_handshakes(world: &mut World) {
+    for (client, at) in begin_handshakes(world, 100) {
+        if !client.borrow().token.is_empty() {
+            client
+                .borrow_mut()
+                .send(INITIAL, 0, &crypto_frame(&UNFINISHED));
+            udp::run_peer(&mut world.network(), at);
         }
-        world.run_for(millis(1));
+    }
+    world.run_for(millis(1));
+}
+
+/// Connects from another address than that of all other clients.
+fn connect_from_elsewhere(world: &mut World) -> QuicCaller {
+    let caller = QuicCaller::dial(world, settings(), "a.test");
+    caller.rebind(world, "192.0.2.1:1");
+    let caller = caller.establish(world);
+    caller.open(world, Dir::Uni, &CONTROL_START, false);
+    caller
+}
+
+#[test]
+fn address_that_holds_all_handshakes_loses_its_oldest_to_new_clients() {
+    let mut world = world_with(1, 1, "tls.handshake_timeout = \"60s\"\nhttp3 = {}");
+    for _ in 0..42 {
+        hold_handshakes(&mut world);
     }
     assert_eq!(unfinished(&mut world), 4096);
-    assert_eq!(stats(&world).dropped_by_backlog.read(), 4200 - 4096);
+    assert_eq!(stats(&world).handshakes_failed.read(), 4200 - 4096);
+    world.run_for(millis(1100));
+    let logged = world.failed_requests();
+    assert!(logged[0].reason.text.starts_with("too many handshakes"));
+    connect_from_elsewhere(&mut world).download(&mut world, 10);
+}
+
+#[test]
+fn unfinished_handshakes_of_a_proved_address_count_for_its_limit() {
+    let listener = format!("{HTTP3}\nconnections_max_per_client = 10");
+    let mut world = world_with(1, 1, &listener);
+    for _ in 0..4 {
+        hold_handshakes(&mut world);
+    }
+    assert_eq!(unfinished(&mut world), 256 + 10);
+    connect_from_elsewhere(&mut world).download(&mut world, 10);
+    world.run_for(millis(11_000));
+    QuicCaller::connect(&mut world).download(&mut world, 10);
+}
+
+#[test]
+fn datagrams_that_permit_no_reply_are_dropped_on_arrival() {
+    let mut world = world();
+    let paths = [
+        ("192.0.2.1:0", "192.0.2.9"),
+        ("0.0.0.0:1", "192.0.2.9"),
+        ("224.0.0.1:1", "192.0.2.9"),
+        ("192.0.2.1:1", "255.255.255.255"),
+        ("[::ffff:192.0.2.1]:1", "::ffff:224.0.0.1"),
+        ("[fe80::1]:1", "ff02::1"),
+    ];
+    for (seed, (remote, local)) in (0..).zip(paths) {
+        let mut client = RawClient::new(seed);
+        client.send_hello();
+        let (bytes, ecn) = client.transmit(world.network().clock.instant()).unwrap();
+        let path = DatagramPath {
+            remote: remote.parse().unwrap(),
+            local: local.parse().ok(),
+            ecn,
+        };
+        udp::perform(&mut world.network(), UdpStep::ToWorker(path, Text(bytes)));
+    }
+    world.run_for(millis(5));
+    assert_eq!(stats(&world).dropped_by_address.read(), paths.len() as u64);
+    assert_eq!(stats(&world).sent.read(), 0);
+    assert_eq!(unfinished(&mut world), 0);
 }
 
 #[test]
