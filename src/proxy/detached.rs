@@ -5,14 +5,21 @@
 //! for it is dropped. No limit of clients bounds them, so a worker counts them itself. A response
 //! is read to its end, so that the backend can finish and its connection serves again, unless it is
 //! long.
+//!
+//! All clients of a worker share the permits. When none is left, a client that holds few can take
+//! one from the client that holds the most.
 
+use std::cell::RefCell;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
+use weir_balance::fair_queue::{FairQueue, QueueTicket};
 use weir_base::fault::Fault;
 use weir_base::limits::{ABANDONED_MAX, DROPPED_RESPONSE_BYTES_MAX, MIRRORED_MAX};
 use weir_runtime::driver::Driver;
 
-use crate::exchange::{Exchange, ExchangeId};
+use crate::exchange::{Event, Exchange, ExchangeId};
+use crate::exchange_events::on_event;
 use crate::parts::Parts;
 use crate::requests::Http;
 
@@ -24,35 +31,111 @@ pub(super) enum DetachedKind {
     Mirrored,
 }
 
-/// The permit of a detached exchange; it returns when dropped.
+/// The state of a detached exchange.
 pub(super) struct Detached {
     pub(super) kind: DetachedKind,
-    _counted: Rc<()>,
+    _permit: ExchangePermit,
 }
 
-/// Counts the detached exchanges of a worker, by the references to a value of each kind.
-#[derive(Default)]
+/// Counts the detached exchanges of a worker, and the copies that will become such exchanges.
 pub(super) struct DetachedCounts {
-    abandoned: Rc<()>,
-    mirrored: Rc<()>,
+    abandoned: ExchangePermits,
+    mirrored: ExchangePermits,
+    /// The copies that wait for the body of their request. A client decides how long that takes, so
+    /// they must not use up the permits of complete copies.
+    pub(super) incomplete_copies: ExchangePermits,
+}
+
+/// A limited number of permits, each with the exchange that holds it.
+pub(super) struct ExchangePermits(Rc<RefCell<FairQueue<ExchangeId>>>);
+
+/// A permit that returns when dropped.
+pub(super) struct ExchangePermit {
+    holders: Rc<RefCell<FairQueue<ExchangeId>>>,
+    ticket: QueueTicket,
+}
+
+impl Default for DetachedCounts {
+    fn default() -> DetachedCounts {
+        DetachedCounts {
+            abandoned: ExchangePermits::new(ABANDONED_MAX),
+            mirrored: ExchangePermits::new(MIRRORED_MAX),
+            incomplete_copies: ExchangePermits::new(MIRRORED_MAX),
+        }
+    }
 }
 
 impl DetachedCounts {
-    /// Takes a permit, unless the limit for this kind is reached.
-    pub(super) fn take(&self, kind: DetachedKind) -> Option<Detached> {
-        let (count, max) = match kind {
-            DetachedKind::Abandoned => (&self.abandoned, ABANDONED_MAX),
-            DetachedKind::Mirrored => (&self.mirrored, MIRRORED_MAX),
-        };
-        (Rc::strong_count(count) <= max).then(|| Detached {
-            kind,
-            _counted: Rc::clone(count),
-        })
+    /// Reports whether a client may have one more exchange of this kind.
+    pub(super) fn admits(&self, kind: DetachedKind, client: Option<IpAddr>) -> bool {
+        self.permits(kind).0.borrow().admits(client)
     }
 
     pub(super) fn has_abandoned(&self) -> bool {
-        Rc::strong_count(&self.abandoned) > 1
+        !self.abandoned.0.borrow().is_empty()
     }
+
+    fn permits(&self, kind: DetachedKind) -> &ExchangePermits {
+        match kind {
+            DetachedKind::Abandoned => &self.abandoned,
+            DetachedKind::Mirrored => &self.mirrored,
+        }
+    }
+}
+
+impl ExchangePermits {
+    fn new(count: usize) -> ExchangePermits {
+        ExchangePermits(Rc::new(RefCell::new(FairQueue::new(count))))
+    }
+
+    /// Takes a permit for an exchange. If none was free, also returns the exchange that has lost
+    /// its own.
+    pub(super) fn take(
+        &self,
+        client: Option<IpAddr>,
+        id: ExchangeId,
+    ) -> (ExchangePermit, Option<ExchangeId>) {
+        let (ticket, displaced) = self.0.borrow_mut().push(client, id);
+        let holders = Rc::clone(&self.0);
+        (ExchangePermit { holders, ticket }, displaced)
+    }
+}
+
+impl Drop for ExchangePermit {
+    fn drop(&mut self) {
+        self.holders.borrow_mut().remove(self.ticket);
+    }
+}
+
+/// Gives an exchange the permit to go on without a client, and aborts the one that it displaces.
+pub(super) fn detach<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    kind: DetachedKind,
+    client: Option<IpAddr>,
+) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    let (permit, displaced) = http.detached.permits(kind).take(client, id);
+    exchange.detached = Some(Detached {
+        kind,
+        _permit: permit,
+    });
+    if let Some(displaced) = displaced.filter(|id| http.exchanges.peek(*id).is_some()) {
+        on_event(http, parts, displaced, Event::ClientFailed);
+    }
+}
+
+/// Returns the address of the client that has sent a request.
+pub(super) fn client_address<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &Exchange,
+) -> Option<SocketAddr> {
+    exchange
+        .named_client
+        .or_else(|| parts.conns.remember_address(exchange.client))
 }
 
 /// Returns whether a request goes on if its client leaves now.
@@ -77,11 +160,15 @@ pub(super) fn abandon<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
         return false;
     };
     if exchange.detached.is_none() && exchange.is_awaiting() && outlives_client(exchange) {
-        exchange.detached = http.detached.take(DetachedKind::Abandoned);
+        let client = client_address(parts, exchange).map(|address| address.ip());
+        if http.detached.admits(DetachedKind::Abandoned, client) {
+            detach(http, parts, id, DetachedKind::Abandoned, client);
+        }
     }
-    if exchange.detached.is_none() {
+    let exchange = http.exchanges.at(id);
+    let Some(exchange) = exchange.filter(|exchange| exchange.detached.is_some()) else {
         return false;
-    }
+    };
     exchange.fault = Some(Fault::ClientAborted);
     exchange.persistence.end();
     let unsent = parts.conns.stop_sending(exchange.client);

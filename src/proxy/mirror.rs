@@ -17,7 +17,7 @@ use weir_telemetry::access_log::Readers;
 
 use crate::client::{Client, request_progress};
 use crate::connections::{Role, streams};
-use crate::detached::{Detached, DetachedKind};
+use crate::detached::{DetachedKind, ExchangePermit, client_address, detach};
 use crate::exchange::{DispatchReason, Exchange, ExchangeId, Persistence, request_limits};
 use crate::incoming_request::IncomingRequest;
 use crate::listeners::PinnedTable;
@@ -38,7 +38,7 @@ pub(super) struct MirrorCopy {
     body: Body,
     /// The request so far, as the mirror gets it.
     bytes: Vec<u8>,
-    permit: Detached,
+    _permit: ExchangePermit,
     /// The copy for another mirror of the same route.
     next: Option<Box<MirrorCopy>>,
 }
@@ -85,7 +85,6 @@ fn begin<D: Driver>(
     {
         return;
     }
-    let stats = &parts.conns.stats.mirror;
     let framing = request.head.framing();
     let output = match framing {
         Framing::Chunked => BodyFraming::Chunked,
@@ -94,21 +93,27 @@ fn begin<D: Driver>(
     let mut copied = Body::new(framing, output, request_limits(mirror.config.body_bytes.0));
     copied.drop_trailers();
     if copied.is_oversized() {
-        return stats.too_large.inc();
+        return parts.conns.stats.mirror.too_large.inc();
     }
-    let is_pressed = parts.pressure.ends_keep_alive() || parts.listeners.is_draining();
-    let permit = http.detached.take(DetachedKind::Mirrored);
-    let Some(permit) = permit.filter(|_| !is_pressed) else {
-        return stats.overload.inc();
-    };
+    if parts.pressure.ends_keep_alive() || parts.listeners.is_draining() {
+        return parts.conns.stats.mirror.overload.inc();
+    }
+    let client = client_address(parts, exchange).map(|address| address.ip());
+    let (permit, displaced) = http.detached.incomplete_copies.take(client, id);
     let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace);
     exchange.mirror = Some(Box::new(MirrorCopy {
         placement,
         body: copied,
         bytes,
-        permit,
+        _permit: permit,
         next: exchange.mirror.take(),
     }));
+    if let Some(displaced) = displaced.and_then(|id| http.exchanges.find(id)) {
+        while let Some(copy) = displaced.mirror.take() {
+            parts.conns.stats.mirror.overload.inc();
+            displaced.mirror = copy.next;
+        }
+    }
 }
 
 /// Draws whether the present request is among `percent` of all.
@@ -198,9 +203,11 @@ fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, 
         return;
     };
     let (method, grpc) = (original.method, original.grpc);
-    let address = original
-        .named_client
-        .or_else(|| parts.conns.address(original.client));
+    let address = client_address(parts, original);
+    let sender = address.map(|address| address.ip());
+    if !http.detached.admits(DetachedKind::Mirrored, sender) {
+        return parts.conns.stats.mirror.overload.inc();
+    }
     let client = Client {
         // With `reuse = "safe"`, a first request would never use an idle connection.
         requests: 1,
@@ -210,13 +217,13 @@ fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, 
     let table = PinnedTable::clone(&copy.placement.table);
     let now = parts.conns.clock.now.micros;
     let id = http.exchanges.begin(key, table, NO_LISTENER, now, now);
+    detach(http, parts, id, DetachedKind::Mirrored, sender);
     let (Some(client), Some(exchange)) = (parts.conns.client(key), http.exchanges.at(id)) else {
         return;
     };
     client.exchange = Some(id);
     exchange.placement = copy.placement;
     exchange.request = copy.body;
-    exchange.detached = Some(copy.permit);
     exchange.method = method;
     exchange.grpc = grpc;
     exchange.named_client = address;

@@ -129,3 +129,19 @@ fn abandoned_requests_beyond_the_limit_are_aborted() {
         (ABANDONED_MAX, 3)
     );
 }
+
+#[test]
+fn client_that_abandons_many_requests_does_not_abort_that_of_another() {
+    let (mut world, backend) = slow(&format!("{IGNORE}\ntrusted_proxies = [\"0.0.0.0/0\"]"));
+    for _ in 0..ABANDONED_MAX {
+        world.client(WEB, vec![send(&hook()), Act::Wait(100_000), Act::Reset]);
+    }
+    world.run_for(millis(300));
+    let other = "GET /other HTTP/1.1\r\nHost: h\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n";
+    world.client(WEB, vec![send(other), Act::Wait(100_000), Act::Reset]);
+    world.run_for(millis(300));
+    assert_eq!(open(&backend), ABANDONED_MAX);
+    let newest = backend.borrow().talks.values().last().unwrap().ending;
+    assert!(newest.is_none());
+    assert_nothing_is_left(&mut world);
+}

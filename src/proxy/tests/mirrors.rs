@@ -183,6 +183,43 @@ fn mirror_that_hangs_delays_no_client_and_gets_a_bounded_number_of_copies() {
 }
 
 #[test]
+fn requests_whose_body_never_comes_do_not_keep_others_from_being_copied() {
+    let (mut world, _) = mirrored(ALL, "", "");
+    let head = "POST /held HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n";
+    for _ in 0..MIRRORED_MAX + 10 {
+        world.client(WEB, vec![send(head), Act::Wait(1_000_000), Act::Reset]);
+    }
+    world.run_for(millis(100));
+    assert_eq!(counts(&mut world), [0, 0, 0, 10]);
+    world.get("/a");
+    world.fetch(&request_with("POST", "/b", &"x".repeat(60_000)));
+    world.run_for(millis(5));
+    assert_eq!(world.seen_by(9), ["GET /a", "POST /b"]);
+    assert_nothing_is_left(&mut world);
+}
+
+#[test]
+fn client_whose_copies_hang_loses_a_permit_to_another_client() {
+    let settings = format!("{ALL}\ntrusted_proxies = [\"0.0.0.0/0\"]");
+    let (mut world, _) = mirrored(&settings, "", "");
+    let mirror = world.backend(9, |_, _| Vec::new());
+    for _ in 0..MIRRORED_MAX {
+        world.get("/slow");
+    }
+    world.fetch("GET /other HTTP/1.1\r\nHost: h\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n");
+    world.run_for(millis(5));
+    assert_eq!(world.seen_by(9).last().unwrap(), "GET /other");
+    let open = mirror
+        .borrow()
+        .talks
+        .values()
+        .filter(|talk| talk.ending.is_none())
+        .count();
+    assert_eq!(open, MIRRORED_MAX);
+    assert_nothing_is_left(&mut world);
+}
+
+#[test]
 fn copy_neither_waits_for_a_full_mirror_nor_for_one_that_refuses() {
     let full = "[[group]]\nname = \"copy\"\n\
                 backend = [{ address = \"10.0.0.9:80\", requests_max = 1 }]";
