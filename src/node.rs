@@ -16,6 +16,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{EnvFilter, reload};
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
@@ -374,16 +375,14 @@ fn reported<T>(file: &Path, read: Result<(T, Config), ConfigErrors>) -> Option<(
 
 fn start_log(log: &weir_config::Log) {
     let directives = std::env::var(LOG_VARIABLE).ok();
-    let parsed = directives.as_deref().map(EnvFilter::try_new);
-    let refused = matches!(parsed, Some(Err(_)));
-    let filter = match parsed {
-        Some(Ok(filter)) => filter,
-        // quinn-proto warns of what any client can cause at will.
-        Some(Err(_)) | None => EnvFilter::new(format!("{},quinn_proto=off", log.level.name())),
-    };
-    let level = filter.to_string();
+    let refused = directives
+        .as_deref()
+        .is_some_and(|directives| EnvFilter::try_new(directives).is_err());
+    let level = directives
+        .filter(|_| !refused)
+        .unwrap_or_else(|| log.level.name().to_owned());
     let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_env_filter(log_filter(&level))
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| stderr::LogLines);
     // Fails for a second node in the same process (in tests), which then uses the log of the first.
@@ -409,7 +408,20 @@ fn start_log(log: &weir_config::Log) {
 
 fn level_switch<S: 'static>(filter: reload::Handle<EnvFilter, S>) -> log_level::ApplyLevel {
     // This fails only if the subscriber is gone, and it lives as long as the process.
-    Box::new(move |level| drop(filter.reload(EnvFilter::new(level.name()))))
+    Box::new(move |level| drop(filter.reload(log_filter(level.name()))))
+}
+
+/// Builds a filter in which a level without a target applies only to weir's own crates. Libraries
+/// log without a limit what any peer can cause, so they are silent unless a directive names them.
+fn log_filter(directives: &str) -> EnvFilter {
+    let scoped: Vec<String> = directives
+        .split(',')
+        .map(|directive| match directive.parse::<LevelFilter>() {
+            Ok(level) if !directive.is_empty() => format!("weir={level}"),
+            _ => directive.to_owned(),
+        })
+        .collect();
+    EnvFilter::new(scoped.join(","))
 }
 
 /// Chooses the interface to the kernel. If the configuration demands io_uring and this machine

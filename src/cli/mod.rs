@@ -87,7 +87,7 @@ Signals:
   TERM  drain, then exit (a second TERM exits immediately); INT  exit immediately
 
 Environment:
-  WEIR_LOG    log filter, overrides [log] level, e.g. WEIR_LOG=weir=debug
+  WEIR_LOG    log filter, overrides [log] level, e.g. WEIR_LOG=debug,rustls=warn
   WEIR_ADMIN  address of the admin interface for weir ctl; WEIR_TOKEN  its API token
 
 weir ctl and weir import have different exit codes: see their --help";

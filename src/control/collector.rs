@@ -6,7 +6,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::{Request, header};
@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use weir_telemetry::stats::LogStats;
 
 use crate::access_log::SpanBatch;
+use crate::outage_log::OutageLog;
 
 /// Time limit for one batch.
 const WITHIN: Duration = Duration::from_secs(10);
@@ -36,7 +37,7 @@ pub struct SpanExporter {
 
 /// Sends batches until every sender is dropped.
 pub(crate) async fn collect(mut collecting: SpanExporter) {
-    let mut failing = false;
+    let mut outages = OutageLog::default();
     while let Some(batch) = collecting.batches.recv().await {
         let spans = batch.spans;
         let sent = timeout(
@@ -52,13 +53,13 @@ pub(crate) async fn collect(mut collecting: SpanExporter) {
         match problem {
             None => {
                 collecting.stats.spans_exported.add(spans);
-                if std::mem::take(&mut failing) {
+                if outages.succeeded() {
                     tracing::info!(collector = to, "trace collector reachable again");
                 }
             }
             Some(problem) => {
                 collecting.stats.spans_refused.add(spans);
-                if !std::mem::replace(&mut failing, true) {
+                if outages.failed(Instant::now()) {
                     tracing::warn!(collector = to, problem, spans, "trace spans dropped");
                 }
             }

@@ -29,6 +29,7 @@ pub mod log_level;
 pub mod monitor;
 pub mod named_files;
 mod notify;
+mod outage_log;
 mod planning;
 pub mod private_socket;
 pub mod process;

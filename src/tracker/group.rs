@@ -47,6 +47,8 @@ pub struct TrackedGroup {
     /// True while no backend gets requests.
     is_unavailable: bool,
     pub(crate) transitions: TransitionLog,
+    /// Limits the lines about the group as a whole, which those about its backends must not hide.
+    own_transitions: TransitionLog,
 }
 
 impl TrackedGroup {
@@ -80,6 +82,9 @@ impl TrackedGroup {
             is_panicking: compiled.standing.is_panicking(),
             is_unavailable: old.is_some_and(|old| old.is_unavailable),
             transitions: old.map(|old| old.transitions.clone()).unwrap_or_default(),
+            own_transitions: old
+                .map(|old| old.own_transitions.clone())
+                .unwrap_or_default(),
         };
         group.spread_default_checks(backends);
         // The more frequent checks of an outage continue.
@@ -173,11 +178,13 @@ impl TrackedGroup {
 
     /// Starts or ends panic mode, and logs when the last backend becomes unavailable or one is
     /// available again.
-    pub fn judge_panic(&mut self, counts: HealthCounts) {
+    pub fn judge_panic(&mut self, counts: HealthCounts, now: Moment) {
         let is_panicking = counts.is_panic(self.compiled.outlier.panic_threshold);
         if std::mem::replace(&mut self.is_panicking, is_panicking) != is_panicking {
             self.compiled.standing.set_panicking(is_panicking);
-            tracing::warn!("{}", self.panic_message(counts));
+            if self.own_transitions.admits(now) {
+                tracing::warn!("{}", self.panic_message(counts));
+            }
         }
         let (name, is_unavailable) = (&self.compiled.name, counts.healthy == 0 && !is_panicking);
         let queue = &self.compiled.queue.limits;
@@ -186,21 +193,31 @@ impl TrackedGroup {
             queue.requests_max > 0
                 && RestartPhase::of(&self.compiled, 0) == RestartPhase::Restarting
         };
-        match (
-            std::mem::replace(&mut self.is_unavailable, is_unavailable),
-            is_unavailable,
-        ) {
-            (false, true) if pauses() => tracing::warn!(
+        let has_changed =
+            std::mem::replace(&mut self.is_unavailable, is_unavailable) != is_unavailable;
+        if !has_changed || !self.own_transitions.admits(now) {
+            return;
+        }
+        if !is_unavailable {
+            tracing::info!("group {name} has an available backend again");
+        } else if pauses() {
+            tracing::warn!(
                 "group {name} has no available backend: requests wait until one accepts \
                  connections again, for at most {} (queue.timeout)",
                 weir_config::duration_text(&queue.timeout)
-            ),
-            (false, true) => {
-                tracing::error!("group {name} has no available backend: requests fail")
-            }
-            (true, false) => tracing::info!("group {name} has an available backend again"),
-            _ => {}
+            );
+        } else {
+            tracing::error!("group {name} has no available backend: requests fail");
         }
+    }
+
+    /// Logs how many changes got no line of their own.
+    pub(crate) fn log_left_out(&self, now: Moment) {
+        let name = &self.compiled.name;
+        self.transitions
+            .log_left_out(name, "the status of its backends", now);
+        self.own_transitions
+            .log_left_out(name, "its availability", now);
     }
 
     /// Makes checks more frequent while no backend of the group is healthy, because all requests

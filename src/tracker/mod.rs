@@ -170,7 +170,7 @@ impl HealthTracker {
             self.readiness.judge(table, &*exchange, now);
         }
         for group in table.groups.values() {
-            group.transitions.log_left_out(&group.compiled.name, now);
+            group.log_left_out(now);
         }
         self.failures.log_due(table, now);
     }

@@ -189,7 +189,7 @@ impl TrackedTable {
             }
             let returns = first.map_or(0, |at| unix_millis(self.origin + at));
             compiled.standing.set_returns(Return::Backend, returns);
-            group.judge_panic(counts);
+            group.judge_panic(counts, self.ticked);
             if !group.outage_begins(counts) {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Limits the log lines about backends of one group that change their status: a name may have
-//! thousands of addresses, and new ones each second.
+//! Limits the log lines about changes of status in one group: a name may have thousands of
+//! addresses, and a backend can report another status with each heartbeat.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -43,12 +43,11 @@ impl TransitionLog {
         is_due.then(|| self.left_out.take())
     }
 
-    /// Logs how many backends have changed their status without a line of their own.
-    pub(crate) fn log_left_out(&self, group: &str, now: Moment) {
+    /// Logs how often `subject` has changed without a line of its own.
+    pub(crate) fn log_left_out(&self, group: &str, subject: &str, now: Moment) {
         if let Some(count) = self.take_left_out(now) {
             tracing::warn!(
-                "group {group}: the status of its backends has changed {count} more times; see \
-                 weir ctl backend list"
+                "group {group}: {subject} has changed {count} more times; see weir ctl backend list"
             );
         }
     }

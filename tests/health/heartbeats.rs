@@ -82,6 +82,26 @@ fn backend_without_heartbeats_is_down_until_the_next_one() {
 }
 
 #[test]
+fn backend_that_changes_its_status_with_each_heartbeat_does_not_flood_the_log() {
+    let one = Upstream::named("one");
+    let proxy = Settings::http_to(&[])
+        .group_with("check", "{ heartbeat_timeout = \"1h\" }")
+        .member(&one, "id = \"one\"")
+        .start();
+    let api = proxy.api();
+    let mut sequence = 0;
+    // A slow machine only needs more heartbeats to reach the limit.
+    eventually("changes of the group are counted instead of logged", || {
+        for is_healthy in [false, true].repeat(10) {
+            sequence += 1;
+            beat(&api, claim(sequence, json!({"healthy": is_healthy}))).expect(200);
+        }
+        let lines = proxy.stderr().matches(" group app").count() as u64;
+        lines > 0 && lines < sequence / 2
+    });
+}
+
+#[test]
 fn invalid_heartbeat_is_rejected_with_its_reason_and_counted() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let proxy = settings(&one, &two, "heartbeat_timeout = \"1h\"").start();

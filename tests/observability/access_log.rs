@@ -1,5 +1,6 @@
 //! The access log: one line per request, whatever the request contains.
 
+use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
@@ -486,4 +487,27 @@ fn syslog_gets_every_line_even_after_a_reopen() {
         proxy.metrics().count("weir_access_log_lost_total", &[]),
         0.0
     );
+}
+
+#[test]
+fn syslog_daemon_that_comes_and_goes_does_not_cause_a_warning_each_time() {
+    let upstream = Upstream::named("ok");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log");
+    let mut daemon = UnixDatagram::bind(&path).unwrap();
+    let log = format!("[access_log]\nsyslog = \"{}\"", path.display());
+    let proxy = Settings::http_to(&[&upstream]).section(&log).start();
+    let mut client = proxy.client();
+    for round in 1..=8 {
+        client.get("/logged");
+        proxy.wait_for_metric("weir_access_log_lines_total", &[], f64::from(round));
+        drop(daemon);
+        std::fs::remove_file(&path).unwrap();
+        client.get("/lost");
+        proxy.wait_for_metric("weir_access_log_lost_total", &[], f64::from(round));
+        daemon = UnixDatagram::bind(&path).unwrap();
+    }
+    let log = proxy.stderr();
+    let warnings = log.matches("cannot write the access log").count();
+    assert!((1..4).contains(&warnings), "{log}");
 }

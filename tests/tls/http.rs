@@ -6,6 +6,7 @@ use weir_fixtures::certificates::{Authority, client};
 
 use super::Certificates;
 use crate::support::bulk::{Pattern, bulk_bytes, send_pattern};
+use crate::support::wire::find;
 use crate::support::{Answer, Broken, Settings, Upstream, eventually};
 
 #[test]
@@ -182,6 +183,28 @@ fn failed_handshake_is_logged_with_its_client_name_and_reason() {
         let fault = [("fault", "tls_failed")];
         proxy.wait_for_metric("weir_listener_faults_total", &fault, 7.0);
     }
+}
+
+#[test]
+fn invalid_server_names_do_not_flood_the_log_before_or_after_a_change_of_its_level() {
+    let upstream = Upstream::named("a");
+    let certificates = Certificates::of(&["a.test"]);
+    let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
+    let mut hello = client(certificates.authority.clients(), "a.test-443").output();
+    let name = find(&hello, b"a.test-443").unwrap();
+    hello[name..][..10].copy_from_slice(b"a.test:443");
+    for number in 0..20 {
+        if number == 10 {
+            proxy.ctl().run("log-level warn");
+        }
+        let _ = proxy.connect().send(&hello).read_to_end();
+    }
+    eventually("the failure is logged", || {
+        proxy.stderr().contains("TLS failed")
+    });
+    let log = proxy.stderr();
+    assert!(!log.contains("Illegal SNI"), "{log}");
+    assert!(log.matches("TLS failed").count() < 10, "{log}");
 }
 
 #[test]

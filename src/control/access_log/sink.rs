@@ -6,12 +6,14 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use weir_telemetry::access_log::batch::Batch;
 use weir_telemetry::stats::LogStats;
 
 use super::datagrams::Datagrams;
 pub use super::datagrams::{DatagramReceiver, Syslog};
+use crate::outage_log::OutageLog;
 use weir_runtime::files::open_log;
 
 /// Destination of the access log.
@@ -57,7 +59,7 @@ enum OpenTarget {
 pub(super) struct Sink {
     target: LogTarget,
     out: OpenTarget,
-    failing: bool,
+    outages: OutageLog,
     pub(super) stats: Arc<LogStats>,
 }
 
@@ -66,7 +68,7 @@ impl Sink {
         Ok(Sink {
             target: target.clone(),
             out: OpenTarget::open(target)?,
-            failing: false,
+            outages: OutageLog::default(),
             stats,
         })
     }
@@ -86,21 +88,18 @@ impl Sink {
         self.stats.lost.add(written.lost);
         if written.lost > 0 {
             self.stats.write_errors.inc();
-        }
-        match (written.lost > 0, self.failing) {
-            (true, false) => {
+            if self.outages.failed(Instant::now()) {
                 let error = written.error.map(|error| error.to_string());
                 let lost = written.lost;
                 tracing::warn!(to = %self.target, error, lost, "cannot write the access log");
             }
-            (false, true) => tracing::info!(
+        } else if self.outages.succeeded() {
+            tracing::info!(
                 to = %self.target,
                 lost_total = self.stats.lost.read(),
                 "access log writable again"
-            ),
-            _ => {}
+            );
         }
-        self.failing = written.lost > 0;
     }
 
     pub(super) fn reopen(&mut self) {

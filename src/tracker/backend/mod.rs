@@ -421,7 +421,7 @@ impl TrackedBackend {
         let is_over = self.drains.are_over(context.unix);
         if is_over != self.entry.standing.get().released {
             self.publish_availability(context);
-            if is_over {
+            if is_over && context.group.transitions.admits(context.now) {
                 tracing::info!(
                     group = &*self.entry.group_name,
                     backend = &*self.entry.id,

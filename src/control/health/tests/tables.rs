@@ -158,7 +158,7 @@ fn panic_mode_is_logged_with_its_reason() {
             healthy,
             ejected,
         };
-        rules.judge_panic(counts);
+        rules.judge_panic(counts, Duration::ZERO);
         rules.panic_message(counts)
     };
     let all = "group app: only 1 of 3 backends healthy, sending to all (panic_threshold = 50)";

@@ -1,0 +1,57 @@
+//! Limits the log lines about an output that fails and recovers, perhaps with every other request.
+
+use std::time::{Duration, Instant};
+
+/// Minimum time between two warnings.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// Decides which failures and recoveries of one output are logged.
+#[derive(Default)]
+pub(crate) struct OutageLog {
+    warned_at: Option<Instant>,
+    /// True if the last line was a warning.
+    is_failing: bool,
+}
+
+impl OutageLog {
+    /// Records a failure; returns whether to log it.
+    pub(crate) fn failed(&mut self, now: Instant) -> bool {
+        if self.is_failing || self.warned_at.is_some_and(|at| now < at + WARN_EVERY) {
+            return false;
+        }
+        self.warned_at = Some(now);
+        self.is_failing = true;
+        true
+    }
+
+    /// Records a success; returns whether to log that the output has recovered.
+    pub(crate) fn succeeded(&mut self) -> bool {
+        std::mem::take(&mut self.is_failing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_that_fails_every_other_time_causes_two_lines_a_minute() {
+        let mut log = OutageLog::default();
+        let start = Instant::now();
+        let mut lines = 0;
+        for second in 0..180 {
+            lines += usize::from(log.failed(start + Duration::from_secs(second)));
+            lines += usize::from(log.succeeded());
+        }
+        assert_eq!(lines, 6);
+    }
+
+    #[test]
+    fn lasting_outage_soon_after_a_short_one_is_logged_once() {
+        let mut log = OutageLog::default();
+        let start = Instant::now();
+        assert!(log.failed(start) && log.succeeded());
+        let logged = (1..300).filter(|second| log.failed(start + Duration::from_secs(*second)));
+        assert!(logged.eq([60]));
+    }
+}
