@@ -41,8 +41,9 @@ pub const ZSTD_STREAMS_MAX: usize = 32;
 /// failed; further ones are aborted. With HTTP/2, one connection can leave thousands behind.
 pub const ABANDONED_MAX: usize = 1024;
 
-/// Maximum number of unfinished copies for mirrors on one worker; further requests are not copied.
-/// So a mirror that hangs takes 256 descriptors, and with the default `body_bytes` 20 MiB.
+/// Maximum number of copies that a worker has in flight to mirrors. So a mirror that hangs takes
+/// 256 descriptors, and with the default `body_bytes` 20 MiB. As many copies again may wait for the
+/// body of their request.
 pub const MIRRORED_MAX: usize = 256;
 
 /// Maximum number of bytes that are read of a response that no client gets. Beyond that, a new
