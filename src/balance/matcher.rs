@@ -9,12 +9,7 @@
 //! the request is forwarded as received. Syntax that only some backends know is not interpreted:
 //! `;` parameters, backslashes, double encoding.
 //!
-//! **A path with a `..` segment is refused** by a listener whose routes decide by path what a
-//! client may do (see `guards_paths` in `planner`). Many frameworks do not resolve `..`, least of
-//! all an encoded one: to Express `/admin/5%2f..%2f..%2fx` is `/admin/:id`, here it is `/x`.
-//! Browsers never send such a path. Rejected: sending the resolved path, because clients sign paths
-//! (S3, image proxies), an encoded slash may belong to a name, and whether `..;` and `\..` are
-//! segments depends on the backend.
+//! Paths that a backend may read as a different one are rejected: see [`crate::path_guard`].
 //!
 //! **Prefixes** are prefixes of bytes, as in nginx, Envoy and HAProxy: `/api` also matches
 //! `/apidocs`. To match only whole segments, write `path = "/api"` and `path_prefix = "/api/"`.
@@ -480,27 +475,6 @@ pub(super) fn decode_first(path: &[u8]) -> Option<(u8, &[u8])> {
     }
     let (first, rest) = path.split_first()?;
     Some((*first, rest))
-}
-
-/// Reports whether some backend finds a `..` segment in a path, however it is encoded. Tomcat
-/// ignores what follows a `;` in a segment, and IIS reads `\` as `/`.
-#[must_use]
-pub fn has_parent_segment(path: &[u8]) -> bool {
-    // Most paths have neither a dot nor an escape, or only in the last segment.
-    let first = memchr::memchr2(b'.', b'%', path).unwrap_or(path.len());
-    let path = &path[first.saturating_sub(1)..];
-    let decoded = std::iter::successors(decode_first(path), |(_, rest)| decode_first(rest));
-    // The length of the present segment, as long as it consists of dots.
-    let mut dots = Some(0);
-    for (byte, _) in decoded {
-        dots = match byte {
-            b'/' | b'\\' | b';' if dots == Some(2) => return true,
-            b'/' | b'\\' => Some(0),
-            b'.' => dots.map(|dots| dots + 1),
-            _ => None,
-        };
-    }
-    dots == Some(2)
 }
 
 /// Resolves the last segment of the view if it is `.` or `..`, and returns the new length. `..`

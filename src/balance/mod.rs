@@ -25,6 +25,7 @@ pub mod network_set;
 pub mod outlier;
 pub mod overload;
 pub mod own_rates;
+pub mod path_guard;
 pub mod policy;
 pub mod queue;
 mod radix;

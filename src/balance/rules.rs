@@ -10,7 +10,7 @@
 //! - `X_User` is removed together with `X-User`, because many backends take them for the same.
 //! - Headers by which caches keep a response do not apply to errors: a browser would show an outage
 //!   of a second for as long as the site's images are cached.
-//! - A path whose replacement would have `.` or `..` segments is left as it is (see [`path`]).
+//! - A path whose replacement would have a `..` segment is left as it is (see [`path`]).
 //!
 //! Rules are pure functions of their arguments. Where no rule is configured, nothing here runs.
 

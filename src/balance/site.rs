@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use weir_base::cold::unlikely;
 use weir_base::id::{GroupIndex, RouteSerial};
 use weir_base::ticks::Timeout;
 use weir_config::{
@@ -16,7 +15,8 @@ use weir_telemetry::stats::{PerWorker, StatusCounts};
 
 use crate::access::AccessRules;
 use crate::authentication::AuthRules;
-use crate::matcher::{Destination, RouteSet, has_parent_segment};
+use crate::matcher::{Destination, RouteSet};
+use crate::path_guard::PathGuard;
 use crate::redirect::RedirectTarget;
 use crate::rules::{MessageRules, cors};
 use crate::shard::key::RequestView;
@@ -45,9 +45,9 @@ pub struct Site {
     /// True if the site or one of its routes has access rules or authentication, or CORS, whose
     /// preflights are answered between the two.
     pub has_access_rules: bool,
-    /// True if weir and the backends must read paths alike, because the path decides what a client
-    /// may do.
-    pub guards_paths: bool,
+    /// True if one of its routes compresses responses.
+    pub compresses: bool,
+    pub path_guard: PathGuard,
 }
 
 /// What happens to the requests that match some conditions.
@@ -146,7 +146,7 @@ impl Site {
     #[inline(always)]
     #[must_use]
     pub fn refuses_path(&self, path: &[u8]) -> bool {
-        unlikely(self.guards_paths) && has_parent_segment(path)
+        self.path_guard.rejects(path)
     }
 
     /// Reports whether this is a later version of `previous`: it has its name, or one of its hosts.

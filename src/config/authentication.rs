@@ -55,7 +55,8 @@ section! {
         /// request's method, host and target in X-Forwarded-Method, -Host and -Uri. A status of 2xx
         /// admits the request. Any other response goes to the client, but if the service responds
         /// with 5xx or not at all, the client gets 503. The target is as the client sent it, so a
-        /// service that decides by path must normalise it.
+        /// service that decides by path must decode it. Paths with a ".." segment or a leading "//"
+        /// get 400.
         url: HttpUrl, like "http://127.0.0.1:9091/verify";
         /// Maximum time until the response of the service is complete.
         timeout: Duration = 2 * SECOND;

@@ -53,8 +53,11 @@ section! {
         ];
         /// The whole path, or a list. Paths are compared without query, percent-decoded, and with
         /// empty, "." and ".." segments resolved, so that /x/../admin and /%61dmin are /admin;
-        /// write patterns in that form. The backend receives the path as the client sent it. See
-        /// allow for paths with "..".
+        /// write patterns in that form. The backend receives the path as the client sent it.
+        ///
+        /// If a route of a site has a path, weir responds with 400 to paths that a backend could
+        /// read differently: those with a ".." segment in any encoding, and those that begin with
+        /// "//" or "/\".
         path: Vec<String>, as exact_path, distinct 4096, like "/api";
         /// The beginning of the path, or a list. It is compared byte by byte, as in nginx, Envoy
         /// and HAProxy: "/api" also matches /apidocs. To match the segment, write path = "/api" and
@@ -87,11 +90,10 @@ section! {
         /// Conditions that the request must not match, with the same keys as above. In a list, it
         /// must match none of them.
         not: Vec<ExcludedRequests>, distinct 16, like { path_prefix = "/api/" };
-        /// Clients that may use this route; the access rules of the site apply as well. If
-        /// routes decide by path who may pass, a path with a ".." segment gets 400, in whatever
-        /// encoding. Access rules of a route can still be evaded if the backend finds the same file
-        /// under another path that does not match here: if it ignores letter case (Express, IIS) or
-        /// ";x" (Tomcat), reads "\" as "/" (IIS), or decodes twice.
+        /// Clients that may use this route; the access rules of the site apply as well. Access
+        /// rules of a route can be evaded if the backend finds the same file under another path
+        /// that does not match here: if it ignores letter case (Express, IIS) or ";x" (Tomcat),
+        /// reads "\" as "/" (IIS), or decodes twice.
         allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
         /// Clients that may not use this route, even if allow contains them.
         deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];

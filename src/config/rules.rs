@@ -22,7 +22,9 @@ section! {
     /// Changes to requests on their way to the backends. They are made in the order of these keys,
     /// first those of the listener, then those of the route, then those of the group.
     pub struct RequestRules {
-        /// Replaces the beginning of the path, or the path.
+        /// Replaces the beginning of the path, or the whole path. What is not replaced keeps the
+        /// client's bytes, including %2F and "//". If the new path would begin with several
+        /// slashes, it gets only one. A request whose path has a ".." segment gets 400.
         replace_path: Option<PathReplacement>, like { prefix = "/api/", with = "/v2/" };
         /// The Host that the backends see, with or without a port.
         host: Option<Arc<str>>, as authority, like "app.internal";
@@ -54,7 +56,8 @@ section! {
         /// Changes the address in Location and Refresh, like proxy_redirect in nginx. By default
         /// (true), what request.host and request.replace_path with a prefix have changed is changed
         /// back. With false nothing is changed, and with a list the first replacement that matches
-        /// is made. Only one level counts: the group, else the route, else the site.
+        /// is made. Only one level counts: the group, else the route, else the site. The result
+        /// begins with "//" only if `with` does, so that a path cannot turn into another host.
         replace_location: Option<Replacements>, distinct 64, like [
             { prefix = "http://localhost:8000/", with = "/app/" }
         ];
@@ -97,11 +100,12 @@ section! {
 one_of! {
     /// The part of a path that is replaced.
     pub enum PathPart {
-        /// The beginning of the path, compared like path_prefix of a route: /%61pi/x and
-        /// /y/../api/x begin with "/api/".
+        /// The beginning of the path, compared like path_prefix of a route: /%61pi/x begins
+        /// with "/api/".
         Prefix(String) = "prefix", as plain_path, like "/api/";
         /// A regular expression, compared like path_regex of a route. Where it matches, the whole
-        /// path is replaced, as by replace-path in HAProxy and rewrite in nginx.
+        /// path is replaced, as by replace-path in HAProxy and rewrite in nginx. The expression
+        /// sees %2F as "/" and "//" as one slash, but its groups copy what the client sent.
         Regex(RegexText) = "regex", like "^/user/([0-9]+)$";
     }
 }

@@ -93,8 +93,8 @@ section! {
         /// Compress the responses of backends for clients that accept it: true, or a table. Nothing
         /// is held back, so streams of events arrive at once. With TLS, do not compress pages that
         /// repeat a part of the request next to a secret (BREACH): write compression = false in
-        /// their route. The ETags of compressed responses become weak, so weir removes "W/" in the
-        /// If-Match of requests.
+        /// their route. A strong ETag such as "a" becomes W/"weir~a" in a compressed response. In
+        /// If-Match and If-None-Match, the backend gets it back as "a".
         compression: Option<Switch<Compression>>, like true;
         /// Let the pages of other sites read responses (CORS). weir answers preflights itself,
         /// before it asks for authentication, and sets the Access-Control headers of all responses,

@@ -10,6 +10,7 @@ mod affinity;
 mod backends;
 mod groups;
 mod listeners;
+mod path_guard;
 mod policies;
 mod reuse;
 mod routes;

@@ -135,7 +135,7 @@ pub struct Explanation {
 /// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteOutcome {
-    /// The path has a `..` segment, which the backends may not resolve as weir does.
+    /// The backends may read the path differently: it has a `..` segment or begins with `//`.
     Ambiguous,
     /// The client may not use the listener or the route.
     Denied,

@@ -162,8 +162,9 @@ pub(super) fn edit_request(
     facts: &RequestFacts,
     mut head: Vec<u8>,
 ) -> Vec<u8> {
-    if route_of(exchange).is_some_and(|route| route.responses.compression.is_some()) {
-        head = compression::restore_if_match(head);
+    // A client may have the ETag from another route, such as one for GET only.
+    if exchange.site().is_some_and(|site| site.compresses) {
+        head = compression::restore_etags(head);
     }
     let levels = levels_of(exchange);
     let of_authentication = facts.grant().map(|grant| &grant.request);

@@ -324,7 +324,7 @@ impl Reply {
                 ..Reply::from(Fault::Overload)
             },
             RouteDecision::Broken(refusal) => Reply::from(refusal),
-            RouteDecision::Ambiguous => PARENT_SEGMENT,
+            RouteDecision::Ambiguous => AMBIGUOUS_PATH,
             RouteDecision::Misdirected => MISDIRECTED,
             RouteDecision::Denied(denial) => Reply {
                 retry_after: denial.retry_after(),
@@ -399,12 +399,14 @@ const MISDIRECTED: Reply = Reply {
     close: false,
 };
 
+const AMBIGUOUS_PATH_REASON: &str = "the path has a '..' segment or begins with two slashes";
+
 /// The response to a request whose path a backend may read differently.
-const PARENT_SEGMENT: Reply = Reply {
+const AMBIGUOUS_PATH: Reply = Reply {
     status: 400,
-    detail: Cow::Borrowed("the path has a '..' segment"),
+    detail: Cow::Borrowed(AMBIGUOUS_PATH_REASON),
     fault: Fault::ClientBadRequest,
-    refusal: Some(RefusalCause::Other("the path has a '..' segment")),
+    refusal: Some(RefusalCause::Other(AMBIGUOUS_PATH_REASON)),
     retry_after: None,
     close: false,
 };

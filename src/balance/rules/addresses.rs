@@ -13,7 +13,7 @@ use weir_config::{
 };
 
 use super::head::{FieldEdit, HeadText};
-use super::path::write_encoded;
+use super::path::{with_single_root, write_encoded};
 use super::{MessageRules, Variables, is_field_value};
 use crate::redirect::without_port;
 
@@ -187,6 +187,9 @@ impl<'c> AddressChanges<'c> {
     /// Returns an address as the client gets it; `None` if it stays as it is.
     fn change(&self, kind: AddressKind, text: &[u8]) -> Option<Vec<u8>> {
         match (self.rule(kind), kind) {
+            (AddressRule::Listed(list), AddressKind::Location) => list
+                .iter()
+                .find_map(|rule| rule.apply_to_url(text, self.variables)),
             (AddressRule::Listed(list), _) => list
                 .iter()
                 .find_map(|rule| rule.apply(text, self.variables)),
@@ -329,6 +332,16 @@ impl Substitution {
             TextPart::Regex(pattern) => pattern.to_string(),
         };
         (from, self.config.with.to_string())
+    }
+
+    /// Replaces a URL. The result begins with `//` only if the configured replacement does;
+    /// otherwise a path such as `//evil.test/` would become a host name.
+    fn apply_to_url(&self, url: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
+        let new = self.apply(url, variables)?;
+        if matches!(new[..], [b'/' | b'\\', ..]) && !self.config.with.starts_with("//") {
+            return Some(with_single_root(&new));
+        }
+        Some(new)
     }
 
     fn apply(&self, text: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {

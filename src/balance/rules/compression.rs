@@ -2,15 +2,20 @@
 //! 12.5.3).
 //!
 //! A compressed response has other bytes than the backend's. So its ETag becomes weak, and it loses
-//! the fields that describe these bytes or offer ranges of them. Clients send the weak ETag back,
-//! which needs two more changes: see [`restore_if_match`] and `follow_weak_etag`.
+//! the fields that describe these bytes or offer ranges of them. A mark inside the tag tells it from
+//! the tags that the backend itself made weak: `"a"` becomes `W/"weir~a"`. Clients send this tag
+//! back, which needs two more changes: see [`restore_etags`] and `follow_weak_etag`.
 
+use memchr::memmem;
 use weir_config::{Compression, ContentCoding};
 
 use super::head::{FieldEdit, HeadText, add_field, add_vary};
 
 /// The fields that have a checksum of the body.
 pub const DIGESTS: [&str; 4] = ["content-digest", "content-md5", "digest", "repr-digest"];
+
+/// The opening quote of an ETag that weir has made weak, and the mark after it.
+const MARK: &[u8] = b"\"weir~";
 
 /// Returns the algorithms by which a response may be compressed, the best first; none if it stays
 /// as it is. Adds Vary to its head if that depends on the request.
@@ -57,7 +62,7 @@ pub fn compressed_head(head: &[u8], has_body: bool) -> Vec<u8> {
     let mut head = HeadText(head).edit(|name, value| match name {
         b"accept-ranges" | b"content-length" | b"transfer-encoding" => FieldEdit::Remove,
         _ if DIGESTS.iter().any(|digest| digest.as_bytes() == name) => FieldEdit::Remove,
-        b"etag" if !value.starts_with(b"W/") => FieldEdit::Replace([b"W/", value].concat()),
+        b"etag" if !value.starts_with(b"W/") => FieldEdit::Replace(weakened(value)),
         _ => FieldEdit::Keep,
     });
     if has_body {
@@ -66,25 +71,35 @@ pub fn compressed_head(head: &[u8], has_body: bool) -> Vec<u8> {
     head
 }
 
-/// Makes the ETags in the If-Match of a request strong again. A weak one never matches there, so a
-/// client could not change what it has received compressed.
+/// Returns the weak form of a strong ETag. A malformed tag without quotes has no place for a mark.
+fn weakened(tag: &[u8]) -> Vec<u8> {
+    match tag.strip_prefix(b"\"") {
+        Some(rest) => [b"W/", MARK, rest].concat(),
+        None => [b"W/", tag].concat(),
+    }
+}
+
+/// Gives the ETags that weir has made weak their original form again, in the If-Match and
+/// If-None-Match of a request. All other tags stay as they are.
 #[must_use]
-pub fn restore_if_match(head: Vec<u8>) -> Vec<u8> {
-    let text = HeadText(&head);
-    if !text.elements("if-match").any(|tag| tag.starts_with(b"W/")) {
+pub fn restore_etags(head: Vec<u8>) -> Vec<u8> {
+    if memmem::find(&head, MARK).is_none() {
         return head;
     }
-    text.edit(|name, value| {
-        if name != b"if-match" {
+    HeadText(&head).edit(|name, mut rest| {
+        if name != b"if-match" && name != b"if-none-match" {
             return FieldEdit::Keep;
         }
-        // Every other piece is outside of quotes.
-        let pieces = value.split(|byte| *byte == b'"').enumerate();
-        let pieces = pieces.map(|(number, piece)| match piece.strip_suffix(b"W/") {
-            Some(before) if number % 2 == 0 => before,
-            _ => piece,
-        });
-        FieldEdit::Replace(pieces.collect::<Vec<_>>().join(&b'"'))
+        let mut restored = Vec::with_capacity(rest.len());
+        while let Some(start) = memmem::find(rest, MARK) {
+            // Some clients remove the `W/` themselves.
+            let before = &rest[..start];
+            restored.extend_from_slice(before.strip_suffix(b"W/").unwrap_or(before));
+            restored.push(b'"');
+            rest = &rest[start + MARK.len()..];
+        }
+        restored.extend_from_slice(rest);
+        FieldEdit::Replace(restored)
     })
 }
 
@@ -94,9 +109,9 @@ fn follow_weak_etag(request: HeadText<'_>, head: &mut Vec<u8>) {
     let Some(tag) = HeadText(head).value("etag") else {
         return;
     };
-    let weak = [b"W/", tag].concat();
+    let weak = weakened(tag);
     let mut lists = request.values("if-none-match");
-    if lists.any(|list| memchr::memmem::find(list, &weak).is_some()) {
+    if lists.any(|list| memmem::find(list, &weak).is_some()) {
         *head = compressed_head(head, false);
     }
 }
@@ -250,7 +265,7 @@ mod tests {
     #[test]
     fn etag_of_a_304_has_the_form_that_the_client_knows() {
         for (known, tag, expected) in [
-            ("\"x\", W/\"a\"", "\"a\"", "W/\"a\""),
+            ("\"x\", W/\"weir~a\"", "\"a\"", "W/\"weir~a\""),
             ("\"a\"", "\"a\"", "\"a\""),
             ("W/\"a\"", "W/\"a\"", "W/\"a\""),
         ] {
@@ -262,9 +277,14 @@ mod tests {
     }
 
     #[test]
-    fn if_match_loses_only_the_marks_of_weak_etags() {
-        let request = head("PUT /", "If-Match: W/\"aW/\", \"b\",W/\"c\"|X: W/\"d\"");
-        let expected = head("PUT /", "If-Match: \"aW/\", \"b\",\"c\"|X: W/\"d\"");
-        assert_eq!(restore_if_match(request), expected);
+    fn only_etags_that_weir_made_weak_are_restored() {
+        for name in ["If-Match", "If-None-Match"] {
+            let sent = r#"W/"weir~aW/", "b",W/"c", "weir~d,e"|X: W/"weir~f""#;
+            let restored = r#""aW/", "b",W/"c", "d,e"|X: W/"weir~f""#;
+            assert_eq!(
+                restore_etags(head("PUT /", &format!("{name}: {sent}"))),
+                head("PUT /", &format!("{name}: {restored}"))
+            );
+        }
     }
 }

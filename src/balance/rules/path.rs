@@ -1,22 +1,22 @@
 //! Replacements in the path of a request.
 //!
-//! A path is compared as routes compare it: decoded, with empty, `.` and `..` segments resolved. So
-//! a rule for `/api/` also applies to `/%61pi/` and `/x/../api/`, and no spelling evades it. What
-//! follows a replaced prefix reaches the backend in the client's encoding, without empty, `.` and
-//! `..` segments.
+//! A path is compared in its normal form, as routes compare it. So a rule for `/api/` also applies
+//! to `/%61pi/`, and no spelling evades it. The normal form is never sent: what follows a replaced
+//! prefix, and the text of a capture group, are copied from the client's bytes.
 //!
 //! If an expression matches anywhere in a path, the whole path is replaced, as `replace-path` of
-//! HAProxy and `rewrite` of nginx do. The text of capture groups is percent-encoded again.
+//! HAProxy and `rewrite` of nginx do.
 //!
-//! A path stays as it is if the replacement would create a `.` or `..` segment: replacing the
-//! prefix `/a` of `/a../b` by `/files/` would give `/files/../b`.
-
-use std::borrow::Cow;
+//! A new path never begins with `//` or `/\`, which URL parsers take for the start of a host name.
+//! A path stays as it is if the new one would have a `..` segment: replacing the prefix `/a` of
+//! `/a../b` by `/files/` would give `/files/../b`. A client cannot use this to evade a rule, because
+//! sites with replacements reject paths that already have such a segment.
 
 use regex::bytes::{Captures, Regex};
 use weir_config::{PathPart, PathReplacement, compile_regex};
 
-use crate::matcher::{Prepared, close_segment, decode_first, normalise, prepare};
+use crate::matcher::{Prepared, close_segment, decode_first, prepare};
+use crate::path_guard::has_parent_segment;
 
 /// A compiled replacement.
 #[derive(Debug)]
@@ -76,11 +76,13 @@ impl PathChange {
         }
         let end = memchr::memchr(b'?', target).unwrap_or(target.len());
         let (path, query) = target.split_at(end);
-        let mut new = match &self.from {
+        let replaced = match &self.from {
             From::Prefix(prefix) => Self::replace_prefix(path, prefix.as_bytes(), with)?,
             From::Regex(regex) => Self::replace_whole(path, regex.as_ref()?, with)?,
         };
-        if !is_resolved(&new) {
+        let mut new = with_single_root(&replaced);
+        let path_end = memchr::memchr(b'?', &new).unwrap_or(new.len());
+        if has_parent_segment(&new[..path_end]) {
             return None;
         }
         match query {
@@ -94,57 +96,151 @@ impl PathChange {
     }
 
     fn replace_prefix(path: &[u8], prefix: &[u8], with: &str) -> Option<Vec<u8>> {
-        let mut rest = match prepare(path) {
-            Prepared::Plain(path) => Cow::Borrowed(path.strip_prefix(prefix)?),
-            Prepared::Unusual(path) => Cow::Owned(rest_after(path, prefix)?),
-        };
-        // "/api" of "/api/x" replaced by "/" gives "/x".
-        if with.ends_with('/')
-            && let Some((b'/', after)) = decode_first(&rest)
-        {
-            rest = Cow::Owned(after.to_vec());
+        let compared = ComparedPath::new(path);
+        if !compared.normal().starts_with(prefix) {
+            return None;
         }
-        Some([with.as_bytes(), &rest].concat())
+        let mut rest = &path[compared.received_offset(prefix.len())..];
+        // "/api" of "/api/x" replaced by "/v2/" gives "/v2/x".
+        if with.ends_with('/')
+            && !prefix.ends_with(b"/")
+            && let Some((b'/', after)) = decode_first(rest)
+        {
+            rest = after;
+        }
+        Some([with.as_bytes(), rest].concat())
     }
 
     fn replace_whole(path: &[u8], regex: &Regex, with: &str) -> Option<Vec<u8>> {
-        let mut view = vec![0; path.len()];
-        let path = normalise(path, &mut view)?;
-        let groups = regex.captures(path)?;
+        let compared = ComparedPath::new(path);
+        let groups = regex.captures(compared.normal())?;
+        let mut parts = with.as_bytes().split(|byte| *byte == b'$');
         let mut new = Vec::with_capacity(path.len() + with.len());
-        let mut parts = with.split('$');
-        new.extend_from_slice(parts.next().unwrap_or_default().as_bytes());
+        new.extend_from_slice(parts.next().unwrap_or_default());
+        let used = parts.clone().filter_map(group_number);
+        let last = used
+            .filter(|number| compared.is_at_end(&groups, *number))
+            .max();
         for part in parts {
-            let rest = match part.as_bytes() {
-                [digit @ b'0'..=b'9', rest @ ..] => {
-                    let group = usize::from(digit - b'0');
-                    write_group(&mut new, &groups, group);
-                    rest
-                }
-                rest => {
-                    new.push(b'$');
-                    rest
-                }
+            let Some(number) = group_number(part) else {
+                new.push(b'$');
+                new.extend_from_slice(part);
+                continue;
             };
-            new.extend_from_slice(rest);
-        }
-        // The replacement may begin with a group, and that without a slash.
-        if !new.starts_with(b"/") {
-            new.insert(0, b'/');
+            if let Some(group) = groups.get(number) {
+                // The normal form lacks the empty segments at the end of a path. Only one group
+                // may bring them back.
+                let end = if last == Some(number) {
+                    path.len()
+                } else {
+                    compared.received_offset(group.end())
+                };
+                write_group(
+                    &mut new,
+                    &path[compared.received_offset(group.start())..end],
+                );
+            }
+            new.extend_from_slice(&part[1..]);
         }
         Some(new)
     }
 }
 
-/// Appends a capture group, percent-encoded for the path or for the query.
-fn write_group(out: &mut Vec<u8>, groups: &Captures<'_>, group: usize) {
-    let others: &[u8] = if out.contains(&b'?') {
-        b"-._~"
-    } else {
-        b"-._~!$&'()*+,;=:@/"
-    };
-    let bytes = groups.get(group).map_or(&b""[..], |found| found.as_bytes());
-    write_encoded(out, bytes, others);
+/// The normal form of a path, with the way back to the bytes that the client sent.
+enum ComparedPath<'p> {
+    /// The client sent the normal form.
+    Plain(&'p [u8]),
+    Unusual {
+        normal: Vec<u8>,
+        /// For each byte of `normal`, the offset at which it ends in the received path.
+        ends: Vec<usize>,
+    },
+}
+
+impl<'p> ComparedPath<'p> {
+    fn new(path: &'p [u8]) -> ComparedPath<'p> {
+        if let Prepared::Plain(path) = prepare(path) {
+            return ComparedPath::Plain(path);
+        }
+        let mut normal = Vec::with_capacity(path.len());
+        let mut ends = Vec::with_capacity(path.len());
+        let mut rest = path;
+        while let Some((byte, after)) = decode_first(rest) {
+            rest = after;
+            if byte == b'/' {
+                normal.truncate(close_segment(&normal, normal.len()));
+                ends.truncate(normal.len());
+                if normal.ends_with(b"/") {
+                    continue;
+                }
+            }
+            normal.push(byte);
+            ends.push(path.len() - rest.len());
+        }
+        normal.truncate(close_segment(&normal, normal.len()));
+        ends.truncate(normal.len());
+        ComparedPath::Unusual { normal, ends }
+    }
+
+    fn normal(&self) -> &[u8] {
+        match self {
+            ComparedPath::Plain(path) => path,
+            ComparedPath::Unusual { normal, .. } => normal,
+        }
+    }
+
+    /// Converts an offset in the normal form to one in the received path. Segments that the normal
+    /// form lacks at this point come after the returned offset.
+    fn received_offset(&self, offset: usize) -> usize {
+        match self {
+            ComparedPath::Unusual { ends, .. } if offset > 0 => ends[offset - 1],
+            _ => offset,
+        }
+    }
+
+    /// Reports whether a capture group ends where the path ends.
+    fn is_at_end(&self, groups: &Captures<'_>, number: usize) -> bool {
+        let group = groups.get(number);
+        group.is_some_and(|group| group.end() == self.normal().len())
+    }
+}
+
+/// Returns the number of the capture group that the text after a `$` refers to.
+fn group_number(text: &[u8]) -> Option<usize> {
+    let digit = text.first().filter(|byte| byte.is_ascii_digit())?;
+    Some(usize::from(digit - b'0'))
+}
+
+/// Appends the text of a capture group. In a query, the characters that have a meaning only there
+/// are percent-encoded, so that a client cannot add parameters.
+fn write_group(out: &mut Vec<u8>, text: &[u8]) {
+    if !out.contains(&b'?') {
+        out.extend_from_slice(text);
+        return;
+    }
+    for byte in text {
+        if b"&+;=".contains(byte) {
+            write_encoded(out, &[*byte], b"");
+        } else {
+            out.push(*byte);
+        }
+    }
+}
+
+/// Returns a path that begins with exactly one slash, so that no URL parser finds a host name in
+/// it. Browsers read a backslash as a slash and skip tabs, so these are encoded after that slash.
+pub(super) fn with_single_root(path: &[u8]) -> Vec<u8> {
+    let slashes = path.iter().take_while(|byte| **byte == b'/').count();
+    let mut out = Vec::with_capacity(path.len() + 1);
+    out.push(b'/');
+    match &path[slashes..] {
+        [first @ (b'\\' | b'\t'), rest @ ..] => {
+            write_encoded(&mut out, &[*first], b"");
+            out.extend_from_slice(rest);
+        }
+        rest => out.extend_from_slice(rest),
+    }
+    out
 }
 
 /// Appends bytes percent-encoded, apart from letters, digits and `others`.
@@ -161,49 +257,4 @@ pub(crate) fn write_encoded(out: &mut Vec<u8>, bytes: &[u8], others: &[u8]) {
             ])
         }
     }
-}
-
-/// Returns what follows `prefix` in a path whose normal form begins with it. The rest is in the
-/// client's encoding, without empty, `.` and `..` segments.
-fn rest_after(path: &[u8], prefix: &[u8]) -> Option<Vec<u8>> {
-    let mut normal = Vec::with_capacity(path.len());
-    // The bytes of `normal` in the client's encoding, and where each of them begins there.
-    let mut received = Vec::with_capacity(path.len());
-    let mut starts = Vec::with_capacity(path.len());
-    let mut rest = path;
-    while let Some((byte, after)) = decode_first(rest) {
-        let token = &rest[..rest.len() - after.len()];
-        rest = after;
-        if byte == b'/' {
-            close_both(&mut normal, &mut received, &mut starts);
-            if normal.ends_with(b"/") {
-                continue;
-            }
-        }
-        starts.push(received.len());
-        received.extend_from_slice(token);
-        normal.push(byte);
-    }
-    close_both(&mut normal, &mut received, &mut starts);
-    let end = starts.get(prefix.len()).copied().unwrap_or(received.len());
-    normal.starts_with(prefix).then(|| received.split_off(end))
-}
-
-/// Closes the last segment of a path, in its normal form and in the client's encoding.
-fn close_both(normal: &mut Vec<u8>, received: &mut Vec<u8>, starts: &mut Vec<usize>) {
-    let length = close_segment(normal, normal.len());
-    received.truncate(starts.get(length).copied().unwrap_or(received.len()));
-    normal.truncate(length);
-    starts.truncate(length);
-}
-
-/// Reports whether a path has no empty, `.` or `..` segment, however it is encoded.
-fn is_resolved(path: &[u8]) -> bool {
-    let Prepared::Unusual(path) = prepare(path) else {
-        return true;
-    };
-    let mut view = vec![0; path.len()];
-    let decoded = std::iter::successors(decode_first(path), |(_, rest)| decode_first(rest));
-    normalise(path, &mut view)
-        .is_some_and(|normal| decoded.map(|(byte, _)| byte).eq(normal.iter().copied()))
 }

@@ -17,12 +17,9 @@ fn prefix_is_replaced_however_the_path_is_written() {
         ("/api/", "/", "/api/x?a=/api/", Some("/x?a=/api/")),
         ("/api/", "/v2/", "/%61pi/x", Some("/v2/x")),
         ("/api/", "/", "/x/../api/y", Some("/y")),
-        ("/api/", "/", "/x/%2E%2e/api/%2e/y", Some("/y")),
-        ("/api/", "/", "//api///y", Some("/y")),
+        ("/api/", "/", "//api/y", Some("/y")),
+        ("/api/", "/", "/./api/y", Some("/y")),
         ("/api/", "/", "/api%2Fy", Some("/y")),
-        // The rest stays as the client wrote it.
-        ("/api/", "/", "/api/a%2Fb%20c", Some("/a%2Fb%20c")),
-        ("/api/", "/", "/api/a%2F..%2Fb/", Some("/b/")),
         ("/api/", "/", "/api", None),
         ("/api/", "/", "/apis/x", None),
         ("/api/", "/", "/api/../x", None),
@@ -36,10 +33,57 @@ fn prefix_is_replaced_however_the_path_is_written() {
         // A client must not leave the directory that the rule leads to.
         ("/a", "/files/", "/a../secret", None),
         ("/a", "/files/", "/a%2e%2e%2fsecret", None),
+        ("/a", "/files/", "/a..;/secret", None),
         ("/a", "/files/", "/a/x", Some("/files/x")),
     ] {
         let new = replaced(PathPart::Prefix(prefix.into()), with, target);
         assert_eq!(new.as_deref(), wanted, "{prefix} {with} {target}");
+    }
+}
+
+#[test]
+fn what_is_not_replaced_keeps_its_bytes() {
+    for rest in [
+        "queues/%2F/jobs",
+        "vhosts/%2F",
+        "%2F",
+        "%2f%2F/a//",
+        "group%2Fname",
+        "a%2Bb%3B%3f%7e%zz%",
+        "fit/https%3A%2F%2Fa.example%2Fb.png",
+        "fit/https://a.example/b.png?a=//%2F/../",
+        "./a/./b/.",
+        "a|[b]",
+    ] {
+        for (from, with, start) in [
+            (PathPart::Prefix("/api/".into()), "/", "/"),
+            (PathPart::Prefix("/api".into()), "/", "/"),
+            (PathPart::Prefix("/api".into()), "/v2", "/v2/"),
+            (PathPart::Regex("^/api/(.*)".into()), "/$1", "/"),
+            (PathPart::Regex("^/api(/.*)$".into()), "/v2$1", "/v2/"),
+            (PathPart::Regex("^/api(/|$)(.*)".into()), "/$2", "/"),
+            (PathPart::Regex("^/api(.*/)(.*)".into()), "$1$2", "/"),
+            (PathPart::Regex("^/api(/(.*))".into()), "$1", "/"),
+        ] {
+            let new = replaced(from.clone(), with, &format!("/%61pi/{rest}"));
+            assert_eq!(new, Some(format!("{start}{rest}")), "{from:?} {with}");
+        }
+    }
+}
+
+#[test]
+fn new_path_never_begins_like_a_host_name() {
+    for (with, target, wanted) in [
+        ("/", "/api//evil.test/a//b", "/evil.test/a//b"),
+        ("/", "/api/\\evil.test", "/%5Cevil.test"),
+        ("/", "/api///\\evil.test", "/%5Cevil.test"),
+        ("/v2/", "/api//a", "/v2//a"),
+    ] {
+        let by_prefix = replaced(PathPart::Prefix("/api/".into()), with, target);
+        let regex = PathPart::Regex("^/api/(.*)".into());
+        let by_regex = replaced(regex, &format!("{with}$1"), target);
+        assert_eq!(by_prefix.as_deref(), Some(wanted));
+        assert_eq!(by_regex.as_deref(), Some(wanted));
     }
 }
 
@@ -78,6 +122,12 @@ fn path_is_replaced_by_the_groups_of_an_expression() {
             "/g?q=$1",
             "/f/a%26b%3D%23",
             Some("/g?q=a%26b%3D%23"),
+        ),
+        (
+            "/f/(.*)",
+            "/g?q=$1",
+            "/f/http://a/b&c=d+e",
+            Some("/g?q=http://a/b%26c%3Dd%2Be"),
         ),
         ("/(.*)x(.*)", "/$1$2", "/.x./etc", None),
         ("^(/help/.+)/$", "$1", "/help/a/", Some("/help/a")),

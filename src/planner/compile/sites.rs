@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use weir_balance::authentication::AuthRules;
 use weir_balance::matcher::{Destination, PathRule, RouteRule, RouteSet};
+use weir_balance::path_guard::PathGuard;
 use weir_balance::redirect::RedirectTarget;
 use weir_balance::rules::MessageRules;
 use weir_balance::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
 use weir_config::{
-    Config, DestinationRef, FixedResponse, GroupRef, ListenerConfig, Protocol, Redirect,
-    RequestRules, RouteAction, RouteConfig, RouteTimeouts, Scheme, ShardKeySource, SiteAccessLog,
-    SiteCertificate, SiteConfig, Switch, is_trial_name,
+    Config, GroupRef, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig, RouteTimeouts,
+    Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch, is_trial_name,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
@@ -19,7 +19,7 @@ use super::groups::CompiledGroups;
 use super::reuse::{CompiledList, Outdated};
 use super::routes::{CompiledShards, destination_of};
 use super::subsets::GroupSubsets;
-use super::{PlanContext, access};
+use super::{PlanContext, access, path_guard};
 use crate::registry::Registry;
 
 /// The sites of the last table.
@@ -34,8 +34,8 @@ pub(super) struct CompiledSites {
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct SiteInputs {
     pub(super) https_port: Option<u16>,
-    /// Whether the path of requests is a key of a shard rule.
-    have_path_keys: bool,
+    /// The guard that sites need if they use a shard rule.
+    shard_path_guard: PathGuard,
     /// The groups whose backends get another path than clients have sent.
     replacing_paths: Vec<usize>,
 }
@@ -93,7 +93,7 @@ impl CompiledSites {
         let (config, files) = (context.config, &context.resolved.tls.files);
         let inputs = SiteInputs {
             https_port: https_port(config),
-            have_path_keys: shards.have_path_keys(),
+            shard_path_guard: path_guard::of_shards(config, shards, groups),
             replacing_paths: groups.all.replacing_paths.clone(),
         };
         if inputs != self.inputs {
@@ -117,7 +117,14 @@ impl CompiledSites {
             let site = &config.sites[position];
             // An operator who names a listener without TLS wants it to serve the site.
             let https_port = self.inputs.https_port.filter(|_| site.listeners.is_empty());
-            let planned = site_of(site, https_port, config, subsets, context.registry);
+            let planned = site_of(
+                site,
+                https_port,
+                &self.inputs,
+                config,
+                subsets,
+                context.registry,
+            );
             let compiled = CompiledSite {
                 closed: lacks_certificate(site, files).then(|| Arc::new(closed(&planned))),
                 site: Arc::new(planned),
@@ -217,13 +224,15 @@ fn closed(site: &Site) -> Site {
         has_rules: false,
         access: None,
         has_access_rules: false,
-        guards_paths: false,
+        compresses: false,
+        path_guard: PathGuard::Off,
     }
 }
 
 fn site_of(
     site: &Arc<SiteConfig>,
     https_port: Option<u16>,
+    inputs: &SiteInputs,
     config: &Config,
     subsets: &GroupSubsets,
     registry: &mut Registry,
@@ -271,6 +280,9 @@ fn site_of(
     let access = access::of_site(site, &registry.client_limits);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
     let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
+    let compresses = routes
+        .iter()
+        .any(|route| route.responses.compression.is_some());
     let edits = routes.iter().any(Route::changes_messages);
     Site {
         config: Arc::clone(site),
@@ -284,7 +296,8 @@ fn site_of(
             _ => SiteLog::Shared,
         },
         access,
-        guards_paths: guards_paths(config, site),
+        compresses,
+        path_guard: path_guard::of_site(site, config, inputs.shard_path_guard),
         routes: routes.into(),
         rest,
         to_https,
@@ -418,57 +431,6 @@ fn rule_of(route: &RouteConfig, action: Option<&RouteAction>, subsets: &GroupSub
             destination(action, route, subsets)
         }),
     }
-}
-
-/// Reports whether the path decides what clients of a site may do: whether a request reaches a
-/// backend, under which rules, and which part of the backend.
-fn guards_paths(config: &Config, site: &SiteConfig) -> bool {
-    let routes = &site.routes;
-    let destinations = routes
-        .iter()
-        .map(|route| site.action_of(route))
-        .chain([site.action.as_ref()])
-        .filter_map(|action| action?.destination())
-        .chain(site.mirror_groups().map(DestinationRef::Group));
-    // Without a destination of the site, clients may reach only the paths of the routes.
-    let is_guard = site.action.is_none() || routes.iter().any(restricts);
-    is_guard && routes.iter().any(has_path)
-        || replaces_path(&site.request)
-        || routes.iter().any(|route| replaces_path(&route.request))
-        || destinations.into_iter().any(|to| match to {
-            DestinationRef::Group(group) => replaces_path(&config.group(group).request),
-            DestinationRef::Shard(_) => has_shards_by_path(config),
-        })
-}
-
-fn has_path(route: &RouteConfig) -> bool {
-    !(route.path.is_empty() && route.path_prefix.is_empty() && route.path_regex.is_empty())
-        || route
-            .not
-            .iter()
-            .any(|excluded| has_path(&excluded.as_route()))
-}
-
-fn restricts(route: &RouteConfig) -> bool {
-    let is_refusal = |reply: &FixedResponse| reply.status >= 400;
-    matches!(&route.action, Some(RouteAction::Return(reply)) if is_refusal(reply))
-        || route.authentication.is_some()
-        || !route.needs_authentication
-        || !(route.allow.is_empty() && route.deny.is_empty() && route.rate_limits.is_empty())
-}
-
-fn replaces_path(rules: &RequestRules) -> bool {
-    rules.replace_path.is_some()
-}
-
-fn has_shards_by_path(config: &Config) -> bool {
-    let mut keys = config.shards.iter().flat_map(|shard| &shard.key);
-    keys.any(|key| {
-        matches!(
-            key.source,
-            ShardKeySource::Path(_) | ShardKeySource::PathSegment(_)
-        )
-    })
 }
 
 #[cfg(test)]

@@ -29,56 +29,92 @@ fn clients_are_refused_by_the_address_that_a_trusted_proxy_names() {
 
 /// A path beside `/admin/` to weir, but below it to a backend that does not resolve `..`, or not in
 /// this spelling.
-const EVASIONS: [&str; 6] = [
+const EVASIONS: [&str; 7] = [
     "/admin/5%2f..%2f..%2fx",
     "/admin/../x",
     "/admin/%2e%2E/x",
     "/x/..;a=b/admin/5",
     "/x%5c..%5Cadmin/5",
+    "/x/%252e%252e/admin/5",
     "/admin/..",
 ];
 
-/// Paths in which two dots are a part of a name.
-const NAMES: [&str; 3] = ["/a..b/..c/d../...", "/v1...v2/e%2Ff..", "/g%2F..h?/../i"];
+/// Paths that a URL parser reads as `/admin/5` at the host `x`.
+const HOST_NAMES: [&str; 3] = ["//x/admin/5", "/\\x/admin/5", "/%2Fx/admin/5"];
 
-#[test]
-fn dots_do_not_lead_past_the_rules_for_a_path() {
-    let route = |rules: &str| format!("[[site.route]]\npath_prefix = \"/admin/\"\n{rules}\n");
-    let by_path = "[[shard]]\nname = \"s\"\nkey = { path_segment = 1 }\ndefault = \"app\"\n\
-                   map = [{ key = \"x\", group = \"app\" }]\n";
-    for rules in [
-        &*route("deny = \"0.0.0.0/0\"\ngroup = \"app\""),
-        &route("rate_limit = { requests = 9 }\ngroup = \"app\""),
-        &route("basic_auth = { users = \"a:$5$x\" }\ngroup = \"app\""),
-        &route("forward_auth = { url = \"http://10.0.0.9:80/\" }\ngroup = \"app\""),
-        &route("return = { status = 404 }"),
-        "request.replace_path = { prefix = \"/\", with = \"/\" }",
-        &format!("[[site.route]]\nshard = \"s\"\n{by_path}"),
-    ] {
-        let mut world = World::site(1, rules, "");
-        for path in EVASIONS {
-            assert_eq!(world.get(path).0, 400, "{rules} {path}");
-        }
-        let passed = NAMES.map(|path| world.get(path));
-        assert_eq!(
-            passed,
-            NAMES.map(|path| (200, format!("1 {path}"))),
-            "{rules}"
-        );
+/// Paths in which dots and slashes are a part of a name.
+const NAMES: [&str; 5] = [
+    "/a..b/..c/d../...",
+    "/v1...v2/e%2Ff..",
+    "/g%2F..h?/../i",
+    "/queues/%2F/100%25",
+    "/fit/https://a.test//b",
+];
+
+fn check_names_pass(world: &mut World, settings: &str) {
+    for path in NAMES {
+        assert_eq!(world.get(path), (200, format!("1 {path}")), "{settings}");
     }
 }
 
 #[test]
-fn dots_do_not_lead_to_paths_that_no_route_has() {
-    let route = "[[site.route]]\npath_prefix = \"/x\"\ngroup = \"app\"";
-    let mut world = World::site(1, "", "");
-    // Without rules that look at the path, the backend decides what it means.
-    assert_eq!(world.get(EVASIONS[0]), (200, format!("1 {}", EVASIONS[0])));
-    let routes_only = site(1, route, "").replacen("group = \"app\"\n", "", 1);
-    world.publish(&load(&routes_only));
-    world.run_for(millis(1));
-    assert_eq!(EVASIONS.map(|path| world.get(path).0), [400; 6]);
-    assert_eq!((world.get("/x").0, world.get("/admin/5").0), (200, 404));
+fn ambiguous_paths_are_rejected_where_the_path_decides() {
+    let route = |rules: &str| format!("[[site.route]]\npath_prefix = \"/admin/\"\n{rules}\n");
+    let by_path = "[[shard]]\nname = \"s\"\nkey = { path_segment = 1 }\ndefault = \"app\"\n\
+                   map = [{ key = \"x\", group = \"app\" }]\n";
+    for rules in [
+        &*route("deny = \"0.0.0.0/0\""),
+        &route("redirect = { host = \"login.test\" }"),
+        &route("request.remove_header = \"cookie\""),
+        "[[site.route]]\nnot = { path_prefix = \"/public/\" }\nrate_limit = { requests = 99 }",
+        "[[site.route]]\nrate_limit = { requests = 99, key = { path_segment = 1 } }",
+        "[[site.route]]\nredirect.replace_path = { prefix = \"/admin/\", with = \"/login/\" }",
+        &format!("[[site.route]]\nshard = \"s\"\n{by_path}"),
+    ] {
+        let mut world = World::site(1, rules, "");
+        for path in EVASIONS.iter().chain(&HOST_NAMES) {
+            assert_eq!(world.get(path).0, 400, "{rules} {path}");
+        }
+        check_names_pass(&mut world, rules);
+    }
+}
+
+#[test]
+fn ambiguous_paths_are_rejected_even_if_forward_auth_admits_them() {
+    let mut world = World::site(1, "forward_auth = { url = \"http://10.0.0.9:80/\" }", "");
+    for path in EVASIONS.iter().chain(&HOST_NAMES) {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: h\r\nCookie: good\r\n\r\n");
+        assert_eq!(world.fetch(&request).0, 400, "{path}");
+    }
+}
+
+#[test]
+fn dots_do_not_lead_out_of_the_directory_of_a_replacement() {
+    let replacement = "request.replace_path = { prefix = \"/\", with = \"/\" }";
+    let by_header = "[[site.route]]\nshard = \"s\"\n\
+                     [[shard]]\nname = \"s\"\nkey = { header = \"host\" }\ndefault = \"app\"\n\
+                     map = [{ key = \"h\", group = \"app\" }]\n\
+                     [[group]]\nname = \"other\"\nbackends = \"10.0.0.9:80\"";
+    for text in [
+        site(1, replacement, ""),
+        site(1, "", replacement),
+        site(1, by_header, replacement).replacen("group = \"app\"", "group = \"other\"", 1),
+    ] {
+        let mut world = World::site(1, "", "");
+        world.publish(&load(&text));
+        world.run_for(millis(1));
+        assert_eq!(EVASIONS.map(|path| world.get(path).0), [400; 7], "{text}");
+        assert_eq!(HOST_NAMES.map(|path| world.get(path).0), [200; 3], "{text}");
+        check_names_pass(&mut world, &text);
+    }
+}
+
+#[test]
+fn every_path_passes_unchanged_where_it_decides_nothing() {
+    let mut world = World::site(1, "[[site.route]]\nmethod = \"PUT\"\ndeny = \"::/0\"", "");
+    for path in EVASIONS.iter().chain(&HOST_NAMES) {
+        assert_eq!(world.get(path), (200, format!("1 {path}")));
+    }
 }
 
 #[test]

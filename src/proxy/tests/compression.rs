@@ -68,7 +68,7 @@ fn compressed_response_has_a_weak_etag_and_no_fields_of_the_plain_bytes() {
         let head = world.ask(&client, &accepting("HEAD /300000", coding));
         for message in [response, head.unwrap()] {
             assert_eq!(message.field("content-encoding"), Some(coding));
-            assert_eq!(message.field("etag"), Some("W/\"a\""));
+            assert_eq!(message.field("etag"), Some("W/\"weir~a\""));
             assert_eq!(message.field("vary"), Some("Accept-Encoding"));
             assert_eq!(message.field("x-a"), Some("b"));
             for name in ["accept-ranges", "content-digest", "content-length"] {
@@ -107,18 +107,32 @@ fn rules_for_headers_come_before_compression() {
     let client = world.connect();
     let response = world.ask(&client, &accepting("GET /2000", "gzip")).unwrap();
     assert_eq!(response.field("vary"), Some("Cookie, Accept-Encoding"));
-    assert_eq!(response.field("etag"), Some("W/\"b\""));
+    assert_eq!(response.field("etag"), Some("W/\"weir~b\""));
     let response = world.ask(&client, &accepting("GET /2001", "gzip")).unwrap();
     assert_eq!(response.body, page(2001).as_bytes());
 }
 
 #[test]
-fn backend_gets_its_strong_etag_in_if_match() {
-    let mut world = World::site(1, ON, "");
-    let backend = world.backend(1, |_, _| vec![send("HTTP/1.1 204 No Content\r\n\r\n")]);
-    world.fetch("DELETE / HTTP/1.1\r\nHost: h\r\nIf-Match: W/\"a\"\r\n\r\n");
-    let request = backend.borrow().requests().next().cloned().unwrap();
-    assert_eq!(request.field("if-match"), Some("\"a\""));
+fn backend_gets_its_own_etag_in_if_match() {
+    let settings = format!("[[site.route]]\nmethod = \"GET\"\n{ON}");
+    for tag in ["\"3\"", "W/\"3\""] {
+        for settings in [ON, &settings] {
+            let mut world = World::site(1, settings, "");
+            let backend = world.backend(1, move |_, _| {
+                let body = page(2000);
+                vec![send(&(html(&format!("ETag: {tag}\r\n"), &body) + &body))]
+            });
+            let client = world.connect();
+            let response = world.ask(&client, &accepting("GET /", "gzip")).unwrap();
+            let known = response.field("etag").unwrap();
+            assert!(known.starts_with("W/"), "{known}");
+            world.fetch(&format!(
+                "DELETE / HTTP/1.1\r\nHost: h\r\nIf-Match: {known}\r\n\r\n"
+            ));
+            let request = backend.borrow().requests().last().cloned().unwrap();
+            assert_eq!(request.field("if-match"), Some(tag), "{settings}");
+        }
+    }
 }
 
 #[test]

@@ -247,3 +247,27 @@ fn listed_replacements_take_the_place_of_the_automatic_ones() {
     let cookies = [("a=1; Path=/; Domain=local", "")];
     check_changes(&mut world, "/shop/", "set-cookie", &cookies);
 }
+
+#[test]
+fn listed_replacement_never_turns_a_path_into_a_host_name() {
+    for rule in [
+        "prefix = \"http://b:1/\", with = \"/\"",
+        "regex = \"^http://b:1(/.*)\", with = \"$1\"",
+    ] {
+        let settings = format!(
+            "response.replace_location = [{{ {rule} }}, \
+             {{ prefix = \"http://c/\", with = \"//cdn.test/\" }}]"
+        );
+        let mut world = world(&settings, "");
+        let locations = [
+            ("http://b:1//evil.test/", "/evil.test/"),
+            ("http://b:1/\\evil.test/", "/%5Cevil.test/"),
+            ("http://b:1/\t/evil.test/", "/%09/evil.test/"),
+            ("http://b:1/a//%2F", "/a//%2F"),
+            ("http://c/a", "//cdn.test/a"),
+        ];
+        check_changes(&mut world, "/", "location", &locations);
+        let refreshes = [("0; url=http://b:1//evil.test", "0; url=/evil.test")];
+        check_changes(&mut world, "/", "refresh", &refreshes);
+    }
+}

@@ -331,10 +331,10 @@ fn listeners_of(table: &Table) -> Vec<String> {
                     (&route.name, route.destination, serial, route.limits)
                 });
                 let tls = listener.tls_by_site.as_ref().map(|tls| tls.sites[at]);
-                let (redirect, guards) = (site.to_https, site.guards_paths);
+                let (redirect, guards) = (site.to_https, site.path_guard);
                 let routes: Vec<_> = routes.collect();
                 format!(
-                    "{} {routes:?} {redirect:?} {guards} {}",
+                    "{} {routes:?} {redirect:?} {guards:?} {}",
                     site.name(),
                     tls.is_some()
                 )

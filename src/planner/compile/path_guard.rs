@@ -1,0 +1,96 @@
+//! Decides which paths a site rejects, from what the path decides in that site.
+
+use weir_balance::path_guard::PathGuard;
+use weir_config::{
+    Authentication, Config, DestinationRef, RateLimit, RouteAction, RouteConfig, ShardKeySource,
+    SiteConfig,
+};
+
+use super::groups::CompiledGroups;
+use super::routes::CompiledShards;
+
+/// Returns the guard of a site. `of_shards` is the result of [`of_shards`].
+pub(super) fn of_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) -> PathGuard {
+    let routes = &site.routes;
+    if decides_by_path(site.authentication.as_ref(), &site.rate_limits)
+        || routes.iter().any(route_decides_by_path)
+    {
+        return PathGuard::Access;
+    }
+    let actions = routes.iter().filter_map(|route| route.action.as_ref());
+    let actions = actions.chain(&site.action);
+    let has_replacement = site.request.replace_path.is_some()
+        || routes
+            .iter()
+            .any(|route| route.request.replace_path.is_some())
+        || actions.clone().any(redirects_by_path);
+    actions
+        .filter_map(RouteAction::destination)
+        .chain(site.mirror_groups().map(DestinationRef::Group))
+        .map(|destination| match destination {
+            DestinationRef::Group(group) => {
+                for_replacement(config.group(group).request.replace_path.is_some())
+            }
+            DestinationRef::Shard(_) => of_shards,
+        })
+        .fold(for_replacement(has_replacement), PathGuard::max)
+}
+
+/// Returns the guard for sites that use a shard rule. Rules refer to each other, so it is the
+/// strictest guard that any of them needs.
+pub(super) fn of_shards(
+    config: &Config,
+    shards: &CompiledShards,
+    groups: &CompiledGroups,
+) -> PathGuard {
+    if shards.have_path_keys() {
+        return PathGuard::Access;
+    }
+    // Listing the groups of a large rule takes time.
+    if groups.all.replacing_paths.is_empty() {
+        return PathGuard::Off;
+    }
+    let mut used = config.shards.iter().flat_map(|shard| shard.groups());
+    for_replacement(used.any(|group| config.group(group).request.replace_path.is_some()))
+}
+
+fn for_replacement(replaces_paths: bool) -> PathGuard {
+    if replaces_paths {
+        PathGuard::Replacement
+    } else {
+        PathGuard::Off
+    }
+}
+
+/// Reports whether the path decides if a route matches, or if its client may pass. Any route can
+/// protect something, if only by keeping requests away from the group of the site.
+fn route_decides_by_path(route: &RouteConfig) -> bool {
+    has_path(route)
+        || route
+            .not
+            .iter()
+            .any(|excluded| has_path(&excluded.as_route()))
+        || route.action.as_ref().is_some_and(redirects_by_path)
+        || decides_by_path(route.authentication.as_ref(), &route.rate_limits)
+}
+
+fn has_path(route: &RouteConfig) -> bool {
+    !(route.path.is_empty() && route.path_prefix.is_empty() && route.path_regex.is_empty())
+}
+
+fn redirects_by_path(action: &RouteAction) -> bool {
+    matches!(action, RouteAction::Redirect(redirect) if redirect.replace_path.is_some())
+}
+
+/// Reports whether these restrictions can depend on the path. The service of `forward_auth` often
+/// has rules for paths, which weir cannot see.
+fn decides_by_path(authentication: Option<&Authentication>, limits: &[RateLimit]) -> bool {
+    let mut keys = limits.iter().filter_map(|limit| limit.key.as_ref());
+    matches!(authentication, Some(Authentication::Forward(_)))
+        || keys.any(|key| {
+            matches!(
+                key.source,
+                ShardKeySource::Path(_) | ShardKeySource::PathSegment(_)
+            )
+        })
+}
