@@ -2,6 +2,10 @@
 //!
 //! Verifying a password or asking another service takes from milliseconds to seconds, so workers
 //! leave it to other threads. A worker caches correct passwords for some time, as keyed hashes.
+//!
+//! A cache in front of a limit tells a locked-out client which guess is right. So a password is
+//! cached only for the address that sent it. That keeps a user logged in while another client
+//! behind the same NAT is locked out, and a second limit bounds the guesses of that client.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,11 +15,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use weir_config::{Authentication, BasicAuth, HeaderLine, RateLimit, users_in};
+use weir_config::{Authentication, HeaderLine, RateLimit, users_in};
 use weir_hashing::hash_key;
 
 use super::access::{ClientRate, Denial};
-use super::client_limits::ClientLimits;
+use super::client_limits::{ClientLimits, hash_of_client};
 use super::rules::{FieldChanges, RequestChanges};
 
 /// The authentication of a route.
@@ -25,9 +29,8 @@ pub struct AuthRules {
     users: BTreeMap<Box<str>, Box<str>>,
     /// The limit on wrong passwords for each client and user name.
     attempts: Option<ClientRate>,
-    /// The headers that the result sets for the backends. The client's headers with these names are
-    /// removed.
-    headers: Vec<Arc<str>>,
+    /// The limit on passwords that are not in a worker's cache, for each client and user name.
+    cache_misses: Option<ClientRate>,
     /// A hash of the users. If it changes, cached passwords are void.
     id: u64,
 }
@@ -83,24 +86,26 @@ impl AuthRules {
     /// Compiles the authentication of a route.
     #[must_use]
     pub fn new(method: &Authentication, limits: &Arc<ClientLimits>) -> AuthRules {
-        let (mut users, mut attempts, mut id) = (BTreeMap::new(), None, 0);
-        let headers = match method {
-            Authentication::Basic(basic) => {
-                let known = users_in(&basic.users.0);
-                users.extend(known.map(|(name, hash)| (name.into(), hash.into())));
-                id = hash_key(0, basic.users.0.as_bytes());
-                attempts = Some(attempts_of(basic, id, limits));
-                basic.user_header.iter().cloned().collect()
-            }
-            Authentication::Forward(forward) => forward.set_header.clone(),
-        };
-        AuthRules {
+        let mut rules = AuthRules {
             method: method.clone(),
-            users,
-            attempts,
-            headers,
-            id,
+            users: BTreeMap::new(),
+            attempts: None,
+            cache_misses: None,
+            id: 0,
+        };
+        if let Authentication::Basic(basic) = method {
+            let users = users_in(&basic.users.0).map(|(name, hash)| (name.into(), hash.into()));
+            rules.users = users.collect();
+            rules.id = hash_key(0, basic.users.0.as_bytes());
+            // Routes with the same users share the limits.
+            let name = format!("passwords/{}", rules.id);
+            rules.attempts = Some(per_minute(basic.attempts_max, &name, limits));
+            if !basic.cache.is_zero() {
+                let count = basic.attempts_max.max(CACHE_MISSES_MAX);
+                rules.cache_misses = Some(per_minute(count, &format!("{name}/misses"), limits));
+            }
         }
+        rules
     }
 
     /// Returns the hash of a user's password, and whether the user exists. For an unknown name it
@@ -158,7 +163,7 @@ impl AuthRules {
     /// Returns the result for a user whose password was right.
     #[must_use]
     pub fn admit_user(&self, name: &str) -> AuthResult {
-        let headers = self.headers.iter();
+        let headers = self.headers().iter();
         let lines = headers.map(|header| HeaderLine::new(header, name));
         AuthResult::Admitted(Box::new(AuthGrant {
             request: self.request_with(lines.collect()),
@@ -185,13 +190,13 @@ impl AuthRules {
     }
 
     fn request_with(&self, lines: Vec<HeaderLine>) -> RequestChanges {
-        RequestChanges::of_fields(FieldChanges::new(&self.headers, lines))
+        RequestChanges::of_fields(FieldChanges::new(self.headers(), lines))
     }
 
     /// Returns the names of the headers that the result sets for the backends.
     #[must_use]
     pub fn headers(&self) -> &[Arc<str>] {
-        &self.headers
+        self.method.headers()
     }
 
     /// Returns the result that asks the client for a name and a password.
@@ -211,15 +216,18 @@ impl AuthRules {
     }
 }
 
-/// Creates the limit on wrong passwords. Routes with the same users share it.
-fn attempts_of(basic: &BasicAuth, users: u64, limits: &Arc<ClientLimits>) -> ClientRate {
+/// Maximum number of cache misses in a minute for one user name from one address. That is about as
+/// many guesses as one CPU can hash with bcrypt.
+const CACHE_MISSES_MAX: u32 = 600;
+
+fn per_minute(count: u32, name: &str, limits: &Arc<ClientLimits>) -> ClientRate {
     let limit = RateLimit {
-        requests: basic.attempts_max,
-        burst: basic.attempts_max,
+        requests: count,
+        burst: count,
         per: std::time::Duration::from_secs(60),
         ..RateLimit::default()
     };
-    ClientRate::new(&limit, None, &format!("passwords/{users}"), limits)
+    ClientRate::new(&limit, None, name, limits)
 }
 
 /// Maximum length of `name:password` in bytes. The time of SHA-crypt grows with the square of the
@@ -255,7 +263,7 @@ pub struct PasswordCache {
     known: BTreeMap<PasswordId, u64>,
 }
 
-/// A keyed hash of a name and a password.
+/// A keyed hash of a name and a password, with or without the address of a client.
 pub type PasswordId = [u8; 32];
 
 impl PasswordCache {
@@ -268,15 +276,45 @@ impl PasswordCache {
         }
     }
 
+    /// Returns the id of a password, whichever client sends it. It may be recalled only in place of
+    /// hashing the password, after all limits.
     #[must_use]
     pub fn id_of(&self, rules: &AuthRules, credentials: &Credentials) -> PasswordId {
+        self.hash(rules, credentials, 0)
+    }
+
+    /// Returns the id of a password that comes from the address of this attempt.
+    #[must_use]
+    pub fn id_at_address(&self, rules: &AuthRules, attempt: &PasswordAttempt) -> PasswordId {
+        let address = hash_of_client(u64::from_ne_bytes(self.key), attempt.client);
+        self.hash(rules, &attempt.credentials, address)
+    }
+
+    fn hash(&self, rules: &AuthRules, credentials: &Credentials, address: u64) -> PasswordId {
         let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.key)
             .expect("HMAC takes a key of any length");
         mac.update(&rules.id.to_ne_bytes());
+        mac.update(&address.to_ne_bytes());
         mac.update(&(credentials.name.len() as u64).to_ne_bytes());
         mac.update(credentials.name.as_bytes());
         mac.update(&credentials.password);
         mac.finalize().into_bytes().into()
+    }
+
+    /// Returns the result of an attempt if the password need not be verified: because it was right
+    /// at this address before, or because the client has missed the cache too often.
+    pub fn decide(&mut self, rules: &AuthRules, attempt: &PasswordAttempt) -> Option<AuthResult> {
+        let misses = rules.cache_misses.as_ref()?;
+        let name = &attempt.credentials.name;
+        let now = attempt.unix_micros;
+        if let Err(denial) = misses.check_attempt(attempt.client, Some(name), now) {
+            return Some(AuthResult::Denied(denial));
+        }
+        if self.recall(rules, self.id_at_address(rules, attempt), now) {
+            return Some(rules.admit_user(name));
+        }
+        misses.count_attempt(attempt.client, name, now);
+        None
     }
 
     /// Returns whether a password is known to be right, and if so, remembers it for the full time
@@ -311,7 +349,7 @@ impl PasswordCache {
 mod tests {
     use super::*;
     use crate::rules::{Variables, edit_request};
-    use weir_config::Secret;
+    use weir_config::{BasicAuth, Secret};
 
     fn rules(users: &str, attempts_max: u32) -> AuthRules {
         let basic = BasicAuth {
@@ -394,6 +432,32 @@ mod tests {
         let costly = hashes().filter(|it| *it == ("$5$rounds=9000$x", false));
         assert!((5..25).contains(&costly.count()));
         assert!(hashes().eq(hashes()));
+    }
+
+    #[test]
+    fn cache_serves_only_the_address_that_knew_the_password_and_not_after_many_misses() {
+        let rules = rules("a:$5$x", 3);
+        let attempt = |host: u8, password: &str, seconds: u64| PasswordAttempt {
+            credentials: credentials("a", password),
+            client: [192, 0, 2, host].into(),
+            unix_micros: (1_000_000 + seconds) * 1_000_000,
+        };
+        let mut cache = PasswordCache::new(7);
+        let right = attempt(1, "secret", 0);
+        let id = cache.id_at_address(&rules, &right);
+        cache.insert(&rules, id, right.unix_micros);
+        assert!(cache.decide(&rules, &attempt(2, "secret", 0)).is_none());
+        for _ in 0..CACHE_MISSES_MAX {
+            let result = cache.decide(&rules, &right);
+            assert!(matches!(result, Some(AuthResult::Admitted(_))));
+            assert!(cache.decide(&rules, &attempt(1, "guess", 0)).is_none());
+        }
+        for password in ["guess", "secret"] {
+            let result = cache.decide(&rules, &attempt(1, password, 0));
+            assert!(matches!(result, Some(AuthResult::Denied(_))), "{password}");
+        }
+        let result = cache.decide(&rules, &attempt(1, "secret", 1));
+        assert!(matches!(result, Some(AuthResult::Admitted(_))));
     }
 
     #[test]

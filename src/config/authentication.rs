@@ -37,11 +37,12 @@ section! {
         /// Header with the name of the user, for the backends. Such a header from the client is
         /// removed.
         user_header: Option<Arc<str>>, as changeable, like "x-user";
-        /// Maximum number of wrong passwords in a minute for one user name from one address; after
-        /// that this name gets 429 there. If an address reaches the number with several names,
-        /// further passwords from it wait for a second. Behind a proxy this needs trusted_proxies
-        /// or proxy_protocol_from, or all clients share an address. Routes with the same users
-        /// share this limit.
+        /// Maximum number of wrong passwords in a minute for one user name from one address. After
+        /// that, this name gets 429 there, even with the right password. Only a password that is
+        /// cached for this address still passes, for up to 600 wrong ones in a minute. If an
+        /// address reaches the number with several names, further passwords from it wait for a
+        /// second. Behind a proxy this needs trusted_proxies or proxy_protocol_from, or all clients
+        /// share an address. Routes with the same users share this limit.
         attempts_max: u32 = 20, in 1..=1_000_000;
         /// How long a password that was right is remembered after its last use.
         cache: Duration = 5 * MINUTE, in Duration::ZERO..=DAY;
@@ -66,6 +67,17 @@ section! {
         /// If the service admits a request and sets cookies, such as a renewed session, add them to
         /// the response for the client, with Cache-Control: private.
         pass_cookies: bool = true;
+    }
+}
+
+impl Authentication {
+    /// Returns the names of the headers that it sets for the backends.
+    #[must_use]
+    pub fn headers(&self) -> &[Arc<str>] {
+        match self {
+            Authentication::Basic(basic) => basic.user_header.as_slice(),
+            Authentication::Forward(forward) => &forward.set_header,
+        }
     }
 }
 

@@ -253,22 +253,20 @@ fn check_password<D: Driver>(
     let Some(credentials) = credentials else {
         return Some(rules.ask_for_password());
     };
-    let now = parts.conns.clock.now.unix_micros();
-    let passwords = &mut parts.authentications.passwords;
-    let id = passwords.id_of(rules, &credentials);
-    if passwords.recall(rules, id, now) {
-        return Some(rules.admit_user(&credentials.name));
-    }
     let Some(client) = HeadView::new(request, &parts.conns).client() else {
         // The connection has already ended.
         return Some(AuthResult::Denied(Denial::Address));
     };
-    *password = Some((Arc::clone(rules), id));
     let attempt = PasswordAttempt {
         credentials,
         client,
-        unix_micros: now,
+        unix_micros: parts.conns.clock.now.unix_micros(),
     };
+    let passwords = &mut parts.authentications.passwords;
+    if let Some(result) = passwords.decide(rules, &attempt) {
+        return Some(result);
+    }
+    *password = Some((Arc::clone(rules), passwords.id_at_address(rules, &attempt)));
     parts
         .authentications
         .ask(rules, request.client, Evidence::Password(attempt))

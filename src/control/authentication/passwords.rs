@@ -77,8 +77,8 @@ impl Passwords {
         rules: Arc<AuthRules>,
         attempt: PasswordAttempt,
     ) -> AuthResult {
-        let id = self.known().id_of(&rules, &attempt.credentials);
-        if self.known().recall(&rules, id, attempt.unix_micros) {
+        let at_address = self.known().id_at_address(&rules, &attempt);
+        if self.known().recall(&rules, at_address, attempt.unix_micros) {
             return rules.judge(&attempt, true);
         }
         if let Err(denial) = rules.check_attempt(&attempt) {
@@ -90,12 +90,13 @@ impl Passwords {
         {
             sleep(SUSPICION).await;
         }
+        let id = self.known().id_of(&rules, &attempt.credentials);
         let result = match self.result_of(id, hash_of_customer(self.seed, attempt.client)) {
             Ok(result) => result,
             Err(refusal) => return refusal,
         };
         let hash = async || {
-            let is_right = self.hash(&rules, &attempt).await;
+            let is_right = self.hash(&rules, &attempt, id).await;
             self.waiting().remove(&id);
             is_right
         };
@@ -103,8 +104,13 @@ impl Passwords {
             Ok(is_right) => is_right,
             Err(refusal) => return refusal,
         };
+        // The client may have been locked out while it waited for the hash of another request.
+        if let Err(denial) = rules.check_attempt(&attempt) {
+            return AuthResult::Denied(denial);
+        }
         if *is_right {
             self.known().insert(&rules, id, attempt.unix_micros);
+            self.known().insert(&rules, at_address, attempt.unix_micros);
         }
         rules.judge(&attempt, *is_right)
     }
@@ -138,11 +144,18 @@ impl Passwords {
         &self,
         rules: &Arc<AuthRules>,
         attempt: &PasswordAttempt,
+        id: PasswordId,
     ) -> Result<bool, AuthResult> {
         let turn = self.hashing.acquire().await;
         let _turn = turn.map_err(|_| AuthResult::Failed)?;
         rules.check_attempt(attempt).map_err(AuthResult::Denied)?;
-        let (rules, credentials) = (Arc::clone(rules), attempt.credentials.clone());
+        // A password that was right at another address saves the hash, but not the wait for it.
+        // Otherwise a client could try many at once and see which one returns first.
+        if self.known().recall(rules, id, attempt.unix_micros) {
+            return Ok(true);
+        }
+        let rules = Arc::clone(rules);
+        let credentials = attempt.credentials.clone();
         let hashed = spawn_blocking(move || is_user(&rules, &credentials)).await;
         hashed.map_err(|_| AuthResult::Failed)
     }
@@ -219,6 +232,34 @@ mod tests {
             let result = format!("{:?}", result.await);
             assert!(result.starts_with(expected), "{password}: {result}");
         }
+    }
+
+    #[tokio::test]
+    async fn locked_out_client_is_denied_the_password_that_another_address_has_used() {
+        let passwords = Passwords::new();
+        let rules = rules();
+        for (host, password, expected) in [
+            (1, "open sesame", "Admitted"),
+            (2, "a", "Refused"),
+            (2, "b", "Refused"),
+            (2, "c", "Denied"),
+            (2, "open sesame", "Denied"),
+            (3, "open sesame", "Admitted"),
+        ] {
+            let result = passwords.verify(Arc::clone(&rules), attempt(host, password));
+            let result = format!("{:?}", result.await);
+            assert!(result.starts_with(expected), "{host} {password}: {result}");
+        }
+    }
+
+    #[tokio::test]
+    async fn password_that_another_address_has_used_waits_like_a_wrong_one() {
+        let node = (Arc::new(Passwords::new()), rules());
+        let first = attempt(1, "open sesame");
+        node.0.verify(Arc::clone(&node.1), first).await;
+        let _busy = node.0.hashing.acquire_many(HASHES_MAX as u32).await;
+        assert!(try_at_once(&node, 1, "open sesame").await.is_some());
+        assert!(try_at_once(&node, 2, "open sesame").await.is_none());
     }
 
     #[tokio::test]

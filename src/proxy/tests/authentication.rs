@@ -104,6 +104,23 @@ fn client_needs_a_name_and_its_password() {
 }
 
 #[test]
+fn locked_out_client_gets_the_same_response_to_the_right_password() {
+    let settings = format!("trusted_proxies = \"198.51.100.7\"\n{BASIC}");
+    let mut world = World::site(1, &settings, "");
+    let mut status = |host: u8, credentials: &str| {
+        let fields =
+            format!("X-Forwarded-For: 192.0.2.{host}\r\nAuthorization: Basic {credentials}");
+        world.fetch(&with(&fields)).0
+    };
+    let right = "Ym9iOmJvYg==";
+    let wrong = "Ym9iOmJhYg==";
+    assert_eq!(status(1, right), 200);
+    let guesses = [wrong, wrong, wrong, right].map(|credentials| status(2, credentials));
+    assert_eq!(guesses, [401, 401, 429, 429]);
+    assert_eq!(status(1, right), 200);
+}
+
+#[test]
 fn service_decides_and_names_the_user() {
     let mut world = World::site(1, FORWARD, "");
     let client = world.connect();
