@@ -7,7 +7,8 @@
 //! - The configuration refuses names that frame a message or belong to one connection.
 //! - A value with a byte that no field may have, such as a line end, is not sent; nor is an empty
 //!   value.
-//! - `X_User` is removed together with `X-User`, because many backends take them for the same.
+//! - `X_User` and `X.User` are removed together with `X-User`, because backends that put headers
+//!   into variables (CGI, PHP) cannot tell them apart.
 //! - Headers by which caches keep a response do not apply to errors: a browser would show an outage
 //!   of a second for as long as the site's images are cached.
 //! - A path whose replacement would have a `..` segment is left as it is (see [`path`]).
@@ -222,11 +223,13 @@ impl FieldChanges {
     }
 }
 
-/// Reports whether a name equals `known`, ignoring case and with `_` as `-`.
+/// Reports whether a name equals the lower-case `known`, ignoring case and taking all punctuation
+/// for the same character.
 #[must_use]
 pub fn is_same(name: &[u8], known: &[u8]) -> bool {
     let folds = |(byte, known): (&u8, &u8)| {
-        byte.to_ascii_lowercase() == *known || (*byte == b'_' && *known == b'-')
+        byte.to_ascii_lowercase() == *known
+            || (byte.is_ascii_punctuation() && known.is_ascii_punctuation())
     };
     name.len() == known.len() && name.iter().zip(known).all(folds)
 }

@@ -18,7 +18,7 @@ use crate::authentication::AuthRules;
 use crate::matcher::{Destination, RouteSet};
 use crate::path_guard::PathGuard;
 use crate::redirect::RedirectTarget;
-use crate::rules::{MessageRules, cors};
+use crate::rules::{MessageRules, RequestChanges, cors};
 use crate::shard::key::RequestView;
 
 /// Everything that holds for the requests to some host names.
@@ -35,6 +35,9 @@ pub struct Site {
     pub matcher: RouteSet,
     /// The rules for all requests to this site.
     pub rules: Option<Arc<MessageRules>>,
+    /// Removes the headers in which weir identifies clients on any route of the site. Applications
+    /// trust them on every path, so this comes before all other changes of every request.
+    pub identity_headers: Option<RequestChanges>,
     /// True if the site or one of its routes has rules. Authentication counts as a rule, because
     /// its result can change the heads of messages, and so does [`RouteResponses`].
     pub has_rules: bool,

@@ -34,8 +34,8 @@ section! {
         users: Secret, as users, like "${file:/etc/weir/users}";
         /// Name of the protected area; browsers show it.
         realm: Arc<str> = "weir".into(), as realm;
-        /// Header with the name of the user, for the backends. Such a header from the client is
-        /// removed.
+        /// Header with the name of the user, for the backends. weir removes the client's header of
+        /// this name from all requests to the site, also on routes without authentication.
         user_header: Option<Arc<str>>, as changeable, like "x-user";
         /// Maximum number of wrong passwords in a minute for one user name from one address. After
         /// that, this name gets 429 there, even with the right password. Only a password that is
@@ -62,7 +62,9 @@ section! {
         /// Maximum time until the response of the service is complete.
         timeout: Duration = 2 * SECOND;
         /// Headers that weir copies from the response of the service to the request for the
-        /// backend. Such headers from the client are removed.
+        /// backend. weir removes the client's headers of these names from all requests to the site,
+        /// also on routes without authentication. A route that needs one of them can restore it:
+        /// request.set_header = "Authorization: {http_authorization}".
         set_header: Vec<Arc<str>>, as changeable, distinct 32, like ["remote-user"];
         /// If the service admits a request and sets cookies, such as a renewed session, add them to
         /// the response for the client, with Cache-Control: private.

@@ -28,7 +28,8 @@ section! {
         replace_path: Option<PathReplacement>, like { prefix = "/api/", with = "/v2/" };
         /// The Host that the backends see, with or without a port.
         host: Option<Arc<str>>, as authority, like "app.internal";
-        /// Headers to remove. An underscore in the name of a header counts as a hyphen.
+        /// Headers to remove. All punctuation in the name of a header counts as a hyphen, so
+        /// "x-user" also removes X_User and X.User.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["cookie"];
         /// Headers to set, each replacing those of the same name. A value may contain variables:
         /// {client_address}, {client_port}, {scheme}, {host}, {request_id}, {group}, {shard} (the
@@ -36,7 +37,8 @@ section! {
         /// and {http_NAME} for a header as the client sent it, such as {http_user_agent}; {{ stands
         /// for {. A header whose value is empty is not sent. The values of Authorization, Cookie
         /// and headers whose names end with "-key", "-token", "-secret" or "-password" are secrets:
-        /// they are not shown.
+        /// they are not shown. If a site or route sends the client's certificate in a header, weir
+        /// removes that header of the client from all requests to the site.
         set_header: Vec<HeaderLine>, as request_header, distinct 64, like [
             "X-Client-Address: {client_address}"
         ];

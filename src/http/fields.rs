@@ -2,8 +2,8 @@
 //!
 //! The parser calls `classify` for every field; all later steps (framing, dropping, forwarding)
 //! work on the sets of a `Census` and never compare a name again. A name like `Content_Length`,
-//! which equals a name we act on except for underscores, has the kind `Twin`. It is never
-//! forwarded, because many backends treat `-` and `_` as the same (CGI, WSGI).
+//! which equals a name we act on except for its punctuation, has the kind `Twin`. It is never
+//! forwarded, because many backends treat `-`, `_` and `.` as the same (CGI, WSGI, PHP).
 
 use std::mem::MaybeUninit;
 
@@ -35,7 +35,7 @@ pub(super) enum FieldKind {
     RequestId,
     Trailer,
     TransferEncoding,
-    /// A name that equals one of the known names if `_` is read as `-`, as many backends do.
+    /// A name that equals one of the known names if all punctuation is read as `-`.
     Twin,
     Upgrade,
     // Any other field. Last, because the census does not include it.
@@ -242,7 +242,7 @@ fn classify_forwarded(name: &[u8]) -> FieldKind {
     const PREFIX: &[u8] = b"x-forwarded-";
     let is_forwarded = name.len() > PREFIX.len() && is_folded(&name[..PREFIX.len()], PREFIX);
     match is_forwarded {
-        true if name.contains(&b'_') => FieldKind::Twin,
+        true if name.iter().any(is_other_punctuation) => FieldKind::Twin,
         true => FieldKind::ForwardedOther,
         false => FieldKind::Plain,
     }
@@ -275,15 +275,19 @@ fn ends(text: &[u8]) -> Option<[u64; 2]> {
     Some(ends.map(|end| end | LOWER))
 }
 
-/// Reports whether `name` equals `known`, ignoring case and with `_` as `-`.
+fn is_other_punctuation(byte: &u8) -> bool {
+    byte.is_ascii_punctuation() && *byte != b'-'
+}
+
+/// Reports whether `name` equals `known`, ignoring case and with all punctuation as `-`.
 pub(super) fn is_folded(name: &[u8], known: &[u8]) -> bool {
     name.len() == known.len()
         && name.iter().zip(known).all(|(byte, expected)| {
-            byte | 0x20 == *expected || (*byte == b'_' && *expected == b'-')
+            byte | 0x20 == *expected || (*expected == b'-' && is_other_punctuation(byte))
         })
 }
 
-/// Reports whether `name` equals one of the lower-case `names`, ignoring case and with `_` as `-`.
+/// Reports whether `name` equals one of the lower-case `names`, compared as by [`is_folded`].
 pub(super) fn folds_to_any(name: &[u8], names: &[&[u8]]) -> bool {
     names.iter().any(|known| is_folded(name, known))
 }

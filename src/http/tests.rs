@@ -169,7 +169,12 @@ fn too_many_connection_options_are_rejected() {
 }
 
 #[test]
-fn underscore_twins_are_dropped() {
+fn twins_with_other_punctuation_are_dropped() {
+    check_fields(
+        "X.Forwarded.For: 1\nX-Forwarded.User: 1\na.b: 1\n",
+        &TRUSTED,
+        "a.b: 1\n",
+    );
     check_fields(
         "Content_Length: 5\nX_Forwarded_For: 1\nx-forwarded_prefix: 1\nX_Request-Id: 1\nmy_x: 1\n",
         &TRUSTED,
@@ -179,7 +184,8 @@ fn underscore_twins_are_dropped() {
 
 #[test]
 fn certificate_of_a_client_is_only_ever_the_verified_one() {
-    let sent = "Client-Cert: :eA==:\nclient-cert-chain: :eA==:\nClient_Cert: :eA==:\n";
+    let sent = "Client-Cert: :eA==:\nclient-cert-chain: :eA==:\nClient_Cert: :eA==:\n\
+                Client.Cert: :eA==:\n";
     check_fields(sent, &TRUSTED, "");
     let verified = RequestEdits {
         client_certificate: Some(b":eQ==:"),

@@ -405,7 +405,14 @@ fn changes_of(
     };
     let levels = [of_site, of_route, of_group];
     let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| *rules).collect();
-    let mut changes = changes::changes(levels.into_iter().flatten(), sketch, &variables);
+    let site = explanation.route.map(|at| listener.site(at));
+    let identity_headers = site.and_then(|site| site.identity_headers.as_ref());
+    let mut changes = changes::changes(
+        identity_headers,
+        levels.into_iter().flatten(),
+        sketch,
+        &variables,
+    );
     if let Some(at) = explanation.route {
         let route = listener.route(at);
         changes.extend(responses::of_cors(route, sketch, &variables));

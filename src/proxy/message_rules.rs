@@ -168,8 +168,11 @@ pub(super) fn edit_request(
     }
     let levels = levels_of(exchange);
     let of_authentication = facts.grant().map(|grant| &grant.request);
-    let levels: Vec<_> = of_authentication
+    let levels: Vec<_> = exchange
+        .site()
+        .and_then(|site| site.identity_headers.as_ref())
         .into_iter()
+        .chain(of_authentication)
         .chain(levels.iter().flatten().map(|rules| &rules.request))
         .collect();
     if levels.is_empty() {

@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use weir_balance::access::{AccessRules, ClientConnections, ClientRate};
 use weir_balance::client_limits::ClientLimits;
-use weir_config::{ListenerConfig, RateLimit, RouteConfig, SiteConfig};
+use weir_balance::rules::{FieldChanges, RequestChanges};
+use weir_config::{
+    Authentication, HeaderLine, ListenerConfig, RateLimit, RouteConfig, SiteConfig, TemplatePart,
+    Variable,
+};
 
 use super::routes::source_of;
 
@@ -32,6 +36,34 @@ pub(super) fn of_route(
     let scope = format!("{}/{name}", site.name);
     let rates = rates_of(&route.rate_limits, &scope, limits);
     AccessRules::new(&route.allow, &route.deny, rates)
+}
+
+/// Returns the removal of all headers in which a site or one of its routes identifies the client:
+/// by the result of an authentication, or by the client's certificate.
+pub(super) fn identity_headers(site: &SiteConfig) -> Option<RequestChanges> {
+    let methods = site.routes.iter().flat_map(|route| &route.authentication);
+    let of_authentication = methods
+        .chain(&site.authentication)
+        .flat_map(Authentication::headers);
+    let rules = site.routes.iter().map(|route| &route.request);
+    let of_certificate = rules
+        .chain([&site.request])
+        .flat_map(|rules| rules.set_header.iter().chain(&rules.add_header))
+        .filter(|line| has_certificate(line))
+        .map(|line| &line.name);
+    let mut names: Vec<Arc<str>> = of_authentication.chain(of_certificate).cloned().collect();
+    names.sort_unstable();
+    names.dedup();
+    (!names.is_empty()).then(|| RequestChanges::of_fields(FieldChanges::new(&names, Vec::new())))
+}
+
+fn has_certificate(line: &HeaderLine) -> bool {
+    line.value.iter().any(|part| {
+        matches!(
+            part,
+            TemplatePart::Variable(Variable::ClientSubject | Variable::ClientFingerprint)
+        )
+    })
 }
 
 /// Returns the limit on the connections of each client.

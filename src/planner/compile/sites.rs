@@ -221,6 +221,7 @@ fn closed(site: &Site) -> Site {
         log: site.log,
         matcher: RouteSet::default(),
         rules: None,
+        identity_headers: None,
         has_rules: false,
         access: None,
         has_access_rules: false,
@@ -289,6 +290,7 @@ fn site_of(
         matcher: RouteSet::new(None, &rules),
         has_rules: authenticates || of_site.is_some() || edits,
         rules: of_site,
+        identity_headers: access::identity_headers(site),
         has_access_rules: authenticates || restricts || has_cors,
         log: match (&site.access_log, routes.last()) {
             (Some(SiteAccessLog::Off), _) => SiteLog::Off,

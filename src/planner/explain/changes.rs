@@ -1,6 +1,8 @@
 //! What rules change in a request and in its response.
 
-use weir_balance::rules::{MessageRules, ResponseChanges, Variables, edit_request, edit_response};
+use weir_balance::rules::{
+    MessageRules, RequestChanges, ResponseChanges, Variables, edit_request, edit_response,
+};
 use weir_config::without_credential;
 
 use super::HypotheticalRequest;
@@ -21,6 +23,7 @@ pub struct RuleChanges {
 
 /// Returns what the rules of each level change, in the order in which they apply to the request.
 pub(super) fn changes<'r>(
+    identity_headers: Option<&RequestChanges>,
     levels: impl Iterator<Item = (String, &'r MessageRules)>,
     sketch: &HypotheticalRequest,
     variables: &Variables<'_>,
@@ -37,6 +40,16 @@ pub(super) fn changes<'r>(
         head += &format!("{name}: {value}\r\n");
     }
     let mut head = (head + "\r\n").into_bytes();
+    let mut removal = None;
+    if let Some(identity_headers) = identity_headers {
+        let after = edit_request(&head, &[identity_headers], variables);
+        removal = (after != head).then(|| RuleChanges {
+            by: "the protection of identity headers".to_owned(),
+            request: difference(&head, &after),
+            response: Vec::new(),
+        });
+        head = after;
+    }
     let changes = levels.map(|(by, rules)| {
         let after = edit_request(&head, &[&rules.request], variables);
         let request = difference(&head, &after);
@@ -48,7 +61,7 @@ pub(super) fn changes<'r>(
             response: response.flat_map(|it| lines_of(it, variables)).collect(),
         }
     });
-    changes.collect()
+    removal.into_iter().chain(changes).collect()
 }
 
 /// Returns the lines that a rule removes from a response and adds to it, with its condition.

@@ -205,3 +205,37 @@ fn body_of_a_waiting_request_is_complete() {
         assert_eq!(text(&world.ask(&client, &request).unwrap()), "300000");
     }
 }
+
+#[test]
+fn headers_that_identify_the_client_are_removed_on_every_route() {
+    let settings = "mirror.group = \"copy\"\n\
+        forward_auth = { url = \"http://10.0.0.9:80/v\", set_header = \"Remote-User\" }\n\
+        [[site.route]]\npath = \"/open\"\nauthentication = false\n\
+        [[site.route]]\npath = \"/b\"\n\
+        basic_auth = { users = \"bob:$5$x\", user_header = \"X-User\" }\n\
+        [[site.route]]\npath = \"/c\"\nrequest.set_header = \"X-Subject: {client_subject}\"\n\
+        [[group]]\nname = \"copy\"\nbackends = \"10.0.0.2:80\"";
+    let mut world = World::site(1, settings, "");
+    let backends = [1, 2].map(|number| world.backend(number, |_, _| vec![reply("")]));
+    let forged = "Remote-User: root\r\nremote_user: root\r\nRemote.User: root\r\n\
+                  X-User: root\r\nX-Subject: root\r\n";
+    for path in ["/open", "/a", "/b"] {
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: h\r\nCookie: good\r\n{forged}\
+             Authorization: Basic Ym9iOmJvYg==\r\n\r\n"
+        );
+        assert_eq!(world.fetch(&request).0, 200, "{path}");
+    }
+    let upgrade = format!(
+        "GET /open HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n{forged}\r\n"
+    );
+    world.fetch(&upgrade);
+    for (backend, count) in backends.iter().zip([4, 3]) {
+        let backend = backend.borrow();
+        assert_eq!(backend.requests().count(), count);
+        for request in backend.requests() {
+            let received = format!("{request:?}");
+            assert!(!received.contains("root"), "{received}");
+        }
+    }
+}
