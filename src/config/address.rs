@@ -66,6 +66,26 @@ texts! {
     Network: network, Network::to_string, Network { address: IpAddr::from([0; 4]), bits: 32 };
 }
 
+impl Network {
+    /// Reports whether all addresses of `other` are in this network. The clients of unix sockets
+    /// belong to no larger network.
+    pub(super) fn covers(&self, other: &Network) -> bool {
+        if other.bits == 32 && other.address == UNIX_CLIENT.ip() {
+            return self == other;
+        }
+        let equal_bits = match (self.address, other.address) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            _ => return false,
+        };
+        self.bits <= other.bits && equal_bits >= u32::from(self.bits)
+    }
+}
+
 impl fmt::Display for BackendAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

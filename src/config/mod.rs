@@ -216,6 +216,12 @@ section! {
         /// use its error pages, too. Its routes, [[site_defaults.route]], are tried before those of
         /// each site, and have the same keys: one with return is a maintenance page for everything,
         /// or a robots.txt.
+        ///
+        /// A site adds to the restrictions here instead of replacing them. This applies to deny,
+        /// rate_limit, the header rules of request and response, and each key of tls. A client must
+        /// be in both allow lists. A site's set_header or add_header replaces only the header of
+        /// the same name. To do without a restriction, a site writes an empty list, such as
+        /// rate_limit = [], or authentication = false, or tls.client_auth = false.
         site_defaults: SiteDefaults;
         sites["site"]: ObjectList<SiteConfig>;
         shards["shard"]: ObjectList<ShardConfig>;

@@ -142,9 +142,8 @@ pub(super) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &
         ("set_header", rules.set_header.len()),
         ("add_header", rules.add_header.len()),
     ];
-    let inherited = counts
-        .iter()
-        .find(|(key, count)| *count > 0 && keys.get(key).is_none());
+    let written = |key: &str| keys.get(key).map_or(0, |list| list.as_list().len());
+    let inherited = counts.iter().find(|(key, count)| *count > written(key));
     if let (Some(when), Some((key, _))) = (keys.get("when"), inherited) {
         let what = format!("would hold for {key} of [site_defaults], too");
         reader.error(when.place, what, AS_RULE);

@@ -30,7 +30,7 @@ use super::response_rules;
 use super::route::{self, HostPattern, RouteAction, RouteConfig};
 use super::rules::{RequestRules, ResponseRules};
 use super::site_certificate::SiteCertificate;
-use super::site_defaults::SITE_DEFAULTS;
+use super::site_defaults::{KnownDefaults, SITE_DEFAULTS};
 use super::site_tls::{self, SiteTls};
 use super::switch::Switch;
 use super::text::site_name;
@@ -108,7 +108,8 @@ section! {
         request_buffering: Option<BufferLimit>, like "100MiB";
         /// As for a group, and instead of the value of the group.
         response_buffering: Option<BufferLimit>, like "32MiB";
-        /// With false, clients need no authentication, although [site_defaults] asks for one.
+        /// With false, the authentication of [site_defaults] does not apply. Clients then need
+        /// none, unless the site has its own basic_auth or forward_auth.
         needs_authentication["authentication"]: bool = true;
         authentication: Option<Authentication>;
         timeouts: SiteTimeouts;
@@ -367,12 +368,11 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         }
         _ => {}
     }
-    authentication::check(
-        site.needs_authentication,
-        site.authentication.as_ref(),
-        keys,
-        reader,
-    );
+    let defaults = reader.site_defaults.as_ref();
+    if !defaults.is_some_and(KnownDefaults::has_authentication) {
+        let method = site.authentication.as_ref();
+        authentication::check(site.needs_authentication, method, keys, reader);
+    }
     route::check_all(site, keys, reader);
     if let Some(defaults) = reader.site_defaults.clone() {
         defaults.complete(site, keys, reader);

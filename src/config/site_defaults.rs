@@ -4,15 +4,21 @@
 //! that it does not have, so that all other code sees complete sites. A printed configuration has
 //! complete sites, too, except for the routes of the defaults. Rejected: adding the keys to each
 //! site before it is read, because every site would have its own copy of all pages and users.
+//!
+//! A restriction in a site never removes one of the defaults: lists add up, and a site has to say
+//! `[]` or `false` to do without them. Adding the defaults to a complete site changes nothing, so a
+//! printed configuration loads to an equal one.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::address::Network;
 use super::declare::{
     Field, Names, Section as _, Shown, ShownKey, Table, flattened, not_a_section,
 };
 use super::problem::Reader;
 use super::route::RouteConfig;
+use super::rules::HeaderLine;
 use super::site::SiteConfig;
 use super::value::{Data, Place, TableEntry, Value};
 
@@ -188,9 +194,17 @@ impl KnownDefaults {
         reader: &mut Reader<'_>,
     ) {
         let mut own = std::mem::take(&mut site.routes);
+        let own_authentication = site.authentication.clone();
         site.inherit_keys(keys, &self.site);
-        if !site.needs_authentication {
-            site.authentication = None;
+        if site.needs_authentication {
+            self.check_authentication(site, keys, reader);
+        } else {
+            site.authentication = own_authentication;
+        }
+        self.narrow_allow(site, keys, reader);
+        self.add_lists(site);
+        if let (Some(tls), Some(inherited)) = (&mut site.tls, &self.site.tls) {
+            tls.complete(inherited);
         }
         for (number, route) in (1..).zip(&mut own) {
             // The routes before it must not change its name.
@@ -208,4 +222,124 @@ impl KnownDefaults {
         }
         site.routes = self.site.routes.iter().cloned().chain(own).collect();
     }
+
+    pub(super) fn has_authentication(&self) -> bool {
+        self.site.authentication.is_some()
+    }
+
+    /// Warns if the authentication of a site replaces that of the defaults. A request has only one.
+    fn check_authentication(&self, site: &SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+        if self.has_authentication()
+            && site.authentication != self.site.authentication
+            && let Some(written) = keys.get("basic_auth").or(keys.get("forward_auth"))
+        {
+            let what = "replaces the authentication of [site_defaults]";
+            let fix = "if that is intended, add authentication = false to the site";
+            reader.warning(written.place, what, fix);
+        }
+    }
+
+    /// Adds the lists of the defaults to those that a site has written.
+    fn add_lists(&self, site: &mut SiteConfig) {
+        let defaults = &self.site;
+        add_up(&mut site.deny, &defaults.deny, PartialEq::eq);
+        add_up(
+            &mut site.rate_limits,
+            &defaults.rate_limits,
+            |own, other| own == other || (own.zone.is_some() && own.zone == other.zone),
+        );
+
+        let request = &mut site.request;
+        let inherited = &defaults.request;
+        add_up(
+            &mut request.remove_header,
+            &inherited.remove_header,
+            PartialEq::eq,
+        );
+        add_up(
+            &mut request.set_header,
+            &inherited.set_header,
+            is_same_header,
+        );
+        add_up(
+            &mut request.add_header,
+            &inherited.add_header,
+            is_same_header,
+        );
+
+        let response = &mut site.response;
+        let inherited = &defaults.response;
+        add_up(
+            &mut response.remove_header,
+            &inherited.remove_header,
+            PartialEq::eq,
+        );
+        add_up(
+            &mut response.set_header,
+            &inherited.set_header,
+            is_same_header,
+        );
+        add_up(
+            &mut response.add_header,
+            &inherited.add_header,
+            is_same_header,
+        );
+        // The site's rules come last, so that they can override those of the defaults.
+        let written = response.rules.len();
+        add_up(&mut response.rules, &inherited.rules, PartialEq::eq);
+        response.rules.rotate_left(written);
+    }
+
+    /// Limits the `allow` of a site to the clients that the defaults allow, too.
+    fn narrow_allow(&self, site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+        let inherited = &self.site.allow;
+        let Some(written) = keys.get("allow") else {
+            return;
+        };
+        let is_allowed = |own: &Network| inherited.iter().any(|network| network.covers(own));
+        if inherited.is_empty() || site.allow == *inherited {
+            return;
+        }
+        let Some(outside) = site.allow.iter().find(|own| !is_allowed(own)) else {
+            return;
+        };
+        let what = format!("{outside} has clients that allow of [site_defaults] keeps out");
+        let fix = "add it there, or write allow = [] here and this list in a route";
+        reader.warning(written.place, what, fix);
+
+        let mut common: Vec<Network> = site.allow.iter().copied().filter(is_allowed).collect();
+        for network in inherited {
+            if site.allow.iter().any(|own| own.covers(network)) && !common.contains(network) {
+                common.push(*network);
+            }
+        }
+        if !common.is_empty() {
+            site.allow = common;
+            return;
+        }
+        // An empty list would allow all clients, so the site's own networks are denied instead.
+        for network in &site.allow {
+            if !site.deny.contains(network) {
+                site.deny.push(*network);
+            }
+        }
+    }
+}
+
+/// Appends to a site's list the elements of the defaults that none of its own replaces. An empty
+/// list stays empty, because that is how a site turns off the defaults.
+fn add_up<T: Clone + PartialEq>(list: &mut Vec<T>, inherited: &[T], replaces: fn(&T, &T) -> bool) {
+    if list.is_empty() || list == inherited {
+        return;
+    }
+    let written = list.len();
+    for element in inherited {
+        if !list[..written].iter().any(|own| replaces(own, element)) {
+            list.push(element.clone());
+        }
+    }
+}
+
+fn is_same_header(one: &HeaderLine, other: &HeaderLine) -> bool {
+    one.name.eq_ignore_ascii_case(&other.name)
 }

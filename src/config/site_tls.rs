@@ -5,6 +5,8 @@
 //! client. So such a site has none of the keys for HTTP, and no listener serves both kinds of site
 //! for the same name.
 
+use std::sync::Arc;
+
 use super::Config;
 use super::chains::Chains;
 use super::declare::{Field, Names, Section as _, Shown, Table, wrong_type};
@@ -13,6 +15,7 @@ use super::macros::section;
 use super::problem::Reader;
 use super::route::RouteAction;
 use super::site::{SiteConfig, SiteTimeouts};
+use super::switch::Switch;
 use super::tls::{ClientAuth, TlsVersion};
 use super::value::{Data, Value};
 
@@ -37,9 +40,10 @@ section! {
         /// The lowest version that is accepted. Default: that of the listener.
         min_version: Option<TlsVersion>, like "1.3";
         /// As for a listener, but only for clients of this site. Listeners without TLS then do not
-        /// serve the site. On a listener that does not serve it, its hosts get 404 from a wildcard or
-        /// a site without hosts, which may only redirect them.
-        client_auth: Option<ClientAuth>;
+        /// serve the site. On a listener that does not serve it, its hosts get 404 from a wildcard
+        /// or a site without hosts, which may only redirect them. With false, client_auth of
+        /// [site_defaults] does not apply.
+        client_auth: Option<Switch<ClientAuth>>;
     }
 }
 
@@ -75,6 +79,28 @@ impl Field for SiteTls {
     }
 }
 
+impl SiteTls {
+    /// Takes over the settings of `[site_defaults]` that a site has not written.
+    pub(super) fn complete(&mut self, defaults: &SiteTls) {
+        let (SiteTls::Own(own), SiteTls::Own(defaults)) = (self, defaults) else {
+            return;
+        };
+        own.min_version = own.min_version.or(defaults.min_version);
+        match (&mut own.client_auth, &defaults.client_auth) {
+            (auth @ None, inherited) => auth.clone_from(inherited),
+            // Revocation lists belong to their CAs.
+            (Some(Switch::On(auth)), Some(Switch::On(inherited)))
+                if auth.crl_file.is_none()
+                    && auth.ca_file == inherited.ca_file
+                    && auth.ca == inherited.ca =>
+            {
+                Arc::make_mut(auth).crl_file.clone_from(&inherited.crl_file);
+            }
+            _ => {}
+        }
+    }
+}
+
 impl SiteConfig {
     /// Reports whether listeners that terminate TLS relay the connections of the site undecrypted.
     #[must_use]
@@ -86,8 +112,11 @@ impl SiteConfig {
     #[must_use]
     pub fn client_auth(&self) -> Option<&ClientAuth> {
         match &self.tls {
-            Some(SiteTls::Own(settings)) => settings.client_auth.as_ref(),
-            Some(SiteTls::Passthrough) | None => None,
+            Some(SiteTls::Own(SiteTlsSettings {
+                client_auth: Some(Switch::On(auth)),
+                ..
+            })) => Some(auth),
+            _ => None,
         }
     }
 
@@ -161,7 +190,7 @@ fn mistake(
             "relays TLS undecrypted, so tls of the site has no effect",
             "add [listener.tls] to the listener, or remove tls from the site",
         )),
-        Some(SiteTls::Own(settings)) if settings.client_auth.is_some() => Some((
+        Some(SiteTls::Own(_)) if site.client_auth().is_some() => Some((
             "has no TLS, so clients could evade client_auth",
             "remove it, or add [listener.tls] to the listener",
         )),

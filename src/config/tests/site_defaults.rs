@@ -46,6 +46,110 @@ fn site_has_the_settings_that_it_does_not_say_otherwise() {
     assert_eq!(sound(&config.to_toml()), config);
 }
 
+/// Loads a site with these keys below these defaults, and checks that the printed form is equal.
+fn site_below(defaults: &str, keys: &str) -> (Arc<SiteConfig>, Vec<String>) {
+    let config = sound(&format!(
+        "[site_defaults]\n{defaults}\n[[site]]\nhosts = \"a.test\"\nbackends = \"[::1]:2\"\n{keys}"
+    ));
+    assert_eq!(sound(&config.to_toml()), config);
+    let warnings = config.warnings.iter().map(|warning| warning.what.clone());
+    (Arc::clone(&config.sites[0]), warnings.collect())
+}
+
+#[test]
+fn lists_of_a_site_add_to_those_of_the_defaults_unless_they_are_empty() {
+    let rule = "{ remove_header = \"a\" }";
+    let own_rule = "{ remove_header = \"b\" }";
+    let mut cases = vec![
+        ("deny".to_owned(), "\"10.0.0.1\"", "\"10.0.0.2\""),
+        (
+            "rate_limit".to_owned(),
+            "{ requests = 1 }",
+            "{ requests = 2 }",
+        ),
+        ("response.rule".to_owned(), rule, own_rule),
+    ];
+    for side in ["request", "response"] {
+        cases.push((format!("{side}.remove_header"), "\"a\"", "\"b\""));
+        cases.push((format!("{side}.set_header"), "\"a: 1\"", "\"b: 2\""));
+        cases.push((format!("{side}.add_header"), "\"a: 1\"", "\"b: 2\""));
+    }
+    for (key, inherited, own) in cases {
+        let defaults = format!("{key} = {inherited}");
+        let both = if key == "response.rule" {
+            format!("{key} = [{inherited}, {own}]")
+        } else {
+            format!("{key} = [{own}, {inherited}]")
+        };
+        let site = site_below(&defaults, &format!("{key} = {own}"));
+        assert_eq!(site, site_below("", &both), "{key}");
+        let site = site_below(&defaults, &format!("{key} = []"));
+        assert_eq!(site, site_below("", ""), "{key}");
+    }
+}
+
+#[test]
+fn site_replaces_the_header_of_the_same_name_and_the_limit_of_the_same_zone() {
+    for (defaults, own) in [
+        (
+            "request.set_header = \"a: 1\"",
+            "request.set_header = \"A: 2\"",
+        ),
+        (
+            "rate_limit = { requests = 1, zone = \"z\" }",
+            "rate_limit = { requests = 1, zone = \"z\", exempt = \"::1\" }",
+        ),
+    ] {
+        assert_eq!(site_below(defaults, own), site_below("", own));
+    }
+}
+
+#[test]
+fn client_must_be_allowed_by_the_defaults_and_the_site() {
+    let defaults = "allow = [\"10.0.0.0/8\", \"fd00::/8\", \"unix:\"]";
+    for (own, expected, is_warned) in [
+        (
+            "[\"10.1.0.0/16\", \"fd01::1\"]",
+            "allow = [\"10.1.0.0/16\", \"fd01::1\"]",
+            false,
+        ),
+        ("[\"10.0.0.1\", \"11.0.0.1\"]", "allow = \"10.0.0.1\"", true),
+        ("\"0.0.0.0/0\"", "allow = \"10.0.0.0/8\"", true),
+        ("\"::1\"", "allow = \"::1\"\ndeny = \"::1\"", true),
+        ("[]", "", false),
+    ] {
+        let (site, warnings) = site_below(defaults, &format!("allow = {own}"));
+        assert_eq!(site, site_below("", expected).0, "{own}");
+        assert_eq!(warnings.len(), usize::from(is_warned), "{own}");
+    }
+}
+
+#[test]
+fn tls_of_a_site_keeps_the_other_keys_of_the_defaults() {
+    let version = "tls.min_version = \"1.3\"";
+    let auth = "tls.client_auth = { ca_file = \"a.pem\", crl_file = \"a.crl\" }";
+    let both = format!("{version}\n{auth}");
+    let without_crl = "tls.client_auth.ca_file = \"a.pem\"";
+    for own in [version, auth, without_crl, "tls = {}"] {
+        assert_eq!(site_below(&both, own), site_below("", &both), "{own}");
+    }
+    let (other_ca, _) = site_below(&both, "tls.client_auth.ca_file = \"b.pem\"");
+    assert_eq!(other_ca.client_auth().unwrap().crl_file, None);
+    let (open, _) = site_below(&both, "tls.client_auth = false");
+    assert_eq!(open.client_auth(), None);
+}
+
+#[test]
+fn site_that_replaces_the_authentication_gets_a_warning_unless_it_says_so() {
+    let defaults = "forward_auth.url = \"http://127.0.0.1:1/\"";
+    let own = "basic_auth.users = \"a:$5$x\"";
+    let (_, warnings) = site_below(defaults, own);
+    assert_eq!(warnings, ["replaces the authentication of [site_defaults]"]);
+    let (site, warnings) = site_below(defaults, &format!("{own}\nauthentication = false"));
+    assert!(warnings.is_empty(), "{warnings:?}");
+    assert_eq!(site.authentication, site_below("", own).0.authentication);
+}
+
 #[test]
 fn site_and_route_can_do_without_authentication() {
     let defaults = "basic_auth = { users = \"a:$5$x\" }\n";
@@ -138,6 +242,11 @@ fn condition_on_the_status_never_holds_for_headers_of_another_level() {
             "response.set_header = \"C: d\"",
             conditional,
             "set_header of [site_defaults]",
+        ),
+        (
+            "response.add_header = \"C: d\"",
+            conditional,
+            "add_header of [site_defaults]",
         ),
     ] {
         let text = format!("[site_defaults]\n{defaults}\n[[site]]\nbackends = \"[::1]:2\"\n{site}");

@@ -33,9 +33,10 @@ pub(super) fn by_site(
             };
             let options = ListenerTls {
                 min_version: own.min_version.unwrap_or(of_listener.min_version),
-                client_auth: own
-                    .client_auth
-                    .clone()
+                client_auth: site
+                    .config
+                    .client_auth()
+                    .cloned()
                     .or_else(|| of_listener.client_auth.clone()),
                 ..of_listener.clone()
             };
