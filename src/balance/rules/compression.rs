@@ -2,9 +2,9 @@
 //! 12.5.3).
 //!
 //! A compressed response has other bytes than the backend's. So its ETag becomes weak, and it loses
-//! the fields that describe these bytes or offer ranges of them. A mark inside the tag tells it from
-//! the tags that the backend itself made weak: `"a"` becomes `W/"weir~a"`. Clients send this tag
-//! back, which needs two more changes: see [`restore_etags`] and `follow_weak_etag`.
+//! the fields that describe these bytes or offer ranges of them. A mark inside the tag
+//! distinguishes it from the backend's own weak tags: `"a"` becomes `W/"weir~a"`. Clients send this
+//! tag back, which needs two more changes: see [`restore_etags`] and `follow_weak_etag`.
 
 use memchr::memmem;
 use weir_config::{Compression, ContentCoding};

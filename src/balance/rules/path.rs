@@ -9,8 +9,8 @@
 //!
 //! A new path never begins with `//` or `/\`, which URL parsers take for the start of a host name.
 //! A path stays as it is if the new one would have a `..` segment: replacing the prefix `/a` of
-//! `/a../b` by `/files/` would give `/files/../b`. A client cannot use this to evade a rule, because
-//! sites with replacements reject paths that already have such a segment.
+//! `/a../b` by `/files/` would give `/files/../b`. A client cannot use this to evade a rule,
+//! because sites with replacements reject paths that already have such a segment.
 
 use regex::bytes::{Captures, Regex};
 use weir_config::{PathPart, PathReplacement, compile_regex};

@@ -17,8 +17,8 @@ pub(super) fn of_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) 
     {
         return PathGuard::Access;
     }
-    let actions = routes.iter().filter_map(|route| route.action.as_ref());
-    let actions = actions.chain(&site.action);
+    let of_routes = routes.iter().filter_map(|route| route.action.as_ref());
+    let actions = of_routes.chain(&site.action);
     let has_replacement = site.request.replace_path.is_some()
         || routes
             .iter()
