@@ -5,8 +5,8 @@
 //! | `/metrics` | Prometheus | text format 0.0.4 |
 //! | `/live` | a supervisor | 200 while every worker runs |
 //! | `/ready` | load balancers | 200 once every worker has a table, until the drain begins; |
-//! | | | not if only other nodes reach the backends, nor if the store was |
-//! | | | not reached within `store.ready_age_max` |
+//! | | | not if other nodes serve a newer revision or only they reach the backends, |
+//! | | | nor if the store was not reached within `store.ready_age_max` |
 //! | `/ui/` | operators | the dashboard, a page that uses `/v1`; `/` redirects there |
 //! | `/v1/...` | operators and programs | JSON; `/v1/openapi.json` describes it |
 //!
@@ -97,7 +97,7 @@ impl ApiContext {
                 Some("waiting for Kubernetes".into())
             }
             LifecyclePhase::Serving => {
-                let why = self.node.handle.health().not_ready();
+                let why = self.node.handle.not_ready();
                 why.map(|why| format!("this node {why}").into())
             }
             phase => Some(status::phase_name(phase).into()),

@@ -17,6 +17,7 @@ pub mod facts;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod key;
+mod lag;
 mod measurement;
 mod member;
 mod membership;
@@ -36,6 +37,7 @@ pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
 pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
 pub use facts::FACT_BYTES_MAX;
 pub use key::key_of;
+pub use lag::{Behind, RevisionLag};
 pub use measurement::{Measurement, NodeStats, ReportedStats, SharedBackendStats};
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};

@@ -1,9 +1,11 @@
-//! Skips a revision of a shared store if this node crashed while it applied that revision.
+//! Skips a revision of a shared store if this node has died twice while it applied that revision.
 //!
 //! A file beside the node's copy of the store exists while a revision is being applied. If the file
-//! is still there at the next start, the process died while applying the revision, and applying it
-//! again at once might crash the node over and over. So the node starts with an earlier state, and
-//! tries the revision again after [`SKIPPED_FOR`]: the crash may have had another cause.
+//! is still there at the next start, the process died while applying the revision. One death is no
+//! evidence against the revision: it may have been a signal, the OOM killer or a loss of power. So
+//! the node applies it again, and notes that in the file. After a second death the revision might
+//! crash the node over and over, so the node starts with an earlier state, and tries the revision
+//! again after [`SKIPPED_FOR`].
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,18 +16,23 @@ use weir_store::{Content, Revision};
 /// Time for which a skipped revision is not tried again.
 pub(super) const SKIPPED_FOR: Duration = Duration::from_secs(600);
 
+/// Follows the revision in the file if a process has already died while it applied that revision.
+const AGAIN: &str = " again";
+
 /// The marker file, and the revisions being applied and skipped.
 #[derive(Default)]
 pub struct ApplyMarker {
     /// `None` if the store is not shared, or once a worker has died.
     path: Option<PathBuf>,
     applying: Option<Revision>,
+    /// The revision that the last process was applying when it died.
+    suspected: Option<Revision>,
     skipped: Option<Revision>,
 }
 
 impl ApplyMarker {
-    /// Opens the marker beside the copy of a shared store. If the last process died while it
-    /// applied the newest of `states`, removes that state, unless it is the only one.
+    /// Opens the marker beside the copy of a shared store. If two processes have died while
+    /// they applied the newest of `states`, removes that state, unless it is the only one.
     pub(super) fn open(copy: &Path, states: &mut Vec<Content>) -> ApplyMarker {
         let mut path = copy.as_os_str().to_owned();
         path.push(".applying");
@@ -33,15 +40,18 @@ impl ApplyMarker {
             path: Some(path.into()),
             ..ApplyMarker::default()
         };
-        let crashed = marker.path.as_deref().and_then(read);
+        let text = marker.read().unwrap_or_default();
+        let repeated = text.strip_suffix(AGAIN);
+        marker.suspected = repeated.unwrap_or(&text).parse().ok().map(Revision);
         if let [newest, last, ..] = &states[..]
-            && crashed == Some(newest.revision)
+            && repeated.is_some()
+            && marker.suspected == Some(newest.revision)
         {
             tracing::warn!(
                 revision = %newest.revision,
                 serves = %last.revision,
-                "weir died while it applied this revision of the store: starting with an earlier \
-                 one; the skipped one is tried again in 10 minutes or after a restart"
+                "weir died twice while it applied this revision of the store: starting with an \
+                 earlier one; the skipped one is tried again in 10 minutes or after a restart"
             );
             marker.skipped = Some(newest.revision);
             states.remove(0);
@@ -55,7 +65,9 @@ impl ApplyMarker {
     /// Records that a revision is being applied.
     pub(super) fn begin(&mut self, revision: Revision) {
         self.applying = Some(revision);
-        self.write(Some(revision.to_string()));
+        let is_suspected = self.suspected == Some(revision);
+        let suffix = if is_suspected { AGAIN } else { "" };
+        self.write(Some(format!("{revision}{suffix}")));
     }
 
     /// Records that all workers serve a table of this revision. The marker of a newer revision
@@ -84,6 +96,10 @@ impl ApplyMarker {
         self.skipped == Some(revision)
     }
 
+    fn read(&self) -> Option<String> {
+        read_text(self.path.as_deref()?, SECRET_BYTES_MAX).ok()
+    }
+
     fn write(&self, text: Option<String>) {
         if let Some(path) = &self.path
             && let Err(error) = write_note(path, text)
@@ -91,11 +107,6 @@ impl ApplyMarker {
             tracing::debug!(path = %path.display(), %error, "marker not written");
         }
     }
-}
-
-fn read(path: &Path) -> Option<Revision> {
-    let text = read_text(path, SECRET_BYTES_MAX).ok()?;
-    text.parse().ok().map(Revision)
 }
 
 /// Removes the marker, unless the thread is panicking: only a crash leaves the marker.
@@ -131,27 +142,51 @@ mod tests {
         states.to_vec()
     }
 
+    /// Starts with the revisions 9 and 7, and returns the marker and the revision to serve.
+    fn start(folder: &Path) -> (ApplyMarker, Revision) {
+        let mut found = states();
+        let marker = ApplyMarker::open(&folder.join("copy.redb"), &mut found);
+        (marker, found[0].revision)
+    }
+
+    /// Starts and dies before the revision is served, which it returns.
+    fn start_and_die(folder: &Path) -> Revision {
+        let (mut marker, revision) = start(folder);
+        marker.leave();
+        revision
+    }
+
     #[test]
-    fn revision_that_was_applied_when_the_process_died_is_skipped_once() {
+    fn revision_is_skipped_only_after_the_second_death() {
         let folder = tempfile::tempdir().unwrap();
-        let copy = folder.path().join("copy.redb");
-        let start = || {
-            let mut found = states();
-            let marker = ApplyMarker::open(&copy, &mut found);
-            (marker, found[0].revision)
-        };
-        let (crashed, first) = start();
-        assert_eq!(first, Revision(9));
-        std::mem::forget(crashed);
-        let (mut after, first) = start();
-        assert_eq!(first, Revision(7));
-        assert!(after.has_skipped(Revision(9)) && !after.has_skipped(Revision(7)));
-        after.end();
-        std::mem::forget(after);
-        let (ended, first) = start();
-        assert_eq!(first, Revision(9), "another start tries it again");
-        drop(ended);
-        assert_eq!(start().1, Revision(9));
+        assert_eq!(start_and_die(folder.path()), Revision(9));
+        assert_eq!(start_and_die(folder.path()), Revision(9));
+        let (marker, revision) = start(folder.path());
+        assert_eq!(revision, Revision(7));
+        assert!(marker.has_skipped(Revision(9)) && !marker.has_skipped(Revision(7)));
+        drop(marker);
+        assert_eq!(start(folder.path()).1, Revision(9), "a restart tries it");
         assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    }
+
+    #[test]
+    fn skipped_revision_that_kills_the_node_again_is_skipped_at_once() {
+        let folder = tempfile::tempdir().unwrap();
+        start_and_die(folder.path());
+        start_and_die(folder.path());
+        let (mut marker, _) = start(folder.path());
+        marker.begin(Revision(9));
+        marker.leave();
+        assert_eq!(start(folder.path()).1, Revision(7));
+    }
+
+    #[test]
+    fn deaths_at_different_revisions_do_not_add_up() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut marker, _) = start(folder.path());
+        marker.begin(Revision(8));
+        marker.leave();
+        assert_eq!(start_and_die(folder.path()), Revision(9));
+        assert_eq!(start(folder.path()).1, Revision(9));
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHANGES_MAX;
+use weir_cluster::Behind;
 use weir_document::Operation;
 use weir_trial::LiveTrial;
 
@@ -37,6 +38,7 @@ pub struct Handle {
     pub(super) verdicts: ExternalHealthBatch,
     pub(super) shared_results: ResultSharing,
     awaits_kubernetes: Arc<AtomicBool>,
+    behind: Arc<ArcSwapOption<Behind>>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -59,6 +61,7 @@ impl Handle {
             verdicts: ExternalHealthBatch::new(changes.clone()),
             changes,
             awaits_kubernetes: Arc::new(snapshot.process.contains_key("kubernetes").into()),
+            behind: Arc::default(),
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             view,
             progress,
@@ -96,6 +99,31 @@ impl Handle {
     /// Records that the node serves the resources of its Kubernetes cluster.
     pub fn set_serves_kubernetes(&self) {
         self.awaits_kubernetes.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns why other nodes serve clients better than this one, as the rest of a sentence that
+    /// begins with "this node".
+    #[must_use]
+    pub fn not_ready(&self) -> Option<String> {
+        let behind = self.behind.load().as_deref().map(Behind::to_string);
+        behind.or_else(|| self.health.not_ready())
+    }
+
+    /// Records whether this node serves an older revision than its peers, and logs a change.
+    pub(crate) fn set_behind(&self, behind: Option<Behind>) {
+        let before = self.behind.load().as_deref().copied();
+        if before == behind {
+            return;
+        }
+        match (before, behind) {
+            (None, Some(behind)) => tracing::error!(
+                "this node {behind}: /ready returns 503, so that clients use another node; \"weir \
+                 ctl status\" shows why it does not follow the store"
+            ),
+            (Some(_), None) => tracing::info!("this node is no longer behind the other nodes"),
+            _ => {}
+        }
+        self.behind.store(behind.map(Arc::new));
     }
 
     /// Returns the health of the backends.

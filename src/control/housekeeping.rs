@@ -9,7 +9,7 @@ use weir_runtime::memory;
 use weir_runtime::resource_usage::ResourceSampler;
 use weir_telemetry::stats::WorkerStats;
 
-use crate::health::HealthHandle;
+use crate::handle::Handle;
 use crate::planning::TablePlanner;
 
 /// Interval between two measurements.
@@ -69,11 +69,11 @@ impl Housekeeping {
         self.trim_at.get_or_insert(now + TRIM_AFTER);
     }
 
-    pub(super) fn run_due(&mut self, health: &HealthHandle, now: Instant) {
+    pub(super) fn run_due(&mut self, handle: &Handle, now: Instant) {
         if now >= self.read_at {
             self.read_at = now + READ_EVERY;
             self.gauges.read();
-            let not_ready = health.not_ready().is_some();
+            let not_ready = handle.not_ready().is_some();
             for worker in &self.workers {
                 worker.not_ready.set(not_ready.into());
             }

@@ -193,7 +193,7 @@ impl Supervisor {
         if tables.is_newly_adopted(progress) {
             self.upkeep.trim_soon(now);
         }
-        self.upkeep.run_due(self.handle.health(), now);
+        self.upkeep.run_due(&self.handle, now);
         if self.upkeep.notice_new_address(&mut tables.planner, now) {
             let directives = &self.changes.directives;
             directives.send_modify(|it| it.new_addresses += 1);

@@ -46,6 +46,7 @@ use crate::failures::FailureLogs;
 use crate::heartbeats::{ExpectedHeartbeats, HeartbeatRelay};
 use crate::outlier_inputs::EjectionReason;
 use crate::readiness::NodeReadiness;
+pub use crate::readiness::readiness_key;
 use crate::shared_checks::{CheckExchange, CheckSubscriptions};
 use crate::table::TrackedTable;
 

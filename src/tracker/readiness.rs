@@ -55,7 +55,8 @@ pub(crate) struct NodeReadiness {
 }
 
 /// Returns the key under which each node reports that it is impaired.
-pub(crate) fn readiness_key() -> u64 {
+#[must_use]
+pub fn readiness_key() -> u64 {
     key_of(&["readiness"])
 }
 

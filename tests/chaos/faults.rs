@@ -275,8 +275,8 @@ fn wanted() -> (usize, Duration, u64, u64) {
     )
 }
 
-/// Reports whether a node went back to an earlier epoch by design: one that died while it applied a
-/// revision begins with the one before. `told` is, for example, `n0: 306 after 307`.
+/// Reports whether a node went back to an earlier epoch by design: one that died twice while it
+/// applied a revision begins with the one before. `told` is, for example, `n0: 306 after 307`.
 fn has_skipped(stage: &Stage, told: &str) -> bool {
     let (name, epochs) = told.split_once(": ").unwrap();
     let (older, newer) = epochs.split_once(" after ").unwrap();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Client, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually};
+use crate::support::{Client, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually, port};
 
 fn settings(etcd: &Etcd, upstream: &Upstream) -> Settings {
     let settings = Settings::http_to(&[upstream]).with("share_port", "true");
@@ -225,4 +225,40 @@ fn backends_can_be_taken_out_of_service_without_etcd() {
         items.iter().any(|item| item["source"] == "verdict")
     });
     ctl.run("rpc health_check_passed server_id=two");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn killed_node_returns_with_the_newest_revision_or_is_not_ready() {
+    let mut etcd = Etcd::start(1);
+    let (upstream, nodes) = (Upstream::named("one"), Nodes::new(2));
+    let settings = settings(&etcd, &upstream);
+    let first = nodes.start(0, &settings);
+    let mut second = nodes.start(1, &settings);
+    let change = |retries: u32| {
+        let body = json!({"retries": retries});
+        first.api().patch("/v1/groups/app", body).expect(200);
+    };
+
+    // The node leaves this file if it dies while it applies revision 2.
+    let marker = second.directory().join("copy.redb.applying");
+    second.kill_and_launch(|| {
+        change(7);
+        std::fs::write(marker, "2").unwrap();
+    });
+    second.wait_until_ready();
+    assert_eq!(second.epoch(), Some(2));
+
+    second.kill_and_launch(|| {
+        change(8);
+        etcd.kill(0);
+    });
+    eventually("the node without the newest revision is not ready", || {
+        port::listens(second.admin_address())
+            && second.admin("/ready").text() == "this node serves revision 2, but others serve 3\n"
+    });
+    assert_eq!(first.admin("/ready").status(), 200);
+    etcd.run(0);
+    second.wait_until_ready();
+    assert_eq!(second.epoch(), Some(3));
 }

@@ -76,15 +76,22 @@ impl Proxy {
     /// then.
     #[track_caller]
     pub fn kill_and_start(&mut self) {
+        self.kill_and_launch(|| {});
+        self.wait_until_ready();
+    }
+
+    /// Kills the process, calls `meanwhile`, and restarts the process without waiting for it.
+    #[track_caller]
+    pub fn kill_and_launch(&mut self, meanwhile: impl FnOnce()) {
         let sockets = observe::listening_of(self.child.id());
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         eventually("the sockets of the killed process are closed", || {
             observe::listening().is_disjoint(&sockets)
         });
+        meanwhile();
         let mut command = self.peer.command(self.directory.path());
         self.child = spawn(&mut command, self.directory.path());
-        self.wait_until_ready();
     }
 
     /// Stops the process with SIGTERM, and restarts it with the configuration file and the store it

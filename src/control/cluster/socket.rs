@@ -14,7 +14,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use weir_cluster::facts::FactTable;
 use weir_cluster::{
-    ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, derived_keys,
+    ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, RevisionLag,
+    derived_keys,
 };
 use weir_document::Vault;
 use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
@@ -109,6 +110,7 @@ impl ClusterSocket {
             measurements: FactTable::default(),
             registered: None,
             warnings: Warnings::default(),
+            lag: RevisionLag::default(),
         };
         Ok(ClusterSocket {
             address: settings.bind,

@@ -13,10 +13,12 @@ use weir_cluster::facts::{FactTable, Topic};
 use weir_cluster::quota::OtherNodes;
 use weir_cluster::{
     DATAGRAM_BYTES_MAX, Measurement, Membership, Moment, NodeIdentity, NodePhase, Peer,
-    PeerMessage, PeerStatus,
+    PeerMessage, PeerStatus, RevisionLag,
 };
 use weir_store::RegisteredNodes;
 use weir_telemetry::cluster::ClusterStats;
+use weir_tracker::readiness_key;
+use weir_tracker::shared_checks::CheckExchange as _;
 
 use super::ClusterView;
 use super::check_sharing::CheckSharing;
@@ -57,6 +59,7 @@ pub(super) struct ClusterTask {
     /// Other nodes that are registered in the shared store.
     pub(super) registered: Option<watch::Receiver<RegisteredNodes>>,
     pub(super) warnings: Warnings,
+    pub(super) lag: RevisionLag,
 }
 
 impl ClusterTask {
@@ -123,6 +126,7 @@ impl ClusterTask {
             }
             self.handle_messages();
             self.send_all();
+            self.compare_revisions();
             self.show();
             if may_have_more {
                 // As long as datagrams wait, `readable` never yields to the other tasks.
@@ -258,6 +262,24 @@ impl ClusterTask {
                 }
             }
         }
+    }
+
+    /// Makes this node not ready while it serves an older revision of the store than its peers.
+    fn compare_revisions(&mut self) {
+        let Some(store) = &self.own.store else {
+            return;
+        };
+        let now = self.now();
+        let own = self.circle.state();
+        let is_stuck = own.is_cut_off || store.unserved.load().is_some();
+        let there = self.circle.peers().filter(|peer| peer.standing.is_there());
+        let peers = there.filter_map(|peer| peer.state.as_ref());
+        let impaired = || {
+            let [_, impaired] = self.observing.others(readiness_key());
+            impaired
+        };
+        let behind = self.lag.judge(own, is_stuck, peers, impaired, now);
+        self.own.handle.set_behind(behind);
     }
 
     fn show(&mut self) {
