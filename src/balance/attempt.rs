@@ -148,6 +148,8 @@ pub struct Attempts {
     admitted: bool,
     /// True if the retry budget has counted the request.
     counted: bool,
+    /// True if the request has been in the queue.
+    has_waited: bool,
 }
 
 /// The state of a request for which one attempt is not enough.
@@ -216,8 +218,7 @@ impl Attempts {
             if !std::mem::replace(&mut self.counted, true) {
                 local.budget.enter(second(request.now_micros));
             }
-            let permit = group.breaker.admit(&group.standing);
-            self.permit = permit.map_err(|overflow| overflow.fault())?;
+            self.permit = group.breaker.admit(&group.standing, self.has_waited)?;
             self.admitted = true;
         }
         match unlikely(self.failure()) {
@@ -321,6 +322,14 @@ impl Attempts {
 
     /// Gives back the permit of the group while the request waits in its queue.
     pub fn wait(&mut self) {
+        if let Some(permit) = self.permit.take() {
+            permit.return_unused();
+        }
+        self.leave_group();
+        self.has_waited = true;
+    }
+
+    fn leave_group(&mut self) {
         self.permit = None;
         self.admitted = false;
         if let Some(more) = &mut self.more {
@@ -353,7 +362,7 @@ impl Attempts {
     /// If the backend that has failed is gone, the next attempt is like a first one, because the
     /// failure says nothing about the new backends.
     pub fn move_to(&mut self, find: impl Fn(BackendIndex) -> Option<BackendIndex>) {
-        self.wait();
+        self.leave_group();
         self.last = self.last.and_then(&find);
         let Some(more) = &mut self.more else {
             return;

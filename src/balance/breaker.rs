@@ -5,6 +5,9 @@
 //! requests by the queue. These limits have Envoy's terms and defaults. The workers share a counter
 //! only for groups that have a limit. The control thread computes the error rates in exact windows,
 //! from the counts of the workers.
+//!
+//! If nodes or processes share the request limit, a request that only exceeds the part of this
+//! process waits in the queue until that part has grown (`slots.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -100,18 +103,59 @@ impl CircuitBreaker {
     /// requests are limited.
     ///
     /// # Errors
-    /// The limit that rejects it.
+    /// The fault of the limit that rejects it, or [`Fault::GroupFull`] if it should wait for a
+    /// larger part of a shared limit.
     #[inline(always)]
-    pub fn admit(&self, standing: &GroupStanding) -> Result<Option<Permit>, Overflow> {
+    pub fn admit(
+        &self,
+        standing: &GroupStanding,
+        has_waited: bool,
+    ) -> Result<Option<Permit>, Fault> {
         let Some(limits) = &self.limits else {
             return Ok(None);
         };
-        let permit = self.take(Limited::Requests, limits.requests_max, Overflow::Requests)?;
+        let permit = limits.requests_max.map(|max| {
+            let taken = self.gate.take(Limited::Requests, max);
+            taken.map_err(|LimitReached| self.without_permit(max, has_waited))
+        });
+        let permit = permit.transpose()?;
         if limits.group_error_percent > 0 && !standing.lets_through() {
             self.overflows.inc(Overflow::Errors);
-            return Err(Overflow::Errors);
+            return Err(Overflow::Errors.fault());
         }
         Ok(permit)
+    }
+
+    /// Returns the fault of a request that got no permit of a limit of `max`. Requests that wait
+    /// ahead of it count as in flight, so that an overload is still rejected at once.
+    #[cold]
+    fn without_permit(&self, max: u32, has_waited: bool) -> Fault {
+        let what = Limited::Requests;
+        let ahead = if has_waited {
+            0
+        } else {
+            self.gate.queue().len()
+        };
+        let admitted = self.gate.taken(what).saturating_add(ahead);
+        if self.gate.is_shared(what) && admitted < self.gate.attainable(what, max) {
+            return Fault::GroupFull;
+        }
+        self.overflows.inc(Overflow::Requests);
+        Overflow::Requests.fault()
+    }
+
+    /// Returns whether this process has only a part of the request limit, and uses all of it.
+    #[cold]
+    #[must_use]
+    pub fn lacks_slots(&self) -> bool {
+        let part = self.gate.part(Limited::Requests);
+        self.requests_max().is_some_and(|max| part < max)
+            && self.gate.taken(Limited::Requests) >= part
+    }
+
+    /// Returns the limit on requests in flight.
+    pub(crate) fn requests_max(&self) -> Option<u32> {
+        self.limits.as_ref()?.requests_max
     }
 
     /// Returns the limit on open connections.
@@ -126,11 +170,8 @@ impl CircuitBreaker {
     /// If the limit is reached. Workers that keep idle connections should then close some.
     pub fn take_connection(&self) -> Result<Option<Permit>, LimitReached> {
         let max = self.connections_max();
-        let taken = self.take(Limited::Connections, max, Overflow::Connections);
-        taken.map_err(|_| {
-            self.gate.set_starved();
-            LimitReached
-        })
+        self.take(Limited::Connections, max, Overflow::Connections)
+            .inspect_err(|_| self.gate.set_starved())
     }
 
     /// Returns whether, since the last call, the limit has prevented a worker from opening a
@@ -148,8 +189,7 @@ impl CircuitBreaker {
     /// If the limit is reached.
     pub(crate) fn take_retry(&self) -> Result<Option<Permit>, LimitReached> {
         let max = self.limits.as_ref().and_then(|it| it.retries_max);
-        let taken = self.take(Limited::Retries, max, Overflow::Retries);
-        taken.map_err(|_| LimitReached)
+        self.take(Limited::Retries, max, Overflow::Retries)
     }
 
     fn take(
@@ -157,14 +197,12 @@ impl CircuitBreaker {
         what: Limited,
         max: Option<u32>,
         overflow: Overflow,
-    ) -> Result<Option<Permit>, Overflow> {
+    ) -> Result<Option<Permit>, LimitReached> {
         let Some(max) = max else {
             return Ok(None);
         };
-        self.gate.take(what, max).map(Some).map_err(|LimitReached| {
-            self.overflows.inc(overflow);
-            overflow
-        })
+        let taken = self.gate.take(what, max).map(Some);
+        taken.inspect_err(|_| self.overflows.inc(overflow))
     }
 }
 
@@ -203,11 +241,14 @@ mod tests {
             limits.retries_max = Some(1);
         });
         let standing = GroupStanding::default();
-        let first = breaker.admit(&standing).unwrap();
-        let _second = breaker.admit(&standing).unwrap();
-        assert_eq!(breaker.admit(&standing).unwrap_err(), Overflow::Requests);
+        let first = breaker.admit(&standing, false).unwrap();
+        let _second = breaker.admit(&standing, false).unwrap();
+        assert_eq!(
+            breaker.admit(&standing, false).unwrap_err(),
+            Fault::BreakerOverflow
+        );
         drop(first);
-        assert!(breaker.admit(&standing).is_ok());
+        assert!(breaker.admit(&standing, false).is_ok());
         let _connection = breaker.take_connection().unwrap().unwrap();
         assert!(breaker.take_connection().is_err() && breaker.gate.take_starved());
         let retry = breaker.take_retry().unwrap();
@@ -224,13 +265,22 @@ mod tests {
         });
         let standing = GroupStanding::default();
         standing.set_breaker(BreakerState::Open, 0);
-        assert_eq!(breaker.admit(&standing).unwrap_err(), Overflow::Errors);
+        assert_eq!(
+            breaker.admit(&standing, false).unwrap_err(),
+            Fault::BreakerOpen
+        );
         standing.set_breaker(BreakerState::HalfOpen, 2);
-        let first = breaker.admit(&standing).unwrap();
-        assert_eq!(breaker.admit(&standing).unwrap_err(), Overflow::Requests);
+        let first = breaker.admit(&standing, false).unwrap();
+        assert_eq!(
+            breaker.admit(&standing, false).unwrap_err(),
+            Fault::BreakerOverflow
+        );
         drop(first);
-        assert!(breaker.admit(&standing).is_ok());
-        assert_eq!(breaker.admit(&standing).unwrap_err(), Overflow::Errors);
+        assert!(breaker.admit(&standing, false).is_ok());
+        assert_eq!(
+            breaker.admit(&standing, false).unwrap_err(),
+            Fault::BreakerOpen
+        );
     }
 
     #[test]
@@ -238,7 +288,7 @@ mod tests {
         let breaker = CircuitBreaker::default();
         let standing = GroupStanding::default();
         standing.set_breaker(BreakerState::Open, 0);
-        assert!(breaker.admit(&standing).unwrap().is_none());
+        assert!(breaker.admit(&standing, false).unwrap().is_none());
         assert!(breaker.take_connection().unwrap().is_none());
     }
 }

@@ -36,7 +36,7 @@ pub struct LimitReached;
 pub struct LimitCounter {
     /// The queue in which requests wait for a permit.
     queue: WaitQueue,
-    /// True if requests beyond the limit are rejected instead of queued.
+    /// True if requests beyond the whole limit are rejected instead of queued.
     rejects_requests: bool,
     /// One for each [`Limited`].
     permits: [PermitCounter; 3],
@@ -52,6 +52,8 @@ struct PermitCounter {
     account: AtomicU64,
     /// True if this node's part of the limit has rejected a request or a connection.
     short: AtomicBool,
+    /// True if this node's part cannot grow, because the rest of the limit is in use elsewhere.
+    exhausted: AtomicBool,
 }
 
 /// Splits an account into the permits taken and this node's part of the limit.
@@ -88,8 +90,8 @@ impl LimitCounter {
         }
     }
 
-    /// Creates the counter of a group. Requests wait in `queue` only for connections; those beyond
-    /// the request limit are rejected.
+    /// Creates the counter of a group. Requests wait in `queue` for connections, and for a larger
+    /// part of the request limit. Those beyond the whole request limit are rejected.
     #[must_use]
     pub fn of_group(queue: &WaitQueue) -> LimitCounter {
         LimitCounter {
@@ -130,6 +132,35 @@ impl LimitCounter {
         }
     }
 
+    /// Returns whether the limit is divided among nodes or processes.
+    pub(crate) fn is_shared(&self, what: Limited) -> bool {
+        self.part(what) != u32::MAX
+    }
+
+    /// Records whether the rest of a shared limit is in use elsewhere. If so, the requests that
+    /// wait for a larger part are called, so that they can give up.
+    pub fn set_exhausted(&self, what: Limited, is_exhausted: bool) {
+        let exhausted = &self.permits[what as usize].exhausted;
+        // Reading first keeps the cache line with the workers while nothing changes.
+        if exhausted.load(Ordering::Relaxed) != is_exhausted {
+            exhausted.store(is_exhausted, Ordering::Relaxed);
+            if is_exhausted {
+                self.queue.open();
+            }
+        }
+    }
+
+    /// Returns the most permits that this node can get of a limit of `max` by waiting for a larger
+    /// part.
+    pub(crate) fn attainable(&self, what: Limited, max: u32) -> u32 {
+        let permits = &self.permits[what as usize];
+        if permits.exhausted.load(Ordering::Relaxed) {
+            max.min(self.part(what))
+        } else {
+            max
+        }
+    }
+
     /// Returns whether a limit of `max`, or this node's part of it, is reached. `seen` returns the
     /// number of requests or connections, with or without a permit.
     pub(crate) fn is_reached(&self, what: Limited, max: u32, seen: impl Fn() -> u32) -> bool {
@@ -167,6 +198,7 @@ impl LimitCounter {
         Ok(Permit {
             gate: Arc::clone(self),
             what,
+            is_offered: true,
         })
     }
 
@@ -190,9 +222,17 @@ impl LimitCounter {
 pub struct Permit {
     gate: Arc<LimitCounter>,
     what: Limited,
+    /// True if the permit is offered to waiting requests when it is returned.
+    is_offered: bool,
 }
 
 impl Permit {
+    /// Returns the permit without calling a waiting request. A request that found no backend does
+    /// this before it waits: otherwise it would call itself over and over.
+    pub(crate) fn return_unused(mut self) {
+        self.is_offered = false;
+    }
+
     /// Returns the queue in which requests wait for this permit.
     #[must_use]
     pub fn queue(&self) -> &WaitQueue {
@@ -206,10 +246,10 @@ impl Drop for Permit {
         account.fetch_sub(1, Ordering::AcqRel);
         let is_awaited = match self.what {
             Limited::Connections => true,
-            Limited::Requests => !self.gate.rejects_requests,
+            Limited::Requests => !self.gate.rejects_requests || self.gate.is_shared(self.what),
             Limited::Retries => false,
         };
-        if is_awaited {
+        if is_awaited && self.is_offered {
             self.gate.queue.release();
         }
     }

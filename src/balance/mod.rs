@@ -40,6 +40,7 @@ pub mod retry_after;
 pub mod rules;
 pub mod shard;
 pub mod site;
+pub mod slots;
 pub mod sni;
 pub mod source_addresses;
 pub mod sticky;

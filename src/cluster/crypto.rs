@@ -27,7 +27,7 @@ use super::wire::put_text;
 pub const KEYS_MAX: usize = 4;
 
 /// The first bytes of a datagram: the version of its format.
-const VERSION: [u8; 2] = *b"w4";
+const VERSION: [u8; 2] = *b"w5";
 
 /// Bytes of the recipient's generation.
 const GENERATION_BYTES: usize = 8;

@@ -231,13 +231,14 @@ section! {
     /// a single backend by its own requests_max and connections_max.
     pub struct BreakerConfig {
         /// Maximum requests in flight in the group (on a tcp listener: connections), over all
-        /// workers and, in a cluster, all nodes.
+        /// workers and, in a cluster, all nodes. A request may wait a moment while another node or
+        /// process hands over its unused part of the limit.
         requests_max: Option<u32> = Some(1024), in 1..=100_000_000;
         /// Maximum open connections to all backends of the group, idle ones included; further
         /// requests wait in the queue.
         connections_max: Option<u32> = Some(1024), in 1..=100_000_000;
-        /// Maximum retries in flight, in addition to the budget of [group.retry]. (Envoy has 3 if
-        /// it has no budget.)
+        /// Maximum retries in flight on each node, in addition to the budget of [group.retry].
+        /// (Envoy has 3 if it has no budget.)
         retries_max: Option<u32>, in 1..=100_000_000;
         /// The breaker of a backend opens when this percentage of its attempts within the last ten
         /// seconds has failed. The backend is then ejected (max_ejection_percent and clients_min

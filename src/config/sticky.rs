@@ -112,7 +112,8 @@ section! {
     /// backends have refused connections for the whole timeout, further requests get 503 at once.
     #[derive(Copy)]
     pub struct Queue {
-        /// Maximum number of waiting requests, over all workers; 0 turns the queue off.
+        /// Maximum number of waiting requests, over all workers; 0 turns the queue off. Requests
+        /// that only wait for this node's part of a shared limit do not count.
         requests_max: u32 = 1024, in 0..=1_000_000;
         /// Maximum time that a request may wait.
         timeout: Duration = 5 * SECOND;

@@ -32,7 +32,6 @@ use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -45,7 +44,7 @@ use crate::exchange::{
     QueuedRequest,
 };
 use crate::parts::Parts;
-use crate::placement::{Placement, SentAttempt};
+use crate::placement::{Placement, SentAttempt, WaitEnd};
 use crate::upstreams::{AttemptConnection, private};
 use crate::{pause, reroute};
 
@@ -403,15 +402,18 @@ pub(super) fn enqueue<D: Driver>(
     let placement = &mut exchange.placement;
     let ticket = parts
         .upstreams
-        .enter_queue(placement, exchange.client, true);
+        .enter_queue(placement, exchange.client, true)?;
+    let now = parts.conns.clock.now.micros;
+    let end = WaitEnd::after(placement.queue_timeout(), now);
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {
-        ticket: Some(ticket?),
+        ticket: Some(ticket),
         bytes: Vec::new(),
-        since_micros: parts.conns.clock.now.micros,
+        since_micros: now,
+        end,
     }));
-    let timeout = placement.group().map(|group| group.queue.limits.timeout);
-    let wait = timeout.unwrap_or_default().min(reroute::CHECK_INTERVAL);
-    parts.conns.set_deadline(exchange.client, ticks(wait));
+    parts
+        .conns
+        .set_deadline(exchange.client, end.first_check(now));
     placement.attempt = None;
     pause::watch(parts, exchange);
     Ok(())

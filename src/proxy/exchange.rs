@@ -61,7 +61,7 @@ use crate::listeners::PinnedTable;
 use crate::message_rules::RequestFacts;
 use crate::mirror::MirrorCopy;
 use crate::pause::Pause;
-use crate::placement::{Placement, SentAttempt};
+use crate::placement::{Placement, SentAttempt, WaitEnd};
 use crate::refusals::RefusalCause;
 use crate::upstreams::{FailedAttempt, private};
 
@@ -105,6 +105,7 @@ pub(super) struct QueuedRequest {
     /// The bytes to send to the backend.
     pub(super) bytes: Vec<u8>,
     pub(super) since_micros: u64,
+    pub(super) end: WaitEnd,
 }
 
 /// A request and its response.

@@ -10,7 +10,6 @@ use weir_balance::restart;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
 use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
@@ -160,9 +159,8 @@ fn wait_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
     let Phase::Queued(waiting) = &exchange.phase else {
         return;
     };
-    let waited = parts.conns.clock.now.micros - waiting.since_micros;
-    match reroute::next_check(&exchange.placement, waited) {
-        Some(wait) => parts.conns.set_deadline(exchange.client, ticks(wait)),
+    match waiting.end.next_check(parts.conns.clock.now.micros) {
+        Some(wait) => parts.conns.set_deadline(exchange.client, wait),
         None => on_event(http, parts, id, Event::TimedOut(Silence::default())),
     }
 }

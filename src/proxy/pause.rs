@@ -167,7 +167,7 @@ pub(super) fn keeps_waiting<D: Driver>(
     if is_refused || exchange.pause.is_some() && !attempts.has_failed() {
         attempts.start_over();
     }
-    is_refused || fault == Fault::GroupFull
+    is_refused || fault == Fault::GroupFull && exchange.placement.keeps_place()
 }
 
 /// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.

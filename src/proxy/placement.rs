@@ -1,21 +1,52 @@
 //! Where a request or a relayed connection goes: its table, its group, and its attempts there.
 
+use std::time::Duration;
+
 use weir_balance::attempt::{Affinity, Attempts, BackendPermits};
 use weir_balance::breaker::Overflow;
 use weir_balance::limit::LimitReached;
 use weir_balance::queue::{Calls, LineId, Ticket, Waiter};
 use weir_balance::shard::chain::FormerOwner;
 use weir_balance::site::RouteLimits;
+use weir_balance::slots::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::table::{Backend, Group};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
 use weir_base::slab::Key;
-use weir_base::ticks::Timeout;
+use weir_base::ticks::{Timeout, ticks};
 use weir_http::Method;
 
 use crate::listeners::PinnedTable;
+
+/// The longest time that a request or a connection in a queue does not notice a new table.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time at which a request or a connection has been in a queue for too long.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WaitEnd {
+    micros: u64,
+}
+
+impl WaitEnd {
+    pub(super) fn after(timeout: Duration, now_micros: u64) -> WaitEnd {
+        let timeout = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+        let micros = now_micros.saturating_add(timeout);
+        WaitEnd { micros }
+    }
+
+    /// Returns the number of ticks until the wait ends or must look for a new table; `None` if it
+    /// has ended.
+    pub(super) fn next_check(self, now_micros: u64) -> Option<u64> {
+        let left = Duration::from_micros(self.micros.saturating_sub(now_micros));
+        (!left.is_zero()).then(|| ticks(left.min(CHECK_INTERVAL)))
+    }
+
+    pub(super) fn first_check(self, now_micros: u64) -> u64 {
+        self.next_check(now_micros).unwrap_or(0)
+    }
+}
 
 /// The previous owner of a shard key, during a handover.
 #[derive(Clone, Copy, Debug)]
@@ -172,12 +203,15 @@ impl Placement {
     }
 
     /// Whether a new request must wait because other requests of its group do. `pooled` is false if
-    /// it needs a new connection.
+    /// it needs a new connection. A circuit breaker that lacks slots decides by itself how many
+    /// requests may wait.
     #[inline]
     pub(super) fn must_wait(&self, pooled: bool, worker: WorkerId) -> bool {
         self.group().is_some_and(|group| {
             let queue = &group.queue.waiting;
-            unlikely(!queue.is_empty()) && queue.has_line(line_of(group, !pooled, worker))
+            unlikely(!queue.is_empty())
+                && queue.has_line(line_of(group, !pooled, worker))
+                && !group.breaker.lacks_slots()
         })
     }
 
@@ -196,9 +230,9 @@ impl Placement {
         let line = line_of(group, !pooled || self.attempts.has_failed(), worker);
         let queue = &group.queue;
         let waiter = Waiter::Client(client);
-        match queue
-            .waiting
-            .enter(line, waiter, calls, queue.limits.requests_max)
+        let enter = |max| queue.waiting.enter(line, waiter, calls, max);
+        let max = queue.limits.requests_max;
+        match enter(max).or_else(|full| enter(max.saturating_add(slots::room(group).ok_or(full)?)))
         {
             Ok(ticket) => {
                 self.attempts.wait();
@@ -209,6 +243,35 @@ impl Placement {
                 Err(full)
             }
         }
+    }
+
+    /// Returns how long it may wait in the queue that it has entered. If it only waits for slots,
+    /// that is long enough for them to arrive.
+    pub(super) fn queue_timeout(&self) -> Duration {
+        self.group().map_or(Duration::ZERO, |group| {
+            let queue = &group.queue;
+            let is_too_short = queue.limits.timeout < SLOTS_MOVE_WITHIN
+                && slots::room(group).is_some_and(|room| queue.waiting() <= room);
+            if is_too_short {
+                SLOTS_MOVE_WITHIN
+            } else {
+                queue.limits.timeout
+            }
+        })
+    }
+
+    /// Returns whether it may stay in the queue after a call has found no capacity. Places beyond
+    /// the size of the queue last only while slots can still arrive.
+    pub(super) fn keeps_place(&self) -> bool {
+        self.group().is_some_and(|group| {
+            let queue = &group.queue;
+            let is_lost =
+                queue.waiting() > queue.limits.requests_max && slots::room(group) == Some(0);
+            if is_lost {
+                group.breaker.overflows.inc(Overflow::Pending);
+            }
+            !is_lost
+        })
     }
 
     /// Takes over what has happened at the backends of `previous`, the placement before the request

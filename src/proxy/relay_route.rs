@@ -26,7 +26,6 @@ use weir_balance::table::{Listener, Protocol};
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -34,11 +33,10 @@ use crate::connections::peer::{Arrival, endpoints};
 use crate::connections::{Role, SendQueue, tls};
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
-use crate::placement::{Placement, PreviousOwner};
+use crate::placement::{Placement, PreviousOwner, WaitEnd};
 use crate::proxy_header::header_for;
 use crate::read_buffer::ReadBuffer;
 use crate::relay::{ConnectionName, Origin, Relay, RelayId, Relays};
-use crate::reroute;
 use crate::upstreams::AttemptConnection;
 
 /// A TCP connection, as seen by shard rules.
@@ -87,6 +85,7 @@ pub(super) struct QueuedRelay {
     /// The bytes to send to the backend.
     pub(super) first: SendQueue,
     since_micros: u64,
+    end: WaitEnd,
     name: Option<Box<ConnectionName>>,
 }
 
@@ -235,9 +234,8 @@ impl Relays {
         let Origin::Queued(waiting) = &relay.origin else {
             return;
         };
-        let waited = parts.conns.clock.now.micros - waiting.since_micros;
-        match reroute::next_check(&relay.placement, waited) {
-            Some(wait) => parts.conns.set_deadline(relay.client, ticks(wait)),
+        match waiting.end.next_check(parts.conns.clock.now.micros) {
+            Some(wait) => parts.conns.set_deadline(relay.client, wait),
             None => self.reset(parts, id, Fault::GroupFull),
         }
     }
@@ -310,7 +308,7 @@ impl Relays {
                 parts.conns.set_deadline(relay.client, relay.idle());
                 parts.conns.resume_reading(relay.client);
             }
-            Err(Fault::GroupFull) => {
+            Err(Fault::GroupFull) if relay.placement.keeps_place() => {
                 relay.placement.attempts.wait();
                 if let Origin::Queued(waiting) = &relay.origin {
                     waiting.ticket.wait_again(call);
@@ -388,18 +386,16 @@ impl Relay {
             parts.conns.pause_reading(self.client);
         }
         let name = self.replace_name(None);
+        let now = parts.conns.clock.now.micros;
+        let end = WaitEnd::after(self.placement.queue_timeout(), now);
         self.origin = Origin::Queued(Box::new(QueuedRelay {
             ticket,
             first,
-            since_micros: parts.conns.clock.now.micros,
+            since_micros: now,
+            end,
             name,
         }));
-        let timeout = self
-            .placement
-            .group()
-            .map(|group| group.queue.limits.timeout);
-        let wait = timeout.unwrap_or_default().min(reroute::CHECK_INTERVAL);
-        parts.conns.set_deadline(self.client, ticks(wait));
+        parts.conns.set_deadline(self.client, end.first_check(now));
         Ok(())
     }
 

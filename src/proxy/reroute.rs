@@ -7,7 +7,7 @@
 //!
 //! A request is routed again before it leaves a queue, when its buffered body is complete, and when
 //! a backend has not accepted its connection. One that stays in a queue looks for a new table every
-//! [`CHECK_INTERVAL`], which spreads the work of a change over time. If it stays with its group, it
+//! 250 ms, which spreads the work of a change over time. If it stays with its group, it
 //! keeps its place.
 //!
 //! In two cases it keeps its previous table as a whole, if the latest one admits its client:
@@ -30,13 +30,10 @@ use crate::exchange::{Exchange, ExchangeId, Phase, QueuedRequest};
 use crate::incoming_request::{IncomingRequest, RequestSource};
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
-use crate::placement::Placement;
+use crate::placement::{Placement, WaitEnd};
 use crate::proxy_header::with_proxy_header;
 use crate::request_head::{Reply, RouteDecision, Routed, parse_head, route_request, write_head};
 use crate::requests::{Http, apply_route, refusal_of};
-
-/// The longest time that a request or a connection in a queue does not notice a new table.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the latest table says about a waiting request.
 enum Rerouted {
@@ -47,14 +44,6 @@ enum Rerouted {
     Waits(Duration),
 }
 
-/// Returns the time until the next deadline of something that has been in the queue of its group
-/// for `waited_micros`; `None` if it has waited long enough.
-pub(super) fn next_check(placement: &Placement, waited_micros: u64) -> Option<Duration> {
-    let timeout = placement.group()?.queue.limits.timeout;
-    let left = timeout.saturating_sub(Duration::from_micros(waited_micros));
-    (!left.is_zero()).then(|| left.min(CHECK_INTERVAL))
-}
-
 /// Reports whether there is a newer table than the one that has routed a request.
 pub(super) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
     let latest = parts.listeners.table(exchange.listener);
@@ -63,10 +52,12 @@ pub(super) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
 
 /// Makes a request wait outside any queue, until [`follow_table`] has routed it again.
 pub(super) fn suspend<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    let now = parts.conns.clock.now.micros;
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {
         ticket: None,
         bytes: Vec::new(),
-        since_micros: parts.conns.clock.now.micros,
+        since_micros: now,
+        end: WaitEnd::after(Duration::ZERO, now),
     }));
     parts.conns.cancel_transfer(exchange.client);
 }

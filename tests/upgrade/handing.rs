@@ -95,6 +95,37 @@ fn change_after_two_upgrades_holds_for_the_connections_from_before() {
     assert_eq!([b.get("/").status(), d.get("/").status()], [403; 2]);
 }
 
+#[test]
+fn breaker_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full() {
+    let (release, released) = mpsc::channel::<()>();
+    let released = Mutex::new(released);
+    let upstream = Upstream::http(move |_| {
+        let _ = released.lock().unwrap().recv();
+        Answer::text("done")
+    });
+    let mut proxy = settings(&upstream)
+        .group_with("breaker", "{ requests_max = 1 }")
+        .group_with("queue", "{ requests_max = 0, timeout = \"1h\" }")
+        .drain_timeout("1h")
+        .start();
+    let [mut served, mut rejected] = [(); 2].map(|()| {
+        let mut client = proxy.client();
+        release.send(()).unwrap();
+        assert_eq!(client.get("/").status(), 200);
+        client
+    });
+    proxy.upgrade();
+    release.send(()).unwrap();
+    assert_eq!(served.get("/").status(), 200);
+    let mut new = proxy.client();
+    assert!(new.try_send("GET / HTTP/1.1\r\nHost: test\r\n\r\n"));
+    eventually("the group is full", || upstream.request_count() == 4);
+    let response = rejected.get("/");
+    assert!(response.text().contains("breaker_overflow"), "{response:?}");
+    drop(release);
+    assert_eq!(new.response().status(), 200);
+}
+
 /// Returns settings with a `tcp` listener named `relay` that leads to `echo`.
 fn relaying(settings: Settings, echo: &Upstream) -> Settings {
     settings

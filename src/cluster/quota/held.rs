@@ -46,6 +46,8 @@ struct HeldLimit {
     slots: Option<u32>,
     /// Number of the last assignment in this session.
     number: u32,
+    /// True if the last assignment said that the other nodes use all the rest.
+    is_rest_used: bool,
     needed: RecentNeed,
     last_report: Option<(SlotReport, Moment)>,
 }
@@ -79,6 +81,7 @@ impl HeldSlots {
                     max: limit.max,
                     slots: part,
                     number: 0,
+                    is_rest_used: false,
                     needed: RecentNeed::default(),
                     last_report: None,
                 }
@@ -102,6 +105,7 @@ impl HeldSlots {
         (self.round, self.reported_at) = (Round::default(), None);
         for limit in self.limits.values_mut() {
             (limit.number, limit.last_report) = (0, None);
+            limit.is_rest_used = false;
         }
     }
 
@@ -158,6 +162,7 @@ impl HeldSlots {
             key,
             number,
             slots: assigned,
+            is_rest_used,
         } in limits
         {
             let Some(limit) = self.limits.get_mut(&key) else {
@@ -169,6 +174,7 @@ impl HeldSlots {
                 && let Some(assigned) = assigned
             {
                 (limit.number, limit.slots) = (number, Some(assigned));
+                limit.is_rest_used = is_rest_used;
                 slots.set(key, assigned);
             }
         }
@@ -184,6 +190,7 @@ impl HeldSlots {
         // A removed limit may have been added again.
         due.retain(|report| !self.limits.contains_key(&report.key));
         for (key, limit) in &mut self.limits {
+            slots.set_rest_used(*key, limit.is_rest_used);
             due.extend(limit.report_if_due(*key, now, slots));
         }
         let pause = match self.round.number {
@@ -254,13 +261,16 @@ impl HeldLimit {
         now: Moment,
         slots: &mut dyn LimitedSlots,
     ) -> Option<SlotReport> {
+        // After the slots were lowered, requests in flight may still use more.
+        let held = self.slots.unwrap_or(0).max(slots.taken(key));
+        let needed = slots.needed(key);
         let report = SlotReport {
             key,
             max: self.max,
             number: self.number,
-            // After the slots were lowered, requests in flight may still use more.
-            held: self.slots.unwrap_or(0).max(slots.taken(key)),
-            needed: self.needed.record(slots.needed(key), now),
+            held,
+            needed: self.needed.record(needed, now),
+            is_busy: needed >= held,
         };
         let is_due = self.last_report.is_none_or(|(last, at)| {
             let is_same_but_for_need = report

@@ -2,7 +2,7 @@
 
 use super::super::wire::{MalformedValue, WireReader};
 
-/// Maximum number of limits in one message. Each takes up to 24 bytes, which leaves room for the
+/// Maximum number of limits in one message. Each takes up to 25 bytes, which leaves room for the
 /// rest of the datagram.
 pub(super) const LIMITS_MAX: usize = 40;
 
@@ -25,6 +25,8 @@ pub struct SlotReport {
     pub(super) held: u32,
     /// Slots that the node needs.
     pub(super) needed: u32,
+    /// True if the node uses all of its slots at this moment.
+    pub(super) is_busy: bool,
 }
 
 impl SlotReport {
@@ -36,6 +38,7 @@ impl SlotReport {
             number,
             held: 0,
             needed: 0,
+            is_busy: false,
         }
     }
 }
@@ -49,6 +52,8 @@ pub struct SlotAssignment {
     pub(super) number: u32,
     /// `None` asks for a report and changes nothing.
     pub(super) slots: Option<u32>,
+    /// True if the node needs more slots, and the other nodes use all the rest.
+    pub(super) is_rest_used: bool,
 }
 
 /// A round, as it is sent to one follower. The default stands for none.
@@ -117,6 +122,7 @@ impl QuotaMessage {
                     for number in [limit.max, limit.number, limit.held, limit.needed] {
                         to.extend_from_slice(&number.to_be_bytes());
                     }
+                    to.push(limit.is_busy.into());
                 }
             }
             QuotaMessage::Assign {
@@ -133,6 +139,7 @@ impl QuotaMessage {
                     for number in [limit.number, limit.slots.unwrap_or(REPORT_ONLY)] {
                         to.extend_from_slice(&number.to_be_bytes());
                     }
+                    to.push(limit.is_rest_used.into());
                 }
             }
         }
@@ -154,6 +161,7 @@ impl QuotaMessage {
                         number: from.u32()?,
                         held: from.u32()?,
                         needed: from.u32()?,
+                        is_busy: from.u8()? != 0,
                     })
                 })?,
             }),
@@ -165,6 +173,7 @@ impl QuotaMessage {
                         key: from.u64()?,
                         number: from.u32()?,
                         slots: Some(from.u32()?).filter(|slots| *slots != REPORT_ONLY),
+                        is_rest_used: from.u8()? != 0,
                     })
                 })?,
             }),

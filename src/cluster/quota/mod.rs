@@ -11,6 +11,9 @@
 //! holds (`assigner`). These are the nodes that are present and those that are registered in the
 //! shared store. So the slots of a dead node are used again when its registration has ended.
 //!
+//! A node that lacks slots is also told whether the others use all of theirs. Only then is the
+//! limit really reached, and only then may the node reject requests because of it.
+//!
 //! Requests never wait for a node that is missing. After a second, the remaining nodes may use at
 //! least their part of each limit, such as two thirds for two nodes of three. If the missing node
 //! still runs, the limit can be exceeded. This is accepted, because the others cannot know whether
@@ -38,7 +41,7 @@ use super::member::NodeIdentity;
 use assigner::SlotAssigner;
 use held::HeldSlots;
 pub use messages::QuotaMessage;
-pub use processes::{ProcessSlots, SlotUse};
+pub use processes::{ProcessSlots, SlotGrant, SlotUse};
 
 /// Time after which a message that was not confirmed is repeated.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
@@ -79,6 +82,10 @@ pub trait LimitedSlots {
     /// Sets the number of slots that may be used; `u32::MAX` if the limit is not shared. If more
     /// are in use, they stay in use until they are returned.
     fn set(&mut self, key: u64, slots: u32);
+
+    /// Records whether all the other slots of the limit are in use, so that waiting for them is of
+    /// no use.
+    fn set_rest_used(&mut self, key: u64, is_rest_used: bool);
 }
 
 /// The other nodes that may hold slots.

@@ -21,7 +21,17 @@ use super::recent_need::RecentNeed;
 pub struct SlotUse {
     /// Slots that it may use, or those in use if these are more.
     pub held: u32,
+    /// The most slots that it has needed recently.
     pub needed: u32,
+    pub needed_now: u32,
+}
+
+/// What an old process may use of one limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotGrant {
+    slots: u32,
+    /// True if newer processes and other nodes use all the rest.
+    is_rest_used: bool,
 }
 
 /// The slots of this process and of those before it, by limit.
@@ -37,6 +47,8 @@ struct ProcessLimit {
     slots: u32,
     /// What the previous process uses of them.
     before: SlotUse,
+    /// True if newer processes and other nodes use all the other slots of the limit.
+    is_rest_used: bool,
     needed: RecentNeed,
 }
 
@@ -44,6 +56,11 @@ impl ProcessLimit {
     /// Returns the slots that this process may use.
     fn own(&self) -> u32 {
         self.slots.saturating_sub(self.before.held)
+    }
+
+    /// Returns whether all slots but those of this process are in use.
+    fn are_others_busy(&self) -> bool {
+        self.is_rest_used && self.before.needed_now >= self.before.held
     }
 }
 
@@ -78,7 +95,7 @@ impl ProcessSlots {
         &mut self,
         uses: &BTreeMap<u64, SlotUse>,
         own: &mut dyn LimitedSlots,
-    ) -> BTreeMap<u64, u32> {
+    ) -> BTreeMap<u64, SlotGrant> {
         self.replies += 1;
         let mut granted = BTreeMap::new();
         for (key, limit) in &mut self.limits {
@@ -98,7 +115,12 @@ impl ProcessSlots {
             let free = limit.slots.saturating_sub(own.taken(*key));
             let part = part.min(free);
             limit.before.held = limit.before.held.max(part);
-            granted.insert(*key, part);
+            own.set_rest_used(*key, limit.are_others_busy());
+            let grant = SlotGrant {
+                slots: part,
+                is_rest_used: limit.is_rest_used && needs[0] >= limit.own(),
+            };
+            granted.insert(*key, grant);
         }
         granted
     }
@@ -108,28 +130,38 @@ impl ProcessSlots {
     pub fn report(&mut self, own: &mut dyn LimitedSlots, now: Moment) -> BTreeMap<u64, SlotUse> {
         let mut uses = BTreeMap::new();
         for (key, limit) in &mut self.limits {
-            let needed = limit
-                .needed
-                .record(own.needed(*key) + limit.before.needed, now);
+            let needed_now = own.needed(*key) + limit.before.needed_now;
+            let needed = limit.needed.record(needed_now, now);
             if limit.slots > with_reserve(needed) {
                 limit.slots = with_reserve(needed);
+                limit.is_rest_used = false;
                 own.set(*key, limit.own());
+                own.set_rest_used(*key, false);
             }
             let taken = own.taken(*key) + limit.before.held;
             let held = limit.slots.max(taken);
             if held > 0 || needed > 0 {
-                uses.insert(*key, SlotUse { held, needed });
+                uses.insert(
+                    *key,
+                    SlotUse {
+                        held,
+                        needed,
+                        needed_now,
+                    },
+                );
             }
         }
         uses
     }
 
     /// Applies the reply to a report.
-    pub fn granted(&mut self, granted: &BTreeMap<u64, u32>, own: &mut dyn LimitedSlots) {
-        for (key, slots) in granted {
+    pub fn granted(&mut self, granted: &BTreeMap<u64, SlotGrant>, own: &mut dyn LimitedSlots) {
+        for (key, grant) in granted {
             if let Some(limit) = self.limits.get_mut(key) {
-                limit.slots = *slots;
+                limit.slots = grant.slots;
+                limit.is_rest_used = grant.is_rest_used;
                 own.set(*key, limit.own());
+                own.set_rest_used(*key, limit.are_others_busy());
             }
         }
     }
@@ -158,12 +190,19 @@ impl LimitedSlots for AllProcesses<'_> {
     }
 
     fn needed(&mut self, key: u64) -> u32 {
-        self.own.needed(key) + self.before(key).needed
+        self.own.needed(key) + self.before(key).needed_now
     }
 
     fn set(&mut self, key: u64, slots: u32) {
         let limit = self.all.limits.entry(key).or_default();
         limit.slots = slots;
         self.own.set(key, limit.own());
+    }
+
+    fn set_rest_used(&mut self, key: u64, is_rest_used: bool) {
+        if let Some(limit) = self.all.limits.get_mut(&key) {
+            limit.is_rest_used = is_rest_used;
+            self.own.set_rest_used(key, limit.are_others_busy());
+        }
     }
 }

@@ -17,6 +17,10 @@ const TURN_MILLIS: u128 = 500;
 /// report.
 const REPEATS_WITHIN: Duration = Duration::from_secs(15);
 
+/// Minimum time from an assignment to one that says that the rest of the limit is in use. Each
+/// assignment is answered by a report, so nodes whose use fluctuates could keep each other busy.
+const REST_USED_AFTER: Duration = Duration::from_millis(50);
+
 pub(super) struct SharedLimit {
     /// Slots that no node holds. They may be assigned.
     free: u32,
@@ -41,6 +45,8 @@ struct Quota {
     number: u32,
     /// The slots of the last assignment; `None` before the first one.
     slots: Option<u32>,
+    /// True if the last assignment said that the other nodes use all the rest.
+    is_rest_used: bool,
     /// The largest number of slots in assignments that the node has not confirmed.
     unconfirmed: u32,
     sent_at: Moment,
@@ -110,6 +116,7 @@ impl SharedLimit {
                 heard_at: now,
                 number: report.number,
                 slots: None,
+                is_rest_used: false,
                 unconfirmed: 0,
                 sent_at: Moment::ZERO,
             };
@@ -182,10 +189,15 @@ impl SharedLimit {
         // Nodes have a slot in reserve only if no other node needs it.
         let needed = sum(quotas.iter().map(|(_, quota)| quota.report.needed));
         let reserve = u32::from(needed as usize + quotas.len() <= max as usize);
-        let wanted: Vec<u32> = quotas
+        let mut wanted: Vec<u32> = quotas
             .iter()
             .map(|(_, quota)| quota.wanted(reserve))
             .collect();
+        // The same applies to the quarter on top of a need.
+        if sum(wanted.iter().copied()) > total {
+            let needs = quotas.iter().map(|(_, quota)| quota.report.needed);
+            wanted = needs.map(|needed| needed.max(reserve)).collect();
+        }
         let bounds = quotas.iter().map(|(_, quota)| quota.bound());
         let lacks = wanted
             .iter()
@@ -196,6 +208,8 @@ impl SharedLimit {
         let lowers = lacks || total < held;
         let turn = (now.as_millis() / TURN_MILLIS) as usize % quotas.len();
         let parts = divide(total, &wanted, turn);
+        let not_busy = quotas.iter().filter(|(_, quota)| !quota.report.is_busy);
+        let not_busy = not_busy.count();
         for ((name, quota), part) in quotas.iter_mut().zip(parts) {
             let bound = quota.bound();
             if quota.slots.is_none() && !self.is_counted && total == 0 {
@@ -208,7 +222,9 @@ impl SharedLimit {
             } else {
                 part.clamp(bound, most)
             };
-            if let Some(assignment) = quota.assign(part, now) {
+            let are_others_busy = not_busy == usize::from(!quota.report.is_busy);
+            let is_rest_used = held >= max && are_others_busy && quota.report.needed > part;
+            if let Some(assignment) = quota.assign(part, is_rest_used, now) {
                 self.free -= quota.bound() - bound;
                 assigned.push((Arc::clone(name), assignment));
             }
@@ -235,6 +251,7 @@ impl SharedLimit {
             key,
             number: 0,
             slots: None,
+            is_rest_used: false,
         };
         let silent = followers.keys().filter(|name| {
             let quota = self.quotas.get(*name);
@@ -268,14 +285,17 @@ impl Quota {
 
     /// Returns the assignment of `slots`, unless the node has confirmed it or it was sent a moment
     /// ago.
-    fn assign(&mut self, slots: u32, now: Moment) -> Option<SlotAssignment> {
-        let is_told = self.slots == Some(slots);
+    fn assign(&mut self, slots: u32, is_rest_used: bool, now: Moment) -> Option<SlotAssignment> {
+        let is_rest_used =
+            is_rest_used && (self.is_rest_used || now >= self.sent_at + REST_USED_AFTER);
+        let is_told = self.slots == Some(slots) && self.is_rest_used == is_rest_used;
         if is_told && (self.is_confirmed() || now < self.sent_at + ASK_AGAIN) {
             return None;
         }
         if !is_told {
             self.number += 1;
             self.slots = Some(slots);
+            self.is_rest_used = is_rest_used;
         }
         self.unconfirmed = self.unconfirmed.max(slots);
         self.sent_at = now;
@@ -283,6 +303,7 @@ impl Quota {
             key: self.report.key,
             number: self.number,
             slots: Some(slots),
+            is_rest_used,
         })
     }
 }

@@ -11,6 +11,7 @@ use super::*;
 use weir_fixtures::simulated::{NetworkFaults, SeededRng, SimulatedNetwork, for_seeds};
 
 mod counted;
+mod exhaustion;
 mod generations;
 
 use counted::SimulatedSlots;
@@ -77,7 +78,7 @@ struct OldProcess {
     processes: ProcessSlots,
     backend: SimulatedSlots,
     /// A reply that has not arrived yet.
-    reply: Option<BTreeMap<u64, u32>>,
+    reply: Option<BTreeMap<u64, SlotGrant>>,
     old: Option<Box<OldProcess>>,
 }
 

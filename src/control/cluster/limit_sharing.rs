@@ -5,6 +5,7 @@
 //! without its limit.
 
 mod processes;
+mod shortage;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 pub(crate) use processes::HandedLimits;
 use processes::{Processes, Role};
+use shortage::SlotShortage;
 use tokio::time::{Instant, sleep};
 use weir_balance::availability::BackendAvailability;
 use weir_balance::limit::{LimitCounter, Limited};
@@ -67,6 +69,8 @@ struct NodeLimit {
     load: BackendLoad,
     /// True if requests wait while the configured limit is reached.
     waits: bool,
+    /// Present while all the other slots of the limit are in use.
+    shortage: Option<SlotShortage>,
 }
 
 impl NodeLimit {
@@ -101,8 +105,9 @@ impl LimitedSlots for NodeLimits {
             counter,
             what,
             load,
+            shortage,
             ..
-        }) = self.0.get(&key)
+        }) = self.0.get_mut(&key)
         else {
             return 0;
         };
@@ -114,6 +119,10 @@ impl LimitedSlots for NodeLimits {
         };
         let waiting = counter.queue().len();
         let is_short = counter.take_short(*what) || waiting > 0 && taken >= counter.part(*what);
+        let is_exhausted = shortage
+            .as_mut()
+            .is_some_and(|shortage| shortage.lasts(is_short, Instant::now()));
+        counter.set_exhausted(*what, is_exhausted);
         if is_short {
             used.saturating_add(waiting.max(1))
         } else {
@@ -124,6 +133,18 @@ impl LimitedSlots for NodeLimits {
     fn set(&mut self, key: u64, slots: u32) {
         if let Some(limit) = self.0.get(&key) {
             limit.counter.set_part(limit.what, slots);
+        }
+    }
+
+    fn set_rest_used(&mut self, key: u64, is_rest_used: bool) {
+        let Some(limit) = self.0.get_mut(&key) else {
+            return;
+        };
+        if is_rest_used {
+            limit.shortage.get_or_insert_default();
+        } else {
+            limit.shortage = None;
+            limit.counter.set_exhausted(limit.what, false);
         }
     }
 }
@@ -222,7 +243,7 @@ impl Shared {
     fn adopt(
         &mut self,
         former: &BTreeMap<u64, NodeLimit>,
-        new: BTreeMap<u64, NodeLimit>,
+        mut new: BTreeMap<u64, NodeLimit>,
         is_first: bool,
     ) {
         let mut divides = is_first || former.keys().any(|key| self.maxima.contains_key(key));
@@ -234,7 +255,9 @@ impl Shared {
             }
         }
         for key in former.keys() {
-            self.limits.0.remove(key);
+            if let (Some(before), Some(after)) = (self.limits.0.remove(key), new.get_mut(key)) {
+                after.shortage = before.shortage;
+            }
         }
         self.limits.0.extend(new);
         if !divides {
@@ -348,6 +371,7 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
             reported: None,
             load: group.load.clone(),
             waits: what == Limited::Connections,
+            shortage: None,
         };
         (weir_cluster::key_of(&[kind, &group.name]), limit)
     })
@@ -367,6 +391,7 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
             reported: (what == Limited::Requests).then(|| (backend.slot, backend.standing.clone())),
             load: backend.load.clone(),
             waits: true,
+            shortage: None,
         };
         (
             weir_cluster::key_of(&[kind, &group.name, &backend.id, &address]),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
-use weir_cluster::quota::SlotUse;
+use weir_cluster::quota::{SlotGrant, SlotUse};
 use weir_document::{BackendStates, Section};
 
 use crate::cluster::HandedLimits;
@@ -19,7 +19,7 @@ use crate::signals::ControlSignal;
 
 /// The version of the protocol, which rises when a message changes its meaning. The old process
 /// refuses versions that it does not know.
-pub(super) const PROTOCOL: u32 = 1;
+pub(super) const PROTOCOL: u32 = 2;
 
 /// A message between the two processes.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(super) enum UpgradeMessage {
     /// The next one is sent when it has answered with [`UpgradeMessage::Serves`].
     Config(Box<FollowedConfig>),
     /// The slots of each limit that the old process may use, in reply to [`UpgradeMessage::Uses`].
-    Granted(BTreeMap<u64, u32>),
+    Granted(BTreeMap<u64, SlotGrant>),
     /// The old process continues; the new one must end.
     Keep { why: String },
     /// The old process, and all before it, serve the configuration of this epoch.

@@ -101,6 +101,7 @@ fn queued(mut exchange: Exchange) -> Exchange {
         ticket: Some(ticket),
         bytes: b"GET".to_vec(),
         since_micros: 100,
+        end: WaitEnd::after(Duration::ZERO, 100),
     }));
     exchange
 }

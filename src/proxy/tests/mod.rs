@@ -57,6 +57,7 @@ mod secure;
 mod sharing;
 mod site;
 mod site_settings;
+mod slots;
 mod strangers;
 mod streams;
 mod timeouts;

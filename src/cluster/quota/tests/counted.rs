@@ -10,6 +10,7 @@ pub(crate) struct SimulatedSlots {
     pub(crate) under_way: Vec<Moment>,
     /// Requests that found no slot since the last report.
     pub(crate) waiting: u32,
+    pub(crate) is_rest_used: bool,
 }
 
 impl SimulatedSlots {
@@ -36,5 +37,9 @@ impl LimitedSlots for SimulatedSlots {
 
     fn set(&mut self, _: u64, limit: u32) {
         self.limit = limit;
+    }
+
+    fn set_rest_used(&mut self, _: u64, is_rest_used: bool) {
+        self.is_rest_used = is_rest_used;
     }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use weir_balance::table::Table;
-use weir_cluster::quota::{LimitedSlots as _, ProcessSlots, SlotUse};
+use weir_cluster::quota::{LimitedSlots as _, ProcessSlots, SlotGrant, SlotUse};
 
 use super::{LimitSharing, Shared};
 
@@ -100,7 +100,7 @@ impl LimitSharing {
     }
 
     /// Applies the reply of the process that has replaced this one.
-    pub(crate) fn granted(&self, granted: &BTreeMap<u64, u32>) {
+    pub(crate) fn granted(&self, granted: &BTreeMap<u64, SlotGrant>) {
         let mut shared = self.lock();
         let Shared {
             processes, limits, ..
@@ -111,7 +111,7 @@ impl LimitSharing {
     }
 
     /// Returns the slots that the previous process may use from now on. After its end it uses none.
-    pub(crate) fn lend(&self, uses: &BTreeMap<u64, SlotUse>) -> BTreeMap<u64, u32> {
+    pub(crate) fn lend(&self, uses: &BTreeMap<u64, SlotUse>) -> BTreeMap<u64, SlotGrant> {
         let mut shared = self.lock();
         let Shared {
             processes, limits, ..
@@ -147,6 +147,10 @@ impl Shared {
             };
             if let Some(most) = most {
                 slots.with(&mut self.limits).set(*key, most);
+            }
+            if *role == Role::Main && of_node.is_none() {
+                // No other node has slots that could be waited for.
+                slots.with(&mut self.limits).set_rest_used(*key, true);
             }
         }
     }
