@@ -97,7 +97,10 @@ impl Node {
             &format!("{} serves; {}", self.name(), self.log()),
             || {
                 let ready = self.ask("GET", "/ready", None);
-                ready.is_ok_and(|ready| ready.status() == 200)
+                // A node that is cut off from the store may serve without being ready.
+                ready.is_ok_and(|ready| {
+                    ready.status() == 200 || ready.text.starts_with("this node serves revision")
+                })
             },
         );
         self.trouble.fetch_add(1, Ordering::SeqCst);
