@@ -128,7 +128,7 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
         http2: None,
         proxy_protocol: None,
         rules: None,
-        sources: Default::default(),
+        connection: Default::default(),
         key_seed: 1,
         timeouts: GroupTimeouts::default(),
         retries_max: 2,

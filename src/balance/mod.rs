@@ -11,6 +11,7 @@ pub mod availability;
 pub mod breaker;
 pub mod client_limits;
 mod conditions;
+pub mod connection_settings;
 pub mod failure;
 pub mod fair_queue;
 #[cfg(any(test, feature = "fuzz"))]

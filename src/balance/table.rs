@@ -35,6 +35,7 @@ use crate::access::{AccessRules, ClientConnections, DeniedBy};
 use crate::availability::{Availability, AvailabilityBits, BackendAvailability, GroupStanding};
 use crate::breaker::CircuitBreaker;
 use crate::client_limits::ClientLimits;
+use crate::connection_settings::ConnectionSettings;
 use crate::handshake::{TlsBySite, WithheldHosts};
 use crate::hosts::HostMap;
 use crate::latency::GroupNorm;
@@ -49,7 +50,6 @@ use crate::rules::MessageRules;
 use crate::shard::ShardRule;
 use crate::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 use crate::site::{Route, RouteAccount, RoutePosition, Site};
-use crate::source_addresses::SourceAddresses;
 use crate::sticky::Sticky;
 use crate::trial::ListenerTrial;
 
@@ -373,8 +373,8 @@ pub struct Group {
     /// A shadow policy, whose picks are only counted.
     pub shadow: Option<Shadow>,
     pub backends: Vec<Backend>,
-    /// The source addresses of connections to the backends.
-    pub sources: SourceAddresses,
+    /// The settings with which connections to the backends are opened.
+    pub connection: Arc<ConnectionSettings>,
     /// The limits of HTTP/2, if the backends speak it.
     pub http2: Option<GroupHttp2>,
     /// The version of the PROXY protocol header that is sent to the backends, if any.

@@ -539,7 +539,7 @@ fn assign_connection<D: Driver>(
         AttemptConnection::Shared(shared) => {
             let backend = &group.backends[backend.index()];
             let conns = &mut parts.conns;
-            let upstream = parts.upstreams.open_shared(conns, backend, *shared);
+            let upstream = parts.upstreams.open_shared(conns, group, backend, *shared);
             (upstream, Some(0))
         }
         AttemptConnection::Stream(carrier) => {

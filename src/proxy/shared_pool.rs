@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
+use weir_balance::connection_settings::ConnectionSettings;
 use weir_base::cold::unlikely;
 use weir_base::id::BackendSlot;
 
@@ -20,6 +21,8 @@ use crate::upstreams::HeldPermits;
 pub(super) struct SharedConnection {
     pub(super) socket: OwnedFd,
     pub(super) permits: HeldPermits,
+    /// The settings that it was opened with.
+    pub(super) settings: Arc<ConnectionSettings>,
     /// When it came here, in microseconds since 1970.
     pub(super) since_micros: u64,
 }

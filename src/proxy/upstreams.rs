@@ -25,6 +25,7 @@ use connect::connect;
 pub(super) use connect::{FailedAttempt, HeldPermits, Upstream, hold};
 pub(super) use new_table::{apply_table, close_in_maintenance};
 use pool::Pool;
+pub(super) use pool::PoolGeneration;
 use private::PrivateConnections;
 use rustix::io::Errno;
 use weir_balance::attempt::{
@@ -233,7 +234,7 @@ impl Upstreams {
         let pool = &mut self.pools[backend.slot.index()];
         // The pool has HTTP/2 connections if the group was changed to HTTP/2 after the request was
         // routed.
-        let idle = if unlikely(pool.http2.is_some()) {
+        let idle = if unlikely(pool.is_http2()) {
             None
         } else {
             pool.idle.pop()
@@ -258,7 +259,7 @@ impl Upstreams {
         while let Some(connection) = self.shared.take(backend.slot) {
             // TLS connections are not shared, so this one is useless if the group uses TLS now.
             // Bytes that have arrived since would be taken for the next response.
-            let is_usable = backend.tls.is_none();
+            let is_usable = backend.tls.is_none() && connection.settings == group.connection;
             if is_usable && !conns.driver.has_input(connection.socket.as_fd()) {
                 return Ok(Some(AttemptConnection::Shared(Box::new(connection))));
             }
@@ -361,11 +362,12 @@ impl Upstreams {
         let backend = &group.backends[backend.index()];
         self.opened(backend);
         let permits = hold(permits);
-        if let Some(http2) = unlikely(group.http2) {
+        if let Some(http2) = unlikely(group.connection.http2) {
             return self.open_http2(conns, group, backend, http2, socket, permits);
         }
         let upstream = Upstream {
             permits,
+            generation: self.pools[backend.slot.index()].generation_for(group, backend),
             ..Upstream::new(backend.slot)
         };
         let tls = backend.tls.as_deref();
@@ -379,6 +381,7 @@ impl Upstreams {
     pub(super) fn open_shared<D: Driver>(
         &self,
         conns: &mut Connections<D>,
+        group: &Group,
         backend: &Backend,
         connection: SharedConnection,
     ) -> Key {
@@ -386,6 +389,7 @@ impl Upstreams {
         let upstream = Upstream {
             reused: true,
             permits: connection.permits,
+            generation: self.pools[backend.slot.index()].generation_for(group, backend),
             ..Upstream::new(backend.slot)
         };
         let key = conns.add(connection.socket, |_| Role::Upstream(upstream));
@@ -418,10 +422,7 @@ impl Upstreams {
         }
         let pool = &mut self.pools[upstream.slot.index()];
         // The settings may have changed since the connection was opened.
-        let fits = pool.is_used
-            && placement
-                .backend()
-                .is_some_and(|it| it.tls == pool.tls && pool.http2.is_none());
+        let fits = pool.accepts(upstream.generation);
         let has_room = pool.idle.len() < idle_max as usize || upstream.owner.is_some();
         if unlikely(!(reusable && upstream.keeps_alive && is_open && has_room && fits)) {
             return self.close(conns, key);
@@ -480,8 +481,14 @@ impl Upstreams {
     /// Moves an idle connection to the shared pool, where other workers find it.
     #[cold]
     pub(super) fn share<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
-        let Some(slot) = conns.upstream(key).map(|upstream| upstream.slot) else {
+        let Some(&mut Upstream {
+            slot, generation, ..
+        }) = conns.upstream(key)
+        else {
             return;
+        };
+        let Some(settings) = self.pools[slot.index()].settings_of(generation) else {
+            return self.close_now(conns, key);
         };
         if conns.is_sending(key) {
             // The kernel still reads from a buffer of this worker.
@@ -498,6 +505,7 @@ impl Upstreams {
             let connection = SharedConnection {
                 socket,
                 permits,
+                settings,
                 since_micros,
             };
             self.shared.put(slot, connection);

@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use weir_balance::breaker::CircuitBreaker;
+use weir_balance::connection_settings::ConnectionSettings;
 use weir_balance::limit::QueueLimit;
 use weir_balance::queue::WaitQueue;
 use weir_balance::retry::RetryAllowance;
 use weir_balance::rules::MessageRules;
-use weir_balance::source_addresses::SourceAddresses;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
 use weir_config::{
@@ -355,7 +355,7 @@ fn plan_group(
         },
         standing: state.standing,
         backends,
-        sources: SourceAddresses::of(group.source.iter().map(|it| (it.address, it.bits))),
+        connection: Arc::new(ConnectionSettings::of(group)),
         http2: group.http2_limits(),
         proxy_protocol: group.proxy_protocol,
         rules: MessageRules::new(&group.request, &group.response),

@@ -145,7 +145,7 @@ fn subset_of(
         backends,
         load: state.load,
         norm: state.norm,
-        sources: whole.sources.clone(),
+        connection: Arc::clone(&whole.connection),
         http2: whole.http2,
         proxy_protocol: whole.proxy_protocol,
         rules: whole.rules.clone(),

@@ -11,11 +11,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::table::BackendTls;
 use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
-use weir_config::GroupHttp2;
 use weir_http::h2::{
     AbuseCounts, Connection, ErrorCode, Http2Settings, StreamEvent, StreamId, head_end,
 };
@@ -27,7 +25,7 @@ use super::quic::QuicRole;
 use super::streams::{self, NOT_HTTP2};
 use super::{Connections, HELD_MAX, quic};
 use crate::client::LINGER;
-use crate::upstreams::HeldPermits;
+use crate::upstreams::{HeldPermits, PoolGeneration};
 
 /// Number of bytes that may wait for all streams of a carrier together before reading from their
 /// sources pauses.
@@ -94,10 +92,8 @@ pub(crate) struct CarrierBackend {
     pub(crate) slot: BackendSlot,
     /// Its counters. When the connection ends, another backend may have the slot.
     pub(crate) stats: PerWorker<BackendStats>,
-    /// The TLS settings that the connection was opened with.
-    pub(crate) tls: Option<Box<BackendTls>>,
-    /// The limits that the connection was opened with.
-    pub(crate) http2: GroupHttp2,
+    /// The generation of the pool that it belongs to, if any.
+    pub(crate) generation: Option<PoolGeneration>,
     /// Maximum number of requests at the same time.
     pub(crate) streams_max: usize,
     /// Maximum number of unused connections to the backend.

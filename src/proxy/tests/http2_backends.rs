@@ -273,6 +273,28 @@ fn change_of_the_protocol_ends_no_request() {
 }
 
 #[test]
+fn connection_is_replaced_when_a_setting_that_it_keeps_changes() {
+    for (setting, connections) in [
+        ("source = \"127.0.0.2\"", 2),
+        ("limits.head_bytes = \"32KiB\"", 2),
+        ("timeouts.idle = \"5s\"", 2),
+        ("idle_connections_max = 5", 2),
+        ("retries = 1", 1),
+    ] {
+        let mut world = world(1, "", "");
+        assert_eq!(world.get("/").0, 200);
+        world.publish(&load(&site(
+            1,
+            "",
+            &format!("protocol = \"h2\"\n{setting}"),
+        )));
+        world.run_for(millis(1));
+        assert_eq!(world.get("/").0, 200);
+        assert_eq!(world.attempts_at(1), connections, "{setting}");
+    }
+}
+
+#[test]
 fn requests_wait_for_a_limited_connection() {
     let mut world = world(1, "", "http2.concurrent_streams_max = 2");
     world.publish(&load(

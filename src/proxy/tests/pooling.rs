@@ -180,6 +180,52 @@ fn idle_connections_to_a_removed_backend_are_closed() {
 }
 
 #[test]
+fn connections_are_replaced_when_a_setting_that_they_keep_changes() {
+    for (setting, connections) in [
+        ("source = \"127.0.0.2\"", 3),
+        ("timeouts.tcp_keepalive.idle = \"5s\"", 3),
+        ("breaker = { connections_max = 5 }", 3),
+        ("retries = 1", 2),
+    ] {
+        let mut world = World::site(1, "", "");
+        world.backend(1, |request, _| match request.target() {
+            "/slow" => vec![Act::Wait(50_000), reply("x")],
+            _ => vec![reply("x")],
+        });
+        // One connection is busy during the change, and one is idle.
+        let client = world.connect();
+        world.go_on(&client, vec![send(&request("GET", "/slow"))]);
+        world.run_for(millis(5));
+        world.get("/");
+        world.publish(&load(&site(1, "", setting)));
+        assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
+        world.get("/");
+        world.get("/");
+        assert_eq!(world.connections_of(1), connections, "{setting}");
+    }
+}
+
+#[test]
+fn lower_limit_of_connections_applies_to_those_in_the_pool() {
+    let limited =
+        |max| format!("backend = [{{ address = \"10.0.0.1:80\", connections_max = {max} }}]");
+    let mut world = World::site(0, "", &limited(2));
+    world.backend(1, |_, _| vec![Act::Wait(5_000), reply("x")]);
+    let clients = [world.connect(), world.connect()];
+    for (round, max) in [2, 1].into_iter().enumerate() {
+        world.publish(&load(&site(0, "", &limited(max))));
+        world.run_for(millis(5));
+        for client in &clients {
+            world.go_on(client, vec![send(&request("GET", "/"))]);
+        }
+        for client in &clients {
+            assert_eq!(world.wait_for(client, round).unwrap().status(), 200);
+        }
+        assert_eq!(world.open_links(), clients.len() + max);
+    }
+}
+
+#[test]
 fn error_response_leaves_the_connection_reusable() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| vec![respond(404, "no")]);

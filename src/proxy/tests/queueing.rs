@@ -116,16 +116,13 @@ fn requests_wait_for_a_connection_where_these_are_limited() {
 
 #[test]
 fn request_on_a_dead_connection_waits_if_no_new_one_is_permitted() {
-    let mut world = World::site(0, "", "backends = [\"10.0.0.1:80\"]");
+    let limited = "breaker = { connections_max = 1 }\nbackends = [\"10.0.0.1:80\"]";
+    let mut world = World::site(0, "", limited);
     world.backend(1, |request, number| match (request.target(), number) {
         ("/reset", 2) => vec![Act::Wait(1_000), Act::Reset],
         _ => vec![Act::Wait(5_000), reply("")],
     });
     assert_eq!(world.get("/").0, 200);
-    // The idle connection holds no permit, because it was opened before there was a limit.
-    let limited = "breaker = { connections_max = 1 }\nbackends = [\"10.0.0.1:80\"]";
-    world.publish(&load(&site(0, "", limited)));
-    world.run_for(millis(1));
     let clients = [world.connect(), world.connect()];
     for (client, target) in clients.iter().zip(["/reset", "/"]) {
         world.go_on(client, vec![send(&request("GET", target))]);

@@ -14,6 +14,7 @@ use weir_base::slab::Key;
 use weir_config::TcpKeepalive;
 use weir_runtime::driver::SystemCalls;
 
+use super::PoolGeneration;
 use crate::connections::streams::REFUSED;
 use crate::exchange::ExchangeId;
 use crate::read_buffer::ReadBuffer;
@@ -23,6 +24,8 @@ pub(crate) struct Upstream {
     /// The exchange it serves; `None` while it is in the pool.
     pub(crate) exchange: Option<ExchangeId>,
     pub(crate) slot: BackendSlot,
+    /// The generation of the pool that it may return to, if any.
+    pub(super) generation: Option<PoolGeneration>,
     /// True if it served a request before this one.
     pub(crate) reused: bool,
     /// True if the kernel has taken nothing of the present request yet.
@@ -47,6 +50,7 @@ impl Upstream {
         Upstream {
             exchange: None,
             slot,
+            generation: None,
             reused: false,
             untouched: true,
             keeps_alive: false,
@@ -117,12 +121,12 @@ pub(super) fn connect(
     group: &Group,
     turn: &mut u32,
 ) -> Result<OwnedFd, Errno> {
-    let socket = connect_from(calls, backend, &group.sources, turn)?;
+    let socket = connect_from(calls, backend, &group.connection.sources, turn)?;
     let TcpKeepalive {
         idle,
         interval,
         count,
-    } = group.timeouts.tcp_keepalive;
+    } = group.connection.keepalive;
     if idle.is_some() {
         // The connection also works without keepalive probes.
         let _ = calls.keep_alive(socket.as_fd(), idle, interval, count);

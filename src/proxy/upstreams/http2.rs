@@ -8,12 +8,12 @@ use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
 use weir_balance::attempt::Attempt;
+use weir_balance::connection_settings::Http2ConnectionSettings;
 use weir_balance::table::{Backend, Group};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_base::slab::Key;
-use weir_config::GroupHttp2;
 use weir_http::h2::Http2Settings;
 use weir_runtime::driver::Driver;
 
@@ -42,7 +42,7 @@ impl Upstreams {
         let backend = &group.backends[attempt.backend.index()];
         let pool = &mut self.pools[backend.slot.index()];
         let tick = conns.clock.now.tick;
-        while pool.http2.is_some()
+        while pool.is_http2()
             && let Some(&key) = pool.idle.last()
         {
             let room = match conns.role(key) {
@@ -76,32 +76,31 @@ impl Upstreams {
         conns: &mut Connections<D>,
         group: &Group,
         backend: &Backend,
-        http2: GroupHttp2,
+        http2: Http2ConnectionSettings,
         socket: OwnedFd,
         permits: HeldPermits,
     ) -> Key {
         let pool = &mut self.pools[backend.slot.index()];
-        let window = u32::try_from(http2.initial_window.0).unwrap_or(u32::MAX);
-        let streams_max = http2.concurrent_streams_max;
+        let window = u32::try_from(http2.limits.initial_window.0).unwrap_or(u32::MAX);
+        let streams_max = http2.limits.concurrent_streams_max;
         let settings = Http2Settings {
             concurrent_streams: pool.streams_permitted.unwrap_or(STREAMS_ASSUMED).max(1),
             stream_window: window,
             // A client that does not read holds up only its own stream.
             connection_window: window.saturating_mul(streams_max).min(i32::MAX as u32),
-            head_bytes: group.head_bytes_max,
+            head_bytes: http2.head_bytes_max,
         };
         let options = CarrierOptions {
             peer: CarrierPeer::Backend(Box::new(CarrierBackend {
                 slot: backend.slot,
                 stats: backend.stats.clone(),
-                tls: backend.tls.clone(),
-                http2,
+                generation: pool.generation_for(group, backend),
                 streams_max: streams_max as usize,
-                idle_max: group.idle_connections_max,
+                idle_max: http2.idle_connections_max,
                 permits,
             })),
             head: group.timeouts.connect,
-            idle: group.timeouts.idle,
+            idle: http2.idle_timeout,
         };
         let scheme = match backend.tls {
             None => "http",
@@ -153,8 +152,7 @@ impl Upstreams {
             return;
         };
         let pool = &mut self.pools[backend.slot.index()];
-        let is_same = pool.tls == backend.tls && pool.http2 == Some(backend.http2);
-        let is_current = pool.is_used && is_same;
+        let is_current = pool.accepts(backend.generation);
         let has_place = pool.idle.contains(&key);
         if room > 0 && !has_place {
             pool.idle.push(key);

@@ -12,7 +12,7 @@ use super::{Upstreams, private};
 use crate::connections::Connections;
 
 /// Prepares for the groups and backends of `table`, and closes idle connections to backends
-/// that are gone or in maintenance.
+/// that are gone, in maintenance, or need connections with other settings.
 pub(crate) fn apply_table<D: Driver>(
     upstreams: &mut Upstreams,
     before: Option<&Table>,
@@ -41,11 +41,7 @@ pub(crate) fn apply_table<D: Driver>(
             pool.stats = Some(backend.stats.clone());
             pool.standing = Some(backend.standing.clone());
             pool.is_used = true;
-            let is_same = pool.tls == backend.tls && pool.http2 == group.http2;
-            if !is_same {
-                pool.tls.clone_from(&backend.tls);
-                pool.http2 = group.http2;
-            }
+            let is_same = pool.adopt_settings(group, backend);
             let is_limited = group.limits_connections(backend);
             pool.queue = is_limited.then(|| group.queue.waiting.clone());
             closes[backend.slot.index()] = pool.is_in_maintenance() || !is_same;
@@ -111,7 +107,7 @@ fn check(upstreams: &Upstreams, table: &Table) {
             let pool = &upstreams.pools[backend.slot.index()];
             let is_limited = group.limits_connections(backend);
             assert_eq!(pool.queue.is_some(), is_limited);
-            assert!(pool.tls == backend.tls && pool.http2 == group.http2);
+            assert!(pool.generation_for(group, backend).is_some());
             limited.extend(is_limited.then_some((index, at)));
             used[backend.slot.index()] = true;
         }

@@ -1,12 +1,36 @@
 //! The pool of connections to one backend.
 
+use std::num::NonZeroU16;
+use std::sync::Arc;
+
 use weir_balance::availability::BackendAvailability;
+use weir_balance::connection_settings::ConnectionSettings;
 use weir_balance::queue::WaitQueue;
-use weir_balance::table::{BackendState, BackendTls};
+use weir_balance::table::{Backend, BackendState, BackendTls, Group};
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
-use weir_config::GroupHttp2;
 use weir_telemetry::stats::{BackendStats, PerWorker};
+
+/// Counts how often the settings of a pool have changed. A connection remembers the generation in
+/// which it was opened, and returns to the pool only during that one. The type is small enough to
+/// fit into the padding of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PoolGeneration(NonZeroU16);
+
+impl PoolGeneration {
+    fn next(self) -> PoolGeneration {
+        self.0
+            .checked_add(1)
+            .map(PoolGeneration)
+            .unwrap_or_default()
+    }
+}
+
+impl Default for PoolGeneration {
+    fn default() -> PoolGeneration {
+        PoolGeneration(NonZeroU16::MIN)
+    }
+}
 
 /// The connections of a worker to one backend.
 #[derive(Default)]
@@ -20,10 +44,12 @@ pub(super) struct Pool {
     pub(super) standing: Option<BackendAvailability>,
     /// The queue of requests and clients that wait for a connection, if connections are limited.
     pub(super) queue: Option<WaitQueue>,
-    /// The TLS settings of its idle connections.
-    pub(super) tls: Option<Box<BackendTls>>,
-    /// The limits of HTTP/2, if the backend speaks it.
-    pub(super) http2: Option<GroupHttp2>,
+    /// The settings of its connections; `None` until the slot has had a backend.
+    settings: Option<Arc<ConnectionSettings>>,
+    tls: Option<Box<BackendTls>>,
+    connections_max: Option<u32>,
+    is_http2: bool,
+    generation: PoolGeneration,
     /// The number of HTTP/2 streams that the backend last permitted on a connection.
     pub(super) streams_permitted: Option<u32>,
     /// Whether the backend is in the present table.
@@ -31,6 +57,52 @@ pub(super) struct Pool {
 }
 
 impl Pool {
+    /// Adopts the settings of a backend in a new table. Returns false if the connections that are
+    /// open must not be used again.
+    pub(super) fn adopt_settings(&mut self, group: &Group, backend: &Backend) -> bool {
+        let is_same = self.generation_for(group, backend).is_some();
+        if !is_same {
+            self.settings = Some(Arc::clone(&group.connection));
+            self.tls.clone_from(&backend.tls);
+            self.connections_max = backend.connections_max;
+            self.is_http2 = group.http2.is_some();
+            self.generation = self.generation.next();
+        }
+        is_same
+    }
+
+    /// Returns the generation of a connection that is opened with the settings of `group`; `None`
+    /// if these are not the settings of the pool, as for a request that began before a change.
+    pub(super) fn generation_for(
+        &self,
+        group: &Group,
+        backend: &Backend,
+    ) -> Option<PoolGeneration> {
+        let is_same = self.settings.as_ref() == Some(&group.connection)
+            && self.tls == backend.tls
+            && self.connections_max == backend.connections_max;
+        is_same.then_some(self.generation)
+    }
+
+    /// Reports whether a connection of this generation may be used again.
+    #[inline]
+    pub(super) fn accepts(&self, generation: Option<PoolGeneration>) -> bool {
+        self.is_used && generation == Some(self.generation)
+    }
+
+    /// Returns the settings of a connection, if it may be used again.
+    pub(super) fn settings_of(
+        &self,
+        generation: Option<PoolGeneration>,
+    ) -> Option<Arc<ConnectionSettings>> {
+        self.settings.clone().filter(|_| self.accepts(generation))
+    }
+
+    #[inline]
+    pub(super) fn is_http2(&self) -> bool {
+        self.is_http2
+    }
+
     pub(super) fn is_in_maintenance(&self) -> bool {
         let standing = self.standing.as_ref();
         standing.is_some_and(|it| it.word().state() == BackendState::Maint)

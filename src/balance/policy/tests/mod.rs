@@ -16,7 +16,6 @@ use crate::limit::{Limited, QueueLimit};
 use crate::outlier::Outlier;
 use crate::queue::WaitQueue;
 use crate::retry::RetryAllowance;
-use crate::source_addresses::SourceAddresses;
 use crate::table::{Backend, GroupTimeouts, OnDown, Reuse};
 
 mod adaptive;
@@ -121,7 +120,7 @@ fn group_of(
         backends,
         load: LoadBoard::new(WORKERS).claim(0),
         norm: Norms::new(WORKERS).claim(0),
-        sources: SourceAddresses::default(),
+        connection: Arc::default(),
         http2: None,
         proxy_protocol: None,
         rules: None,
