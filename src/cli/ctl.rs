@@ -606,7 +606,8 @@ pub struct Name {
     pub name: String,
 }
 
-/// A configuration key and its value: JSON if it parses as such, otherwise a string.
+/// A configuration key and its value: JSON, or an array or inline table of TOML, if it parses as
+/// such; otherwise a string.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyAssignment {
     pub key: String,
@@ -639,8 +640,19 @@ impl FromStr for KeyAssignment {
 
     fn from_str(word: &str) -> Result<Self, Self::Err> {
         let KeyText { key, text } = word.parse()?;
-        let value = serde_json::from_str(&text).unwrap_or(Value::String(text));
+        let value = serde_json::from_str(&text)
+            .ok()
+            .or_else(|| toml_collection(&text))
+            .unwrap_or(Value::String(text));
         Ok(KeyAssignment { key, value })
+    }
+}
+
+/// Parses an array or inline table. Other values of TOML, such as `inf` or a date, may be names.
+fn toml_collection(text: &str) -> Option<Value> {
+    match text.trim().parse().ok()? {
+        value @ (toml::Value::Array(_) | toml::Value::Table(_)) => serde_json::to_value(value).ok(),
+        _ => None,
     }
 }
 
@@ -665,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn value_that_is_not_json_is_a_string() {
+    fn value_is_json_or_a_toml_collection_or_else_a_string() {
         for (word, key, value) in [
             ("retries=3", "retries", Value::from(3)),
             ("host=a.example.org", "host", Value::from("a.example.org")),
@@ -673,6 +685,14 @@ mod tests {
             ("path=/a=b", "path", Value::from("/a=b")),
             ("method=[\"GET\"]", "method", serde_json::json!(["GET"])),
             ("via=", "via", Value::from("")),
+            ("address=[::1]:80", "address", Value::from("[::1]:80")),
+            ("group=2026-12-01", "group", Value::from("2026-12-01")),
+            ("method=['GET',]", "method", serde_json::json!(["GET"])),
+            (
+                "error_page=[{ status = 503, a.b = \"x\" }]",
+                "error_page",
+                serde_json::json!([{"status": 503, "a": {"b": "x"}}]),
+            ),
         ] {
             let key = key.to_owned();
             assert_eq!(word.parse(), Ok(KeyAssignment { key, value }), "{word}");

@@ -33,11 +33,11 @@ pub(super) fn of(
             };
             (Method::POST, target, operations, shape)
         }
-        CtlCommand::Backend(verb) => backend(verb),
-        CtlCommand::Certificate(verb) => certificate(verb, operations),
+        CtlCommand::Backend(verb) => backend(verb)?,
+        CtlCommand::Certificate(verb) => certificate(verb, operations)?,
         CtlCommand::Epoch => read("/v1/status", ResponseFormat::Epoch),
-        CtlCommand::Group(verb) => group(verb),
-        CtlCommand::Listener(verb) => listener(verb),
+        CtlCommand::Group(verb) => group(verb)?,
+        CtlCommand::Listener(verb) => listener(verb)?,
         CtlCommand::Live(command) => live::of(command),
         CtlCommand::Node(NodeCommand::List) => read("/v1/status", ResponseFormat::Nodes),
         CtlCommand::Reload => (
@@ -46,16 +46,16 @@ pub(super) fn of(
             None,
             ResponseFormat::Reloaded,
         ),
-        CtlCommand::Route(verb) => route(verb),
-        CtlCommand::Site(verb) => site(verb),
+        CtlCommand::Route(verb) => route(verb)?,
+        CtlCommand::Site(verb) => site(verb)?,
         CtlCommand::Rpc { name, keys } => {
             let body = call(keys)?;
             let target = format!("/v1/rpc/{name}");
             (Method::POST, target, Some(body), ResponseFormat::Call)
         }
-        CtlCommand::Settings(SettingsCommand::Set(changes)) => set("/v1/settings", changes),
+        CtlCommand::Settings(SettingsCommand::Set(changes)) => set("/v1/settings", changes)?,
         CtlCommand::Settings(SettingsCommand::Show) => read("/v1/settings", ResponseFormat::Object),
-        CtlCommand::Shard(verb) => shard(verb),
+        CtlCommand::Shard(verb) => shard(verb)?,
         CtlCommand::Status => read("/v1/status?backends", ResponseFormat::Status),
         CtlCommand::Store(StoreCommand::Restore) => post("/v1/store/restore", "restored"),
         CtlCommand::Trial(verb) => of_trial(verb),
@@ -107,8 +107,8 @@ fn creates(noun: &CtlCommand) -> bool {
 
 type RequestParts = (Method, String, Option<Value>, ResponseFormat);
 
-fn backend(verb: &BackendCommand) -> RequestParts {
-    match verb {
+fn backend(verb: &BackendCommand) -> Result<RequestParts, String> {
+    Ok(match verb {
         BackendCommand::Add {
             group,
             address,
@@ -117,10 +117,10 @@ fn backend(verb: &BackendCommand) -> RequestParts {
             keys,
             ..
         } => {
-            let mut value = section(keys);
-            value.insert("address".into(), address.as_str().into());
+            let mut value = section(keys)?;
+            insert(&mut value, "address", address.as_str().into())?;
             if let Some(weight) = weight {
-                value.insert("weight".into(), (*weight).into());
+                insert(&mut value, "weight", (*weight).into())?;
             }
             let id = id.as_deref().unwrap_or(address);
             write(&path(&["groups", group, "backends", id]), value, "added")
@@ -151,7 +151,7 @@ fn backend(verb: &BackendCommand) -> RequestParts {
             set_state(backend, scope, "ready", "is ready", "is as configured")
         }
         BackendCommand::Remove(name) => remove(&backend_path(name, &[])),
-        BackendCommand::Set { backend, changes } => set(&backend_path(backend, &[]), changes),
+        BackendCommand::Set { backend, changes } => set(&backend_path(backend, &[]), changes)?,
         BackendCommand::Show(name) => read(&backend_path(name, &[]), ResponseFormat::Object),
         BackendCommand::Weight { backend, weight } => {
             let value = Map::from_iter([("weight".to_owned(), Value::from(*weight))]);
@@ -163,7 +163,7 @@ fn backend(verb: &BackendCommand) -> RequestParts {
                 ResponseFormat::Weight(*weight),
             )
         }
-    }
+    })
 }
 
 fn backend_path(BackendName { group, id }: &BackendName, rest: &[&str]) -> String {
@@ -185,8 +185,8 @@ fn set_state(
     write(&backend_path(backend, &["node_state"]), value, here)
 }
 
-fn certificate(verb: &CertificateCommand, files: Option<Value>) -> RequestParts {
-    match verb {
+fn certificate(verb: &CertificateCommand, files: Option<Value>) -> Result<RequestParts, String> {
+    Ok(match verb {
         CertificateCommand::Add { name, .. } => {
             let shape = ResponseFormat::Change("added");
             (Method::PUT, certificate_path(name), files, shape)
@@ -214,28 +214,28 @@ fn certificate(verb: &CertificateCommand, files: Option<Value>) -> RequestParts 
                 shape,
             )
         }
-        CertificateCommand::Set { name, changes } => set(&certificate_path(name), changes),
+        CertificateCommand::Set { name, changes } => set(&certificate_path(name), changes)?,
         CertificateCommand::Show(named) => {
             read(&certificate_path(&named.name), ResponseFormat::Object)
         }
-    }
+    })
 }
 
 fn certificate_path(name: &str) -> String {
     path(&["certificates", name])
 }
 
-fn group(verb: &GroupCommand) -> RequestParts {
-    match verb {
+fn group(verb: &GroupCommand) -> Result<RequestParts, String> {
+    Ok(match verb {
         GroupCommand::Add {
             name,
             backends,
             keys,
             ..
         } => {
-            let mut value = section(keys);
+            let mut value = section(keys)?;
             if !backends.is_empty() {
-                value.insert("backends".into(), json!(backends));
+                insert(&mut value, "backends", json!(backends))?;
             }
             write(&path(&["groups", name]), value, "added")
         }
@@ -246,41 +246,41 @@ fn group(verb: &GroupCommand) -> RequestParts {
             write(&target, value, "has a new policy")
         }
         GroupCommand::Remove(named) => remove(&path(&["groups", &named.name])),
-        GroupCommand::Set { name, changes } => set(&path(&["groups", name]), changes),
+        GroupCommand::Set { name, changes } => set(&path(&["groups", name]), changes)?,
         GroupCommand::Show(named) => read(&path(&["groups", &named.name]), ResponseFormat::Object),
-    }
+    })
 }
 
-fn listener(verb: &ListenerCommand) -> RequestParts {
-    match verb {
+fn listener(verb: &ListenerCommand) -> Result<RequestParts, String> {
+    Ok(match verb {
         ListenerCommand::Add {
             name,
             address,
             keys,
             ..
         } => {
-            let mut value = section(keys);
-            value.insert("address".into(), address.as_str().into());
+            let mut value = section(keys)?;
+            insert(&mut value, "address", address.as_str().into())?;
             write(&path(&["listeners", name]), value, "added")
         }
         ListenerCommand::List => read("/v1/listeners", ResponseFormat::Listeners),
         ListenerCommand::Remove(named) => remove(&path(&["listeners", &named.name])),
-        ListenerCommand::Set { name, changes } => set(&path(&["listeners", name]), changes),
+        ListenerCommand::Set { name, changes } => set(&path(&["listeners", name]), changes)?,
         ListenerCommand::Show(named) => {
             read(&path(&["listeners", &named.name]), ResponseFormat::Object)
         }
-    }
+    })
 }
 
-fn shard(verb: &ShardCommand) -> RequestParts {
-    match verb {
+fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
+    Ok(match verb {
         ShardCommand::Abort(named) => {
             let target = path(&["shards", &named.name, "handover"]);
             let shape = ResponseFormat::Change("has its former placement");
             (Method::DELETE, target, None, shape)
         }
         ShardCommand::Add { name, keys, .. } => {
-            write(&path(&["shards", name]), section(keys), "added")
+            write(&path(&["shards", name]), section(keys)?, "added")
         }
         ShardCommand::Handover(named) => {
             let target = path(&["shards", &named.name, "handover"]);
@@ -302,30 +302,30 @@ fn shard(verb: &ShardCommand) -> RequestParts {
             read(&map_path(entry), ResponseFormat::Object)
         }
         ShardCommand::Remove(named) => remove(&path(&["shards", &named.name])),
-        ShardCommand::Set { name, changes } => set(&path(&["shards", name]), changes),
+        ShardCommand::Set { name, changes } => set(&path(&["shards", name]), changes)?,
         ShardCommand::Show(named) => read(&path(&["shards", &named.name]), ResponseFormat::Object),
-    }
+    })
 }
 
 fn map_path(entry: &MapKey) -> String {
     path(&["shards", &entry.rule, "map", &entry.key])
 }
 
-fn site(verb: &SiteCommand) -> RequestParts {
-    match verb {
+fn site(verb: &SiteCommand) -> Result<RequestParts, String> {
+    Ok(match verb {
         SiteCommand::Add { name, keys, .. } => {
-            write(&path(&["sites", name]), section(keys), "added")
+            write(&path(&["sites", name]), section(keys)?, "added")
         }
         SiteCommand::List => read("/v1/sites", ResponseFormat::Sites),
         SiteCommand::Remove(named) => remove(&path(&["sites", &named.name])),
-        SiteCommand::Set { name, changes } => set(&path(&["sites", name]), changes),
+        SiteCommand::Set { name, changes } => set(&path(&["sites", name]), changes)?,
         SiteCommand::Show(named) => read(&path(&["sites", &named.name]), ResponseFormat::Object),
-    }
+    })
 }
 
-fn route(verb: &RouteCommand) -> RequestParts {
+fn route(verb: &RouteCommand) -> Result<RequestParts, String> {
     let at = |RouteName { site, route }: &RouteName| path(&["sites", site, "routes", route]);
-    match verb {
+    Ok(match verb {
         RouteCommand::Add {
             site,
             name,
@@ -342,15 +342,15 @@ fn route(verb: &RouteCommand) -> RequestParts {
             if let Some((key, sibling)) = given {
                 target.push_str(&format!("?{key}={}", encoded(sibling)));
             }
-            write(&target, section(keys), "added")
+            write(&target, section(keys)?, "added")
         }
         RouteCommand::List { site } => {
             read(&path(&["sites", site, "routes"]), ResponseFormat::Routes)
         }
         RouteCommand::Remove(name) => remove(&at(name)),
-        RouteCommand::Set { route, changes } => set(&at(route), changes),
+        RouteCommand::Set { route, changes } => set(&at(route), changes)?,
         RouteCommand::Show(name) => read(&at(name), ResponseFormat::Object),
-    }
+    })
 }
 
 fn read(target: &str, shape: ResponseFormat) -> RequestParts {
@@ -368,10 +368,10 @@ fn write(target: &str, value: Map<String, Value>, what: &'static str) -> Request
 }
 
 /// Changes some keys of an object.
-fn set(target: &str, changes: &Changes) -> RequestParts {
-    let body = Some(Value::Object(section(&changes.keys)));
+fn set(target: &str, changes: &Changes) -> Result<RequestParts, String> {
+    let body = Some(Value::Object(section(&changes.keys)?));
     let shape = ResponseFormat::Change("changed");
-    (Method::PATCH, target.to_owned(), body, shape)
+    Ok((Method::PATCH, target.to_owned(), body, shape))
 }
 
 fn post(target: &str, what: &'static str) -> RequestParts {
@@ -390,23 +390,41 @@ fn remove(target: &str) -> RequestParts {
 
 /// Returns a section with these keys. `timeouts.idle` becomes the key `idle` of the subsection
 /// `timeouts`.
-fn section(keys: &[KeyAssignment]) -> Map<String, Value> {
+fn section(keys: &[KeyAssignment]) -> Result<Map<String, Value>, String> {
     let mut section = Map::new();
     for KeyAssignment { key, value } in keys {
-        let mut value = value.clone();
-        let mut words = key.split('.');
-        let first = words.next().unwrap_or_default();
-        for word in words.rev() {
-            value = Value::Object(Map::from_iter([(word.to_owned(), value)]));
-        }
-        match (section.get_mut(first), value) {
-            (Some(Value::Object(known)), Value::Object(more)) => known.extend(more),
-            (_, value) => {
-                section.insert(first.to_owned(), value);
-            }
+        insert(&mut section, key, value.clone())?;
+    }
+    Ok(section)
+}
+
+/// Sets a key, which may have dots. Fails if that would replace another value.
+fn insert(section: &mut Map<String, Value>, key: &str, value: Value) -> Result<(), String> {
+    let mut words = key.split('.');
+    let first = words.next().unwrap_or_default();
+    let nested = words.rfold(value, |value, word| json!({word: value}));
+    if merge(section, first.to_owned(), nested) {
+        Ok(())
+    } else {
+        Err(format!(
+            "{key} conflicts with another argument; set each key only once"
+        ))
+    }
+}
+
+/// Adds a value to a section, and joins tables at any depth. Returns false if a key already has
+/// another value.
+fn merge(section: &mut Map<String, Value>, key: String, value: Value) -> bool {
+    match (section.get_mut(&key), value) {
+        (Some(Value::Object(known)), Value::Object(more)) => more
+            .into_iter()
+            .all(|(key, value)| merge(known, key, value)),
+        (Some(known), value) => *known == value,
+        (None, value) => {
+            section.insert(key, value);
+            true
         }
     }
-    section
 }
 
 /// Returns the body of a call: every value is a string, except weights.
@@ -538,6 +556,31 @@ mod tests {
         ] {
             let (request, sent, _) = request_of(line);
             assert_eq!((&*request, sent), (head, body), "{line}");
+        }
+    }
+
+    #[test]
+    fn keys_are_joined_at_any_depth() {
+        let (_, body, _) = request_of("group set app a.b.c=1 a.b.d.e=2 a.f=null a={b={d={g=3}}}");
+        let expected = json!({"a": {"b": {"c": 1, "d": {"e": 2, "g": 3}}, "f": null}});
+        assert_eq!(body, expected);
+    }
+
+    #[test]
+    fn argument_that_would_replace_another_is_rejected() {
+        for line in [
+            "group set app retries=1 retries=2",
+            "group set app a.b.c=1 a.b=null",
+            "group set app a=false a.b=1",
+            "group add app --backend 127.0.0.1:1 backends=127.0.0.1:2",
+            "backend add app 127.0.0.1:1 --weight 1 weight=2",
+        ] {
+            let words = ["weir", "ctl"].into_iter().chain(line.split(' '));
+            let Task::Ctl(ctl) = Cli::try_parse_from(words).unwrap().task() else {
+                panic!("{line}");
+            };
+            let error = of(&ctl, None).err().unwrap_or_default();
+            assert!(error.contains("conflicts with another argument"), "{line}");
         }
     }
 
