@@ -113,7 +113,7 @@ pub use members::{Clash, Members, MembersForm, load_members};
 pub use mirror::MirrorConfig;
 pub use object_list::{ObjectList, Objects};
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
-pub use print::sections_to_toml;
+pub use print::{complete_paths, sections_to_toml};
 pub use problem::{ConfigErrors, Problem};
 pub use process::{Dns, DnsResolver, IoChoice, Overload, RefuseWith, Shutdown, Upgrade, Workers};
 pub use ranges::{Bound, KeyRange};

@@ -2,9 +2,11 @@
 //! TOML. Keys are in the order of their declarations.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
 use super::Config;
-use super::declare::{Names, Section as _, Shown, ShownKey, flattened};
+use super::declare::{Key, Names, Section as _, Shown, ShownKey, flattened};
+use super::hints::find_key;
 use super::site_defaults::SiteDefaults;
 
 impl Config {
@@ -46,6 +48,32 @@ pub fn sections_to_toml(keys: Vec<ShownKey>) -> String {
     let mut text = String::new();
     write_keys(keys, "", &mut text);
     text
+}
+
+/// Makes the relative paths among the keys of a file start at `directory`.
+pub fn complete_paths(keys: &mut [ShownKey], directory: &Path) {
+    complete_paths_of(keys, Config::KEYS, directory);
+}
+
+fn complete_paths_of(keys: &mut [ShownKey], declared: &'static [Key], directory: &Path) {
+    for (name, shown) in keys {
+        let Some(key) = find_key(declared, name) else {
+            continue;
+        };
+        match (shown, key.table) {
+            (Shown::Table(keys), Some(table)) => complete_paths_of(keys, table.keys, directory),
+            (Shown::Tables(list), Some(table)) => {
+                for keys in list {
+                    complete_paths_of(keys, table.keys, directory);
+                }
+            }
+            // "-" is the standard output.
+            (Shown::Value(toml::Value::String(path)), _) if key.is_path && path != "-" => {
+                *path = directory.join(&*path).to_string_lossy().into_owned();
+            }
+            _ => {}
+        }
+    }
 }
 
 impl Shown {

@@ -167,6 +167,8 @@ impl<'v> Reader<'v> {
     }
 
     /// Reports whether the configuration is read from files, and not from objects.
+    ///
+    /// A file must be accepted whenever its objects are, or an export could not be started.
     pub(super) fn reads_files(&self) -> bool {
         matches!(self.origin, ConfigOrigin::Files(_))
     }

@@ -43,7 +43,7 @@ const ROUTES_MAX: usize = 16_384;
 section! {
     /// Routes, in order; the first match wins. A route matches if all of its conditions match; an
     /// omitted condition matches everything. A route that can never match because of earlier ones
-    /// is an error.
+    /// is an error, or a warning if one of those has return, as a maintenance page does.
     pub struct RouteConfig {
         /// Unique in its site; optional.
         name: Option<Arc<str>>, as name, like "api";

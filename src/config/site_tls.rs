@@ -168,6 +168,17 @@ pub(super) fn check_listeners(
     {
         let fix = "add [listener.tls] to an http listener";
         reader.error(tls.place, "has no effect: no listener has TLS", fix);
+    } else if keys.get("listeners").is_none()
+        && config.kubernetes.is_none()
+        && !config.listeners.is_empty()
+        && config
+            .listeners
+            .iter()
+            .all(|listener| listener.protocol == Protocol::Tcp)
+    {
+        // A file with such a site gets the default listeners, so an export would open other ports.
+        let fix = "add an http listener, or remove the site";
+        reader.error(keys.place, "is not served: there is no http listener", fix);
     }
 }
 

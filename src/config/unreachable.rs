@@ -1,8 +1,8 @@
 //! Finds routes that can never match because earlier routes of their site take all of their
 //! requests: such a route is in the wrong place, or a leftover.
 //!
-//! That is an error in a file. It is only a warning if the earlier route is a `return` that the API
-//! has put there, or one of the defaults of all sites: that may be a maintenance page.
+//! That is an error. It is only a warning if the earlier route is a `return`, or one of the
+//! defaults of all sites: that may be a maintenance page.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -192,7 +192,7 @@ impl Seen {
         let taker = Taker {
             place,
             is_default,
-            may_be_temporary: is_default || is_return && !reader.reads_files(),
+            may_be_temporary: is_default || is_return,
         };
         for one in open {
             self.combinations.entry(one).or_insert(taker);

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use weir_config::Config;
-use weir_document::{Document, Section, Split, Vault, to_toml, without_secrets};
+use weir_document::{Document, Section, Split, Vault, to_movable_toml, to_toml, without_secrets};
 use weir_store::{Embedded, StoreError};
 
 use crate::admin_paths;
@@ -38,14 +38,23 @@ pub fn of_file(file: Split, config: &Config, with_secrets: bool) -> io::Result<S
         .filter(|stored| !stored.is_empty())
         .unwrap_or(document);
     if !with_secrets {
-        return Ok(to_toml(
-            &without_secrets(&process),
-            &document.without_secrets(),
-        ));
+        return Ok(of_document(&process, &document, false));
     }
     let vault = cluster::vault_of(config.cluster.as_ref())?;
     let document = document.opened(&vault).map_err(io::Error::other)?;
-    Ok(to_toml(&process, &document))
+    Ok(of_document(&process, &document, true))
+}
+
+/// Exports a configuration whose relative paths start at the working directory.
+#[must_use]
+pub fn of_document(process: &Section, document: &Document, with_secrets: bool) -> String {
+    let directory = env::current_dir().unwrap_or_default();
+    if with_secrets {
+        to_movable_toml(process, document, &directory)
+    } else {
+        let process = without_secrets(process);
+        to_movable_toml(&process, &document.without_secrets(), &directory)
+    }
 }
 
 /// Exports the content of a store.

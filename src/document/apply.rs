@@ -446,6 +446,10 @@ fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), OperationErr
             let fix = format!("write it as a separate object under /v1/{key}s");
             return misshapen(path, key, "is a list", fix);
         }
+        if key == SITE_DEFAULTS {
+            let fix = format!("write it as a separate object, /v1/sites/{SITE_DEFAULTS}");
+            return misshapen(path, key, "is not one of the settings", fix);
+        }
         if PROCESS_KEYS.contains(&key.as_str()) {
             let problem = "is a process setting and comes from the configuration file";
             return misshapen(path, key, problem, "change the file and restart");

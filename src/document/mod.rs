@@ -53,7 +53,7 @@ pub use file_places::{SetKey, keys_set_by};
 pub use handover::HANDOVER_KEY;
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, KUBERNETES_PREFIX, ObjectPath, is_name};
-pub use render::to_toml;
+pub use render::{to_movable_toml, to_toml};
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};

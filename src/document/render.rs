@@ -1,6 +1,8 @@
 //! Renders objects as a configuration file, for `weir export`.
 
-use weir_config::{HIDDEN, SITE_DEFAULTS, Shown, ShownKey, sections_to_toml};
+use std::path::Path;
+
+use weir_config::{HIDDEN, SITE_DEFAULTS, Shown, ShownKey, complete_paths, sections_to_toml};
 
 use super::path::{Family, ObjectPath};
 use super::{Document, Entry, HEALTH_KEY, LISTS, Section, parts_of};
@@ -8,6 +10,19 @@ use super::{Document, Entry, HEALTH_KEY, LISTS, Section, parts_of};
 /// Returns the document as a file, with the sections of the process.
 #[must_use]
 pub fn to_toml(process: &Section, document: &Document) -> String {
+    sections_to_toml(file_keys(process, document))
+}
+
+/// Returns the document as a file that can be started from anywhere. A node opens relative paths
+/// from its working `directory`, but in a file they would start at that file.
+#[must_use]
+pub fn to_movable_toml(process: &Section, document: &Document, directory: &Path) -> String {
+    let mut keys = file_keys(process, document);
+    complete_paths(&mut keys, directory);
+    sections_to_toml(keys)
+}
+
+fn file_keys(process: &Section, document: &Document) -> Vec<ShownKey> {
     let settings = document.value(&ObjectPath::Settings);
     let mut keys: Vec<ShownKey> = process
         .iter()
@@ -27,7 +42,7 @@ pub fn to_toml(process: &Section, document: &Document) -> String {
         }
         keys.push(((*key).into(), Shown::Tables(sections)));
     }
-    sections_to_toml(keys)
+    keys
 }
 
 fn is_hidden(value: &serde_json::Value) -> bool {

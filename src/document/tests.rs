@@ -126,6 +126,34 @@ fn names_in_file_order_survive_printing() {
 }
 
 #[test]
+fn exported_paths_lead_to_the_same_files_from_anywhere() {
+    let text = format!(
+        "{FILE}tls.ca_file = \"ca.pem\"\n[access_log]\npath = \"-\"\n\
+         [[certificate]]\ncert_file = \"tls/a.pem\"\nkey_file = \"/etc/a.key\"\n"
+    );
+    let Split { process, document } = split(&text).unwrap();
+    let export = to_movable_toml(&process, &document, "/srv".as_ref());
+    let config = weir_config::load(&export, "/backup/weir.toml").unwrap();
+    let served = weir_config::load(&text, "/srv/weir.toml").unwrap();
+    assert_eq!(config.certificates, served.certificates);
+    assert_eq!(config.groups, served.groups);
+    assert_eq!(config.access_log, served.access_log);
+}
+
+#[test]
+fn objects_that_no_file_can_express_are_rejected() {
+    let document = file().document;
+    let relay = patch(
+        "listeners/web",
+        json!({"protocol": "tcp", "group": "app", "timeouts": null}),
+    );
+    let told = mistakes(&document.apply(&[relay]).unwrap());
+    assert!(told[0].contains("there is no http listener"), "{told:?}");
+    let defaults = patch("settings", json!({"site_defaults": {"deny": "10.0.0.1"}}));
+    assert!(document.apply(&[defaults]).is_err());
+}
+
+#[test]
 fn a_change_is_whole_or_nothing() {
     let before = file().document;
     let ops = [
@@ -228,6 +256,7 @@ fn maintenance_page_may_cover_the_routes_after_it() {
             "{warnings:?}"
         );
     }
+    weir_config::load(&to_toml(&file.process, &covered), "export.toml").unwrap();
     // Any other route in this place is a mistake, as in a file.
     let covered = file
         .document

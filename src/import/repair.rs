@@ -41,7 +41,14 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
         let source =
             Source::new("weir.toml", &printed.text).complete(variable, &|_, _| Ok(Vec::new()));
         let problems = match weir_config::load_source(&source) {
-            Ok(config) => return Some(config),
+            Ok(config) if !config.warnings.iter().any(is_unreachable) => return Some(config),
+            // A route behind a `return` only causes a warning.
+            Ok(config) => config
+                .warnings
+                .iter()
+                .filter(|warning| is_unreachable(warning))
+                .cloned()
+                .collect(),
             Err(errors) => errors.errors,
         };
         // From the end, so that removals leave the positions of the other mistakes as they are.
@@ -58,6 +65,10 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
         }
     }
     None
+}
+
+fn is_unreachable(problem: &Problem) -> bool {
+    problem.what.starts_with("can never match: earlier routes")
 }
 
 /// Returns the value of `${NAME}` in a configuration.
@@ -78,7 +89,7 @@ fn mend(
 ) -> Remedy {
     let section = &mut sections[at];
     // The old proxy did not reach this route either.
-    if problem.what.starts_with("can never match: earlier routes") {
+    if is_unreachable(problem) {
         sections.remove(at);
         return Remedy::RemoveSection;
     }

@@ -10,7 +10,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weir_base::epoch::Epoch;
-use weir_document::{to_toml, without_secrets};
+use weir_control::export::of_document;
 
 use super::health::BackendParams;
 use super::objects::tag;
@@ -46,12 +46,7 @@ pub(super) async fn export(
         Err(error) => return problem(StatusCode::BAD_REQUEST, &error.body_text()),
     };
     let snapshot = sources.node.handle.snapshot();
-    let text = if wanted.secrets {
-        to_toml(&snapshot.process, &snapshot.document)
-    } else {
-        let process = without_secrets(&snapshot.process);
-        to_toml(&process, &snapshot.document.without_secrets())
-    };
+    let text = of_document(&snapshot.process, &snapshot.document, wanted.secrets);
     answer(StatusCode::OK, "application/toml", text)
 }
 

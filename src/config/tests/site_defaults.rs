@@ -184,7 +184,7 @@ fn mistake_in_the_defaults_is_reported_once_at_its_place() {
 
 #[test]
 fn route_that_a_default_covers_is_a_warning_and_one_that_another_covers_an_error() {
-    let own = "[[site.route]]\npath = \"/a\"\nreturn = {}\n";
+    let own = "[[site.route]]\npath = \"/a\"\nredirect = { scheme = \"https\", always = true }\n";
     let maintenance = "[[site_defaults.route]]\nreturn = { status = 503 }\n";
     let config = sound(&with(maintenance, &own.repeat(2).replacen("/a", "/b", 1)));
     let warnings: Vec<String> = config.warnings.iter().map(Problem::to_string).collect();

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use weir_config::Config;
 
 use super::{delete, patch, put, section};
-use crate::{Operation, Section, split, validate, validate_change};
+use crate::{Operation, Section, split, to_toml, validate, validate_change};
 
 const FILE: &str = r#"
 [[listener]]
@@ -222,7 +222,10 @@ fn operation() -> impl Strategy<Value = Operation> {
         (at("sites/s", 5), name).prop_map(|(site, name)| format!("{site}/routes/{name}"))
     };
     let removed = prop_oneof![at("sites/s", 5), at("groups/g", 4), backends(), routes()];
-    let settings = json!([{"overload": {"requests_max": 9}}, {"site_defaults": {}}]);
+    let settings = select(vec![
+        json!({"overload": {"connections_max": 9}}),
+        json!({"site_defaults": {}}),
+    ]);
     let defaults = select(vec![
         json!({}),
         json!({"deny": "10.0.0.1"}),
@@ -242,7 +245,8 @@ fn operation() -> impl Strategy<Value = Operation> {
         1 => certificate().prop_map(|value| put("certificates/new", value)),
         1 => Just(delete("certificates/new")),
         3 => removed.prop_map(|at| delete(&at)),
-        1 => key("overload", settings).prop_map(|value| patch("settings", joined([value]))),
+        1 => settings.prop_map(|value| patch("settings", value)),
+        1 => select(vec!["listeners/web", "listeners/secure"]).prop_map(delete),
         1 => defaults.prop_map(|value| patch("sites/site_defaults", value)),
         1 => Just(put("sites/site_defaults/routes/all", defaults_route)),
     ]
@@ -272,6 +276,26 @@ proptest! {
                 (document, config) = (next, found);
             }
         }
+    }
+
+    #[test]
+    fn every_valid_document_is_exported_to_an_equal_configuration(
+        ops in prop::collection::vec(operation(), 1..60),
+    ) {
+        let process = Section::new();
+        let mut document = split(FILE).unwrap().document;
+        for op in ops {
+            if let Ok(next) = document.changed(&[op], Duration::ZERO)
+                && validate(&process, &next).is_ok()
+            {
+                document = next;
+            }
+        }
+        let text = to_toml(&process, &document);
+        let loaded = weir_config::load(&text, "weir.toml");
+        prop_assert!(loaded.is_ok(), "{}\n{}", loaded.unwrap_err(), text);
+        let started = validate(&process, &split(&text).unwrap().document);
+        prop_assert_eq!(started, validate(&process, &document), "{}", text);
     }
 }
 
