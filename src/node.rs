@@ -1,12 +1,13 @@
 //! One process of weir: starts its parts in order, and reports why it cannot start.
 //!
-//! The order is: configuration, machine, CPUs, takeover, store, limits, access log, workers;
+//! The order is: configuration, user, machine, CPUs, takeover, store, limits, access log, workers;
 //! then this thread becomes the control thread until the end. All checks happen before the first
 //! socket is opened, and report everything that is wrong at once. The control plane directs the
 //! shutdown: workers drain, then the access log is flushed, then the process exits. A worker that
 //! hangs cannot prevent the exit, because every wait for a thread has a time limit.
 
 mod logs;
+mod user;
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IsTerminal};
@@ -47,6 +48,7 @@ use weir_runtime::cpus::{self, Topology, WorkerPlacement};
 use weir_runtime::driver::IoKind;
 use weir_runtime::kick::Kick;
 use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::user::{BindPrivilege, Permission};
 use weir_runtime::{control_cpu, limits, probe};
 use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::stats::WorkerStats;
@@ -88,6 +90,9 @@ pub fn check(file: &Path, print: bool) -> Exit {
     let mut mistakes = files_mistakes(&config);
     mistakes.extend(named_files::mistakes(&config));
     mistakes.extend(CertificateReader::default().mistakes_in_directory(&config));
+    if let Err(error) = user::account_to_assume(&config) {
+        mistakes.push(format!("user: {error}"));
+    }
     if !are_none(&mistakes) {
         return Exit::Config;
     }
@@ -124,6 +129,7 @@ fn buffer_warning(config: &Config) -> Option<String> {
     let error = (config.needs_buffer_files())
         .then(|| buffer_files::check_directory(directory))?
         .err()?;
+    let error = Permission::Write.explain(error);
     Some(format!(
         "cannot create files in {}: {error}; set directory in [buffer], or files_max = \"0B\"",
         directory.display()
@@ -206,9 +212,13 @@ pub fn show(file: &Path, on_ready: OnReady) -> Exit {
 }
 
 fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
-    stderr::never_wait();
     let has_no_dumps = limits::disable_core_dumps();
-    let Some((split, config)) = load(file) else {
+    let read = config_file::read(file);
+    // A switch to another user confines only the threads that start after it.
+    if !read.as_ref().is_ok_and(|(_, config)| config.user.is_some()) {
+        stderr::never_wait();
+    }
+    let Some((split, config)) = reported(file, read) else {
         return Exit::Config;
     };
     start_log(&config.log);
@@ -218,6 +228,14 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
         return Exit::Config;
     }
     warn_of_exposed_secrets(&config, has_no_dumps);
+    let bind_privilege = match user::switch(&config, file, &certificates) {
+        Ok(privilege) => privilege,
+        Err(error) => {
+            stderr::print_line(format_args!("error: user: {error}"));
+            return Exit::Config;
+        }
+    };
+    stderr::never_wait();
     let io = match choose_io(config.io) {
         Ok(io) => io,
         Err(lacks) => {
@@ -267,6 +285,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
         config_path: file.to_owned(),
         certificates,
         claim,
+        bind_privilege,
         on_ready,
         orders: None,
     };
@@ -516,6 +535,7 @@ struct Setting {
     config_path: PathBuf,
     certificates: CertificateReader,
     claim: Option<TakeoverClaim>,
+    bind_privilege: Option<BindPrivilege>,
     on_ready: Option<OnReady>,
     /// Control signals, if they do not come from process signals.
     orders: Option<mpsc::Receiver<ControlSignal>>,
@@ -543,8 +563,11 @@ fn serve(
         gauges: &gauges,
         buffer_space: Arc::new(BufferSpace::new(buffer, disk)),
     };
-    for ((worker, cpu), sender) in (0_u16..).map(WorkerId).zip(cpus).zip(logs.senders) {
-        started.spawn(worker, *cpu, sender, &environment)?;
+    match &setting.bind_privilege {
+        Some(privilege) => {
+            privilege.without(|| started.spawn_all(cpus, logs.senders, &environment))?
+        }
+        None => started.spawn_all(cpus, logs.senders, &environment)?,
     }
     let pid = std::process::id();
     tracing::info!(pid, workers = cpus.len(), ?cpus, "started");
@@ -566,7 +589,8 @@ fn serve(
         signals: setting.orders.is_none(),
         orders: setting.orders,
     };
-    let outcome = weir_control::setup::run(setup, Box::new(weir_admin::open))?;
+    let outcome =
+        weir_control::setup::run(setup, Box::new(weir_admin::open), setting.bind_privilege)?;
     if matches!(outcome, ExitOutcome::Ended { .. } | ExitOutcome::Kept(_)) {
         for worker in started.workers {
             // Each worker has reported its end; joining lets it close its descriptors.
@@ -598,6 +622,18 @@ struct Started {
 }
 
 impl Started {
+    fn spawn_all(
+        &mut self,
+        cpus: &[usize],
+        access_logs: Vec<AccessLogSender>,
+        environment: &WorkerEnvironment<'_>,
+    ) -> io::Result<()> {
+        for ((worker, cpu), log) in (0_u16..).map(WorkerId).zip(cpus).zip(access_logs) {
+            self.spawn(worker, *cpu, log, environment)?;
+        }
+        Ok(())
+    }
+
     fn spawn(
         &mut self,
         worker: WorkerId,

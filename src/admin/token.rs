@@ -11,6 +11,7 @@ use std::sync::Arc;
 use weir_config::Secret;
 use weir_config::token_mistake;
 use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
+use weir_runtime::user::Permission;
 
 /// The token of an address.
 #[derive(Clone)]
@@ -51,6 +52,7 @@ pub(super) fn generate(path: &Path, is_taken_over: bool) -> io::Result<Token> {
     let name = path.display();
     let token = random_token()?;
     write(path, &token).map_err(|error| {
+        let error = Permission::Write.explain(error);
         let text =
             format!("cannot write the admin token to {name}: {error}; set [admin] token_file");
         io::Error::new(error.kind(), text)

@@ -170,6 +170,12 @@ section! {
         /// all files, ${NAME} in a string is replaced by an environment variable, ${file:/PATH} by
         /// the content of a file, and $${ stands for a plain ${.
         include: Vec<Arc<str>>, as in_files, like ["conf.d/*.toml"];
+        /// The user that weir switches to if it is started as root: "NAME" or "NAME:GROUP", by name
+        /// or number. weir binds the ports of its first configuration, and then has no privileges
+        /// and no supplementary groups. The user needs access to all files that weir uses. Without
+        /// this key, weir stays root and logs a warning. It is ignored if weir is started as
+        /// another user, as by its systemd unit.
+        user: Option<Arc<str>>, as process::user, like "weir";
         /// CPUs that serve traffic. "auto" pins one worker to each CPU this process may run on, a
         /// number sets the number of workers, and a list such as [2, 3] names the CPUs.
         workers: Workers = Workers::Auto;

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::limits::WORKERS_MAX;
@@ -11,7 +12,7 @@ use super::declare::{Field, Names, Section as _, Shown, wrong_type};
 use super::fields::{Bytes, DAY, MIB, MINUTE, SECOND};
 use super::macros::{choices, section};
 use super::problem::Reader;
-use super::text::refuse;
+use super::text::{checked, is_name, refuse};
 use super::units::Refusal;
 use super::value::{Data, Value};
 
@@ -78,6 +79,13 @@ impl Field for Workers {
     fn placeholder() -> Self {
         Workers::Auto
     }
+}
+
+/// Checks the name of a user, which may be followed by a colon and a group.
+pub(super) fn user(text: &str) -> Result<Arc<str>, Refusal> {
+    let is_valid = text.splitn(2, ':').all(is_name);
+    let fix = "write a user, or a user and a group, such as \"weir\" or \"weir:ssl-cert\"";
+    checked(text, is_valid, "is not a user", fix)
 }
 
 /// Checks that no worker runs on the CPU of the control thread.

@@ -9,6 +9,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use weir_config::Admin;
+use weir_runtime::user::{self, Permission};
 
 /// Directory for sockets and tokens when weir runs as a system service or as root.
 const SYSTEM: &str = "/run/weir";
@@ -18,13 +19,14 @@ const TOKEN: &str = ".token";
 
 /// Returns the directory for sockets and tokens: the one that systemd gives a service
 /// (`RuntimeDirectory=`), /run/weir for root, or a directory of the session for other users.
-fn directory() -> PathBuf {
+#[must_use]
+pub fn directory() -> PathBuf {
     let given = env::var("RUNTIME_DIRECTORY").unwrap_or_default();
     if let Some(first) = given.split(':').find(|path| !path.is_empty()) {
         return first.into();
     }
     match env::var_os("XDG_RUNTIME_DIR") {
-        Some(session) if !rustix::process::geteuid().is_root() => Path::new(&session).join("weir"),
+        Some(session) if !user::is_root() => Path::new(&session).join("weir"),
         _ => SYSTEM.into(),
     }
 }
@@ -34,6 +36,7 @@ pub fn create_directory() -> io::Result<()> {
     let (mut builder, path) = (fs::DirBuilder::new(), directory());
     let created = builder.recursive(true).mode(0o700).create(&path);
     created.map_err(|error| {
+        let error = Permission::Write.explain(error);
         let text = format!(
             "cannot create {} for the admin interface: {error}; set [admin] unix or token_file",
             path.display()

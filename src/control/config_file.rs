@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use weir_config::{Config, ConfigErrors, Opened, Problem, Source};
 use weir_document::{Split, split_source};
 use weir_runtime::files::read_text;
+use weir_runtime::user::Permission;
 
 /// Maximum size of a configuration file.
 const CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -110,7 +111,8 @@ fn matching(pattern: &Path) -> io::Result<Vec<PathBuf>> {
         return Ok(vec![pattern.to_owned()]);
     }
     let mut found = Vec::new();
-    for entry in fs::read_dir(pattern.parent().unwrap_or(Path::new(".")))? {
+    let entries = fs::read_dir(pattern.parent().unwrap_or(Path::new(".")));
+    for entry in entries.map_err(|error| Permission::Read.explain(error))? {
         let entry = entry?;
         if matches(&last, &entry.file_name().to_string_lossy()) {
             found.push(entry.path());

@@ -118,10 +118,8 @@ pub fn open(
         let opened = match handed.next() {
             Some(fd) => open_handed(fd, backlog).map(|fd| (fd, address.clone())),
             None if sockets.len() < workers => match (&address, sockets.first()) {
-                // All sockets but the first share the address of the first.
-                (Address::Ip(address), first) => {
-                    open_one(*address, backlog, share_port || first.is_some())
-                }
+                (Address::Ip(address), None) => open_one(*address, backlog, share_port),
+                (Address::Ip(address), Some(_)) => open_further(*address, backlog),
                 (Address::Unix(path), None) => {
                     let created = unix_socket::create(path, &file, backlog, share_port);
                     created.map(|(fd, file)| {
@@ -155,6 +153,17 @@ fn open_handed(fd: OwnedFd, backlog: u32) -> io::Result<OwnedFd> {
     let socket = Socket::from(fd);
     socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
     Ok(socket.into())
+}
+
+/// Opens a socket that shares the address of the listener's other sockets.
+fn open_further(address: SocketAddr, backlog: u32) -> io::Result<(OwnedFd, Address)> {
+    open_one(address, backlog, true).map_err(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => io::Error::other(
+            "its sockets belong to another user, so none can be added for more workers; restart \
+             weir instead",
+        ),
+        _ => error,
+    })
 }
 
 /// Opens a socket. Fails if the address is in use, unless `share` is true and the sockets in use

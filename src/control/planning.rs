@@ -28,8 +28,8 @@ use weir_planner::compile::{
     OpenListener, Plan, PlanWarning, RefusedBackend, Resolved, plan_with_pauses,
 };
 use weir_planner::registry::Registry;
-use weir_runtime::net;
 use weir_runtime::yield_cpu::yield_to_workers;
+use weir_runtime::{net, user};
 
 use crate::access_log::LogHandle;
 use crate::cluster::ClusterHandle;
@@ -68,15 +68,7 @@ impl fmt::Display for PlanError {
                     write!(f, "{separator}{error}")?;
                 }
                 if errors.iter().any(ListenError::is_privileged_port) {
-                    let program = std::env::current_exe().unwrap_or_else(|_| "weir".into());
-                    write!(
-                        f,
-                        "; only root may use ports below 1024, unless you allow it: run `sudo \
-                         setcap 'cap_net_bind_service=+ep' {}`, or `sudo sysctl \
-                         net.ipv4.ip_unprivileged_port_start=80` for all programs, or add \
-                         AmbientCapabilities=CAP_NET_BIND_SERVICE to the systemd unit",
-                        program.display()
-                    )?;
+                    write_low_port_advice(f)?;
                 }
                 Ok(())
             }
@@ -86,6 +78,28 @@ impl fmt::Display for PlanError {
 }
 
 impl std::error::Error for PlanError {}
+
+/// Writes how to allow this process a port below 1024.
+fn write_low_port_advice(f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str("; only root may use ports below 1024, unless you allow it: ")?;
+    if user::ignores_file_capabilities() {
+        f.write_str(
+            "start weir again as root, which binds the port before it switches to its user (`sudo \
+             weir run --takeover` loses no connection), or run ",
+        )?;
+    } else {
+        let program = std::env::current_exe().unwrap_or_else(|_| "weir".into());
+        let program = program.display();
+        write!(
+            f,
+            "run `sudo setcap 'cap_net_bind_service=+ep' {program}`, or "
+        )?;
+    }
+    f.write_str(
+        "`sudo sysctl net.ipv4.ip_unprivileged_port_start=80` for all programs, or add \
+         AmbientCapabilities=CAP_NET_BIND_SERVICE to the systemd unit",
+    )
+}
 
 /// The addresses of the network interfaces. Reading them takes longer than a small change,
 /// especially beside many containers.

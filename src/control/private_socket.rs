@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use weir_runtime::user::Permission;
 
 /// Only the owner of the process may connect.
 const MODE: u32 = 0o600;
@@ -42,6 +43,7 @@ pub fn open(path: &Path, what: &str) -> io::Result<UnixListener> {
     let hidden = Path::new(&hidden);
     bind(hidden, path).map_err(|error| {
         let _ = fs::remove_file(hidden);
+        let error = Permission::Write.explain(error);
         let text = format!("{what} cannot listen on {name}: {error}");
         io::Error::new(error.kind(), text)
     })

@@ -82,6 +82,7 @@ pub(crate) fn needs_restart(started: &Config, now: &Config, lasting: bool) -> Ve
     let addresses = [started, now].map(|config| &config.node_addresses);
     let differing = [
         ("listen", lasting && addresses[0] != addresses[1]),
+        ("user", started.user != now.user),
         ("workers", started.workers != now.workers),
         ("control_cpu", started.control_cpu != now.control_cpu),
         ("io", started.io != now.io),

@@ -15,6 +15,7 @@ use weir_link::control_side::{ControlEnd, WorkerIds};
 use weir_runtime::kick::Kick;
 use weir_runtime::priority;
 use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::user::BindPrivilege;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::access_log::LogHandle;
@@ -108,12 +109,17 @@ impl fmt::Display for ExitOutcome {
     }
 }
 
-/// Runs the control plane on the calling thread until the node has ended.
+/// Runs the control plane on the calling thread until the node has ended. Gives up
+/// `bind_privilege` as soon as the sockets of the first table are open.
 ///
 /// # Errors
 /// If the node cannot start: no runtime, an address that cannot be bound, or a worker that takes no
 /// table. The message names the cause and the address.
-pub fn run(setup: ControlSetup, open_admin: OpenAdmin) -> io::Result<ExitOutcome> {
+pub fn run(
+    setup: ControlSetup,
+    open_admin: OpenAdmin,
+    bind_privilege: Option<BindPrivilege>,
+) -> io::Result<ExitOutcome> {
     if let Err(error) = priority::lower_priority() {
         tracing::debug!(%error, "cannot lower the priority of the control thread");
     }
@@ -125,6 +131,9 @@ pub fn run(setup: ControlSetup, open_admin: OpenAdmin) -> io::Result<ExitOutcome
     let health_thread = HealthThread::start()?;
     let outcome = runtime.block_on(async {
         let (mut changes, mut supervisor) = starting::start(setup, open_admin).await?;
+        if let Some(privilege) = bind_privilege {
+            privilege.give_up()?;
+        }
         supervisor.start_checks(health_thread);
         let outcome = tokio::select! {
             outcome = supervisor.run() => outcome?,

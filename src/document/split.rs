@@ -13,7 +13,7 @@ use super::path::ObjectPath;
 use super::{Document, Family, LISTS, Section, apply};
 
 /// Top-level keys of a file that belong to the process.
-pub const PROCESS_KEYS: [&str; 15] = [
+pub const PROCESS_KEYS: [&str; 16] = [
     "access_log",
     "admin",
     "buffer",
@@ -28,6 +28,7 @@ pub const PROCESS_KEYS: [&str; 15] = [
     "store",
     "tracing",
     "upgrade",
+    "user",
     "workers",
 ];
 

@@ -100,6 +100,8 @@ impl TomlKeys {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SectionKind {
+    /// The keys before the first section.
+    Top,
     /// A section that exists once, with its name.
     Single(&'static str),
     Certificate,
@@ -116,9 +118,10 @@ impl SectionKind {
         matches!(self, SectionKind::Route | SectionKind::Backend)
     }
 
-    fn header(self) -> String {
+    fn header(self) -> Option<String> {
         let name = match self {
-            SectionKind::Single(name) => return format!("[{name}]"),
+            SectionKind::Top => return None,
+            SectionKind::Single(name) => return Some(format!("[{name}]")),
             SectionKind::Certificate => "certificate",
             SectionKind::Listener => "listener",
             SectionKind::Site => "site",
@@ -126,7 +129,7 @@ impl SectionKind {
             SectionKind::Group => "group",
             SectionKind::Backend => "group.backend",
         };
-        format!("[[{name}]]")
+        Some(format!("[[{name}]]"))
     }
 }
 
@@ -187,7 +190,9 @@ impl PrintedSections {
             {
                 printed.line(at, None, format_args!("# {comment}"));
             }
-            printed.line(at, None, section.kind.header());
+            if let Some(header) = section.kind.header() {
+                printed.line(at, None, header);
+            }
             let mut done = Vec::new();
             for key in &section.keys.0 {
                 if !done.contains(&key.name) {

@@ -88,6 +88,29 @@ impl Translation {
         &mut self.settings[position].keys
     }
 
+    /// Sets the user, and optionally the group, that weir switches to.
+    pub(crate) fn set_user(
+        &mut self,
+        user: &str,
+        group: Option<&str>,
+        from: DirectiveId,
+        report: &ImportReport,
+    ) {
+        report.different(
+            from,
+            "weir keeps no process that runs as root, so this user must be able to read the \
+             configuration and certificates, and to write the logs; the systemd unit of weir uses \
+             its own user instead",
+        );
+        let mut keys = TomlKeys::default();
+        match group {
+            Some(group) => keys.set_text("user", &format!("{user}:{group}"), from),
+            None => keys.set_text("user", user, from),
+        }
+        let top = TomlSection::new(SectionKind::Top, keys, from);
+        self.settings.insert(0, top);
+    }
+
     /// Adds a certificate by the paths of its files, and returns its name; `None` if weir cannot
     /// use the files.
     pub(crate) fn certificate(

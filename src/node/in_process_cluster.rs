@@ -120,6 +120,7 @@ impl Begin {
             config_path: self.file,
             certificates: CertificateReader::default(),
             claim: None,
+            bind_privilege: None,
             orders: Some(self.orders),
         };
         match serve(self.initial, setting, &[self.cpu], self.io) {

@@ -19,6 +19,7 @@ use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
 use crate::links;
+use crate::user::Permission;
 
 /// Time limit for reading a file.
 pub const READ_WITHIN: Duration = Duration::from_secs(5);
@@ -80,7 +81,8 @@ pub fn replace_secret(path: &Path, text: String) -> io::Result<()> {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(directory)?;
+                .create(directory)
+                .map_err(|error| Permission::Write.explain(error))?;
         }
         let new = path.with_added_extension("new");
         let _ = fs::remove_file(&new);
@@ -210,10 +212,15 @@ const UNSAFE_LINK: &str = "a symbolic link in a directory that other users can w
 /// Opens a file; also returns its directory.
 fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<(File, OwnedFd)> {
     let name = path.file_name().ok_or(Errno::ISDIR)?;
+    let permission = if flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
+        Permission::Write
+    } else {
+        Permission::Read
+    };
     let folder =
         links::locate_directory(path.parent().unwrap_or(path)).map_err(|error| match error {
             Errno::LOOP => refused(UNSAFE_LINK),
-            other => other.into(),
+            other => permission.explain(other.into()),
         })?;
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = match openat(&folder, name, flags | OFlags::NOFOLLOW, mode) {
@@ -221,7 +228,8 @@ fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<(File, OwnedFd)> {
         Err(Errno::LOOP) => openat(&folder, name, flags, mode),
         opened => opened,
     };
-    Ok((file?.into(), folder))
+    let file = file.map_err(|error| permission.explain(error.into()))?;
+    Ok((file.into(), folder))
 }
 
 fn refused(what: &str) -> io::Error {

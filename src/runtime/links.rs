@@ -44,7 +44,9 @@ fn locate_from_here(path: &Path, is_last: bool) -> Result<OwnedFd, Errno> {
     if let Ok(found) = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
         return Ok(found);
     }
-    let here = openat(CWD, ".", flags, Mode::empty())?;
+    // After a switch to another user, the working directory may be out of reach.
+    let start = if path.is_absolute() { "/" } else { "." };
+    let here = openat(CWD, start, flags, Mode::empty())?;
     let mut way = Way {
         links_left: LINKS_MAX,
         is_foreign: false,

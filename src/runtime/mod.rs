@@ -31,5 +31,6 @@ pub mod ring;
 mod sends;
 #[cfg(test)]
 mod tests;
+pub mod user;
 pub mod watch;
 pub mod yield_cpu;

@@ -7,3 +7,4 @@ mod knowing;
 pub mod load;
 mod supervised;
 mod under_load;
+mod user;

@@ -155,8 +155,8 @@ const ALL_FOUND: [&str; 18] = [
     "weir.toml:1:15: workers[#2]: CPU 0 is in the list twice; fix: remove one: each CPU runs one \
          worker",
     "weir.toml:1:18: workers[#3]: 5000 is out of range; fix: write a value from 0 to 1023",
-    "weir.toml:2:1: colour: unknown key; fix: use one of the known keys: include, workers, \
-         control_cpu, io, busy_poll_us, listen, hash_seed, admin, heartbeat, cluster, \
+    "weir.toml:2:1: colour: unknown key; fix: use one of the known keys: include, user, \
+         workers, control_cpu, io, busy_poll_us, listen, hash_seed, admin, heartbeat, cluster, \
          store, kubernetes, log, access_log, tracing, shutdown, upgrade, overload, buffer, \
          dns, tls, \
          acme, certificate, listener, \

@@ -39,6 +39,7 @@ use weir_tls::{
 use crate::acme;
 use crate::change::ChangeError;
 use weir_runtime::files::Progress;
+use weir_runtime::user::Permission;
 
 /// Time limit for reading a certificate.
 const READ_WITHIN: Duration = Duration::from_secs(30);
@@ -218,7 +219,8 @@ impl CertificatePlaces {
 }
 
 fn names_in(directory: &Path) -> io::Result<Vec<OsString>> {
-    fs::read_dir(directory)?
+    fs::read_dir(directory)
+        .map_err(|error| Permission::Read.explain(error))?
         .map(|entry| Ok(entry?.file_name()))
         .collect()
 }

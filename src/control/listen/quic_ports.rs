@@ -132,7 +132,9 @@ impl QuicPorts {
                 address: listener.address.clone(),
                 source,
             };
-            if !error.is_lack_of_ipv6() {
+            if error.is_privileged_port() {
+                errors.push(error);
+            } else if !error.is_lack_of_ipv6() {
                 let (port, why) = (address.port(), error.source);
                 error.source = io::Error::other(format!(
                     "the UDP port for HTTP/3 cannot be bound: {why}; `ss -lunp sport = :{port}` \

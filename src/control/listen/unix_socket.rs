@@ -17,6 +17,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use weir_base::address::UnixPath;
 use weir_config::SocketFile;
 use weir_runtime::net;
+use weir_runtime::user::{group_id, user_id};
 
 /// The file of a new socket, which is to replace the socket file of another process. It has another
 /// name until it is installed, and is removed if that does not happen.
@@ -94,9 +95,8 @@ fn check_socket(file: &Metadata) -> io::Result<()> {
 }
 
 fn set_owner(path: &Path, file: &SocketFile) -> io::Result<()> {
-    let user = file.user.as_ref().map(|name| id_of(name, "/etc/passwd"));
-    let group = file.group.as_ref().map(|name| id_of(name, "/etc/group"));
-    let (user, group) = (user.transpose()?, group.transpose()?);
+    let user = file.user.as_deref().map(user_id).transpose()?;
+    let group = file.group.as_deref().map(group_id).transpose()?;
     // The file is changed through a descriptor: its path may lead to another file by now.
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let opened = rustix::fs::open(path, flags, Mode::empty())?;
@@ -106,23 +106,6 @@ fn set_owner(path: &Path, file: &SocketFile) -> io::Result<()> {
         chown(&path, user, group)?;
     }
     fs::set_permissions(&path, Permissions::from_mode(file.mode.0))
-}
-
-/// Returns the number of a user or group, which may be given as a name in the file `list`.
-fn id_of(name: &str, list: &str) -> io::Result<u32> {
-    if let Ok(number) = name.parse() {
-        return Ok(number);
-    }
-    let text = fs::read_to_string(list)?;
-    text.lines()
-        .find_map(|line| {
-            let mut words = line.split(':');
-            let is_it = words.next() == Some(name);
-            words.nth(1)?.parse().ok().filter(|_| is_it)
-        })
-        .ok_or_else(|| {
-            io::Error::other(format!("{name} is not in {list}; write its number instead"))
-        })
 }
 
 #[cfg(test)]

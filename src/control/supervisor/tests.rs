@@ -185,7 +185,7 @@ fn start(habit: WorkerBehaviour, text: &str) -> Node {
             signals: false,
             orders: Some(receiver),
         };
-        run(setup, silent_admin(states))
+        run(setup, silent_admin(states), None)
     });
     let workers = fake_worker::start(workers, habit);
     Node {

@@ -14,6 +14,7 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use weir_runtime::control_cpu;
+use weir_runtime::user::Permission;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;
@@ -45,6 +46,7 @@ pub fn spawn() -> io::Result<(Child, UpgradeChannel)> {
         .env_remove(WATCHDOG_PID)
         .stdin(Stdio::from(OwnedFd::from(theirs)));
     let child = control_cpu::unpinned(|| command.spawn()).map_err(|error| {
+        let error = Permission::Execute.explain(error);
         let text = format!("{} cannot be started: {error}", program.display());
         io::Error::new(error.kind(), text)
     })?;

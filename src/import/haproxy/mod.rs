@@ -79,6 +79,10 @@ pub(crate) fn translate(
     {
         translation.section("admin", socket.id);
     }
+    if let Some(user) = file.global.setting("user uid") {
+        let group = file.global.setting("group gid").map(|line| line.word(1));
+        translation.set_user(user.word(1), group, user.id, report);
+    }
     rules::add_proxies(&file, &mut translation);
     for section in &parser.sections {
         note_others(section, report);

@@ -109,6 +109,12 @@ pub(crate) fn translate(
         definitions: HashMap::new(),
         blocks_left: 200_000,
     };
+    if let Some(user) = top.iter().find(|directive| directive.name() == "user") {
+        let group = Some(user.word(2)).filter(|group| !group.is_empty());
+        import
+            .translation
+            .set_user(user.word(1), group, user.id, report);
+    }
     import.servers(&top, false, report);
     for block in top.iter().filter(|it| is_among(it.name(), "http stream")) {
         report.carried(block.id);

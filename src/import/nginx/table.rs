@@ -32,7 +32,7 @@ const INHERITED: &str = "proxy_set_header proxy_hide_header proxy_timeout \
 
 pub(super) const ENTRIES: &[FixedEntry] = &[
     (
-        "user group pid daemon master_process working_directory lock_file env load_module \
+        "group pid daemon master_process working_directory lock_file env load_module \
          worker_rlimit_* worker_priority worker_shutdown_timeout",
         NotNeeded,
         "the service manager starts and confines weir; see tuning/README.md",

@@ -219,3 +219,12 @@ fn address_is_left_out_if_its_clients_cannot_be_verified() {
     assert!(!case.imported.text().contains("0.0.0.0:443"));
     assert_eq!(case.listed("Missing"), [5]);
 }
+
+#[test]
+fn user_and_group_are_carried_over() {
+    let proxy = "listen web\n bind :80\n server a 127.0.0.1:9001\n";
+    for (lines, user) in [("user lb", "lb"), ("uid 99\n group adm", "99:adm")] {
+        let case = Case::of(&format!("global\n maxconn 9\n {lines}\n{proxy}"));
+        assert_eq!(case.imported.config.unwrap().user.as_deref(), Some(user));
+    }
+}

@@ -330,3 +330,15 @@ fn stream_becomes_a_tcp_listener_with_sites_by_name() {
          http://a.test/ => 403",
     );
 }
+
+#[test]
+fn user_is_carried_over() {
+    let http = "http { server { listen 80; return 204; } }";
+    for (line, user) in [("user www;", "www"), ("user www adm;", "www:adm")] {
+        let config = Case::of(&format!("{line}\n{http}"))
+            .imported
+            .config
+            .unwrap();
+        assert_eq!(config.user.as_deref(), Some(user));
+    }
+}
