@@ -225,9 +225,10 @@ section! {
         ///
         /// A site adds to the restrictions here instead of replacing them. This applies to deny,
         /// rate_limit, the header rules of request and response, and each key of tls. A client must
-        /// be in both allow lists. A site's set_header or add_header replaces only the header of
-        /// the same name. To do without a restriction, a site writes an empty list, such as
-        /// rate_limit = [], or authentication = false, or tls.client_auth = false.
+        /// be in both allow lists. A site's set_header replaces only the header of the same name.
+        /// To do without a restriction, a site writes an empty list, such as rate_limit = [], or
+        /// authentication = false, or tls.client_auth = false. weir warns if a site or route
+        /// replaces the authentication or a required client_auth with its own.
         site_defaults: SiteDefaults;
         sites["site"]: ObjectList<SiteConfig>;
         shards["shard"]: ObjectList<ShardConfig>;

@@ -20,6 +20,7 @@ use super::problem::Reader;
 use super::route::RouteConfig;
 use super::rules::HeaderLine;
 use super::site::SiteConfig;
+use super::tls::ClientAuthMode;
 use super::value::{Data, Place, TableEntry, Value};
 
 /// The name under which the API has the defaults beside the sites. No site may have it.
@@ -197,7 +198,7 @@ impl KnownDefaults {
         let own_authentication = site.authentication.clone();
         site.inherit_keys(keys, &self.site);
         if site.needs_authentication {
-            self.check_authentication(site, keys, reader);
+            self.check_authentication(site, &own, keys, reader);
         } else {
             site.authentication = own_authentication;
         }
@@ -206,6 +207,7 @@ impl KnownDefaults {
         if let (Some(tls), Some(inherited)) = (&mut site.tls, &self.site.tls) {
             tls.complete(inherited);
         }
+        self.check_tls(site, keys, reader);
         for (number, route) in (1..).zip(&mut own) {
             // The routes before it must not change its name.
             let name = || format!("route-{number}").into();
@@ -227,14 +229,56 @@ impl KnownDefaults {
         self.site.authentication.is_some()
     }
 
-    /// Warns if the authentication of a site replaces that of the defaults. A request has only one.
-    fn check_authentication(&self, site: &SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-        if self.has_authentication()
-            && site.authentication != self.site.authentication
-            && let Some(written) = keys.get("basic_auth").or(keys.get("forward_auth"))
+    /// Warns if the authentication of a site, or of one of its `routes`, replaces that of the
+    /// defaults. A request has only one.
+    fn check_authentication(
+        &self,
+        site: &SiteConfig,
+        routes: &[RouteConfig],
+        keys: &Value<'_>,
+        reader: &mut Reader<'_>,
+    ) {
+        const WHAT: &str = "replaces the authentication of [site_defaults]";
+        if !self.has_authentication() {
+            return;
+        }
+        if let Some(place) = authentication_place(keys) {
+            if site.authentication != self.site.authentication {
+                let fix = "if that is intended, add authentication = false to the site";
+                reader.warning(place, WHAT, fix);
+            }
+            return;
+        }
+        let written = keys.get("route").map_or(&[][..], Value::items);
+        for (route, keys) in routes.iter().zip(written) {
+            if route.authentication != self.site.authentication
+                && let Some(place) = authentication_place(keys)
+            {
+                let fix = "if that is intended, repeat that authentication in the site";
+                reader.warning(place, WHAT, fix);
+            }
+        }
+    }
+
+    /// Warns if the `tls` of a site admits clients that the defaults keep out, unless the site has
+    /// turned their `client_auth` off.
+    fn check_tls(&self, site: &SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+        let Some(written) = keys.get("tls") else {
+            return;
+        };
+        let inherited = self.site.client_auth();
+        if site.is_passed_through() && (inherited.is_some() || self.has_authentication()) {
+            let what =
+                "weir cannot authenticate the clients of this site as [site_defaults] demands";
+            let fix = "move that setting from [site_defaults] to the sites that need it";
+            reader.warning(written.place, what, fix);
+        } else if let (Some(own), Some(inherited)) = (site.client_auth(), inherited)
+            && inherited.mode == ClientAuthMode::Required
+            && (own.mode, &own.ca, &own.ca_file)
+                != (inherited.mode, &inherited.ca, &inherited.ca_file)
         {
-            let what = "replaces the authentication of [site_defaults]";
-            let fix = "if that is intended, add authentication = false to the site";
+            let what = "admits clients that client_auth of [site_defaults] keeps out";
+            let fix = "if that is intended, move client_auth from there to the sites that need it";
             reader.warning(written.place, what, fix);
         }
     }
@@ -264,7 +308,7 @@ impl KnownDefaults {
         add_up(
             &mut request.add_header,
             &inherited.add_header,
-            is_same_header,
+            PartialEq::eq,
         );
 
         let response = &mut site.response;
@@ -282,7 +326,7 @@ impl KnownDefaults {
         add_up(
             &mut response.add_header,
             &inherited.add_header,
-            is_same_header,
+            PartialEq::eq,
         );
         // The site's rules come last, so that they can override those of the defaults.
         let written = response.rules.len();
@@ -324,6 +368,10 @@ impl KnownDefaults {
             }
         }
     }
+}
+
+fn authentication_place(keys: &Value<'_>) -> Option<Place> {
+    Some(keys.get("basic_auth").or(keys.get("forward_auth"))?.place)
 }
 
 /// Appends to a site's list the elements of the defaults that none of its own replaces. An empty

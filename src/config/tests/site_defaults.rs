@@ -72,7 +72,7 @@ fn lists_of_a_site_add_to_those_of_the_defaults_unless_they_are_empty() {
     for side in ["request", "response"] {
         cases.push((format!("{side}.remove_header"), "\"a\"", "\"b\""));
         cases.push((format!("{side}.set_header"), "\"a: 1\"", "\"b: 2\""));
-        cases.push((format!("{side}.add_header"), "\"a: 1\"", "\"b: 2\""));
+        cases.push((format!("{side}.add_header"), "\"a: 1\"", "\"a: 2\""));
     }
     for (key, inherited, own) in cases {
         let defaults = format!("{key} = {inherited}");
@@ -137,6 +137,30 @@ fn tls_of_a_site_keeps_the_other_keys_of_the_defaults() {
     assert_eq!(other_ca.client_auth().unwrap().crl_file, None);
     let (open, _) = site_below(&both, "tls.client_auth = false");
     assert_eq!(open.client_auth(), None);
+}
+
+#[test]
+fn site_or_route_that_admits_more_clients_than_the_defaults_gets_a_warning() {
+    let login = "forward_auth.url = \"http://127.0.0.1:1/\"";
+    let certificates = "tls.client_auth.ca_file = \"a.pem\"";
+    let route = "route = [{ path = \"/a\", basic_auth.users = \"a:$5$x\" }]";
+    for (defaults, own, count) in [
+        (login, route, 1),
+        (login, &format!("{login}\n{route}"), 0),
+        (login, "tls = \"passthrough\"", 1),
+        (certificates, "tls = \"passthrough\"", 1),
+        (certificates, "tls.client_auth.ca_file = \"b.pem\"", 1),
+        (
+            certificates,
+            &format!("{certificates}\ntls.client_auth.mode = \"optional\""),
+            1,
+        ),
+        (certificates, "tls.client_auth = false", 0),
+        (certificates, "tls.min_version = \"1.3\"", 0),
+    ] {
+        let (_, warnings) = site_below(defaults, own);
+        assert_eq!(warnings.len(), count, "{own}: {warnings:?}");
+    }
 }
 
 #[test]
