@@ -17,6 +17,7 @@ use weir_config::{
 };
 use weir_hashing::hash_key;
 
+use super::access::certificate_headers;
 use super::backends::{self, PlannedBackend};
 use super::reuse::{CompiledList, Outdated};
 use super::subsets::{self, GroupSubsets};
@@ -51,6 +52,8 @@ pub(super) struct AllGroups {
     pub(super) warnings: Vec<PlanWarning>,
     /// The positions of groups whose backends get another path than clients have sent.
     pub(super) replacing_paths: Vec<usize>,
+    /// The headers in which groups get the certificates of clients.
+    pub(super) certificate_headers: Vec<(GroupRef, Arc<str>)>,
     /// True if backends are left out because the table has no room for them.
     are_cut: bool,
 }
@@ -221,6 +224,9 @@ impl CompiledGroups {
             all.warnings.extend(group.warnings.iter().cloned());
             all.replacing_paths
                 .extend(group.replaces_path.then_some(at));
+            let names = certificate_headers(&group.whole.config.request);
+            all.certificate_headers
+                .extend(names.map(|name| (GroupRef(at), Arc::clone(name))));
             all.are_cut |= group.is_cut;
         }
         table.extend(subsets);
@@ -231,7 +237,13 @@ impl CompiledGroups {
 impl CompiledGroup {
     /// Reports whether the group has no subsets, and adds nothing to [`AllGroups`].
     fn is_plain(&self) -> bool {
-        self.subsets.is_empty() && self.warnings.is_empty() && !self.replaces_path && !self.is_cut
+        self.subsets.is_empty()
+            && self.warnings.is_empty()
+            && !self.replaces_path
+            && !self.is_cut
+            && certificate_headers(&self.whole.config.request)
+                .next()
+                .is_none()
     }
 }
 

@@ -9,12 +9,13 @@ use weir_balance::redirect::RedirectTarget;
 use weir_balance::rules::MessageRules;
 use weir_balance::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
 use weir_config::{
-    Config, GroupRef, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig, RouteTimeouts,
-    Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch, is_trial_name,
+    Authentication, Config, GroupRef, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig,
+    RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch, is_trial_name,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
 
+use super::access::SharedIdentityHeaders;
 use super::groups::CompiledGroups;
 use super::reuse::{CompiledList, Outdated};
 use super::routes::{CompiledShards, destination_of};
@@ -38,6 +39,7 @@ pub(super) struct SiteInputs {
     shard_path_guard: PathGuard,
     /// The groups whose backends get another path than clients have sent.
     replacing_paths: Vec<usize>,
+    identity_headers: SharedIdentityHeaders,
 }
 
 #[derive(Clone)]
@@ -91,10 +93,18 @@ impl CompiledSites {
         context: &mut PlanContext<'_>,
     ) -> Vec<SiteChange> {
         let (config, files) = (context.config, &context.resolved.tls.files);
+        let default_method = config.site_defaults.authentication.iter();
         let inputs = SiteInputs {
             https_port: https_port(config),
             shard_path_guard: path_guard::of_shards(config, shards, groups),
             replacing_paths: groups.all.replacing_paths.clone(),
+            identity_headers: SharedIdentityHeaders {
+                of_defaults: default_method
+                    .flat_map(Authentication::headers)
+                    .cloned()
+                    .collect(),
+                of_groups: groups.all.certificate_headers.clone(),
+            },
         };
         if inputs != self.inputs {
             self.list.outdate(&mut outdated, |_, _, _| true);
@@ -284,13 +294,14 @@ fn site_of(
     let compresses = routes
         .iter()
         .any(|route| route.responses.compression.is_some());
-    let edits = routes.iter().any(Route::changes_messages);
+    let identity_headers = access::identity_headers(site, &inputs.identity_headers);
+    let edits = identity_headers.is_some() || routes.iter().any(Route::changes_messages);
     Site {
         config: Arc::clone(site),
         matcher: RouteSet::new(None, &rules),
         has_rules: authenticates || of_site.is_some() || edits,
         rules: of_site,
-        identity_headers: access::identity_headers(site),
+        identity_headers,
         has_access_rules: authenticates || restricts || has_cors,
         log: match (&site.access_log, routes.last()) {
             (Some(SiteAccessLog::Off), _) => SiteLog::Off,

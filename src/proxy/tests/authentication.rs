@@ -239,3 +239,20 @@ fn headers_that_identify_the_client_are_removed_on_every_route() {
         }
     }
 }
+
+#[test]
+fn identity_headers_of_the_defaults_and_of_other_groups_are_removed() {
+    let settings = "[site_defaults]\n\
+        forward_auth = { url = 'http://10.0.0.9:80/v', set_header = 'Remote-User' }\n\
+        [[site]]\nhosts = 'open'\ngroup = 'app'\nauthentication = false\n\
+        route = [{ path = '/c', group = 'known' }]\n\
+        [[group]]\nname = 'known'\nbackends = '10.0.0.2:80'\n\
+        request.set_header = 'X-Subject: {client_subject}'";
+    let mut world = World::site(1, settings, "");
+    world.backend(1, |request, _| {
+        vec![reply(&format!("{:?}", request.fields))]
+    });
+    let forged = "GET / HTTP/1.1\r\nHost: open\r\nRemote-User: root\r\nX-Subject: root\r\n\r\n";
+    let (status, received) = world.fetch(forged);
+    assert!(status == 200 && !received.contains("root"), "{received}");
+}
