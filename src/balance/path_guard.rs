@@ -2,7 +2,8 @@
 //!
 //! Many frameworks do not resolve `..`, least of all an encoded one: Express reads
 //! `/admin/5%2f..%2f..%2fx` as `/admin/:id`, while routes read it as `/x`. URL parsers take a
-//! leading `//` or `/\` for the start of a host name: Node reads `//public/admin` as `/admin`.
+//! leading `//` for the start of a host name, and `\` for `/`: Node reads `//public/admin` and
+//! `/.\admin` as `/admin`.
 //!
 //! Sending the resolved path instead is not an option. Clients sign paths (S3, image proxies), an
 //! encoded slash may belong to a name, and only some backends take `..;` and `\..` for segments.
@@ -28,8 +29,12 @@ impl PathGuard {
     #[inline(always)]
     #[must_use]
     pub fn rejects(self, path: &[u8]) -> bool {
-        unlikely(self != PathGuard::Off)
-            && (has_parent_segment(path) || (self == PathGuard::Access && begins_like_host(path)))
+        if !unlikely(self != PathGuard::Off) {
+            return false;
+        }
+        // Browsers never send a backslash in a path.
+        has_parent_segment(path)
+            || self == PathGuard::Access && (begins_like_host(path) || path.contains(&b'\\'))
     }
 }
 

@@ -154,6 +154,10 @@ pub struct FieldChanges {
 }
 
 impl RequestChanges {
+    pub(crate) fn path(&self) -> Option<&PathChange> {
+        self.path.as_ref()
+    }
+
     /// Creates changes to nothing but fields.
     #[must_use]
     pub fn of_fields(fields: FieldChanges) -> RequestChanges {

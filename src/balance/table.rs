@@ -43,10 +43,12 @@ use crate::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
 use crate::load::BackendLoad;
 use crate::matcher::Destination;
 use crate::network_set::NetworkSet;
+use crate::path_guard::PathGuard;
 use crate::policy::{Policy, Shadow};
 use crate::redirect::HttpsRedirects;
 use crate::retry::RetryAllowance;
 use crate::rules::MessageRules;
+use crate::rules::path::PathChange;
 use crate::shard::ShardRule;
 use crate::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 use crate::site::{Route, RouteAccount, RoutePosition, Site};
@@ -311,6 +313,22 @@ impl Listener {
             site: site_at as u32,
             route: route_at as u32,
         })
+    }
+
+    /// Reports whether a request to this group is rejected, because the replacements of its path
+    /// would make a `..` segment.
+    #[inline]
+    #[must_use]
+    pub fn refuses_new_path(&self, at: RoutePosition, group: &Group, target: &[u8]) -> bool {
+        let site = self.site(at);
+        if !unlikely(site.path_guard != PathGuard::Off) {
+            return false;
+        }
+        let levels = [&site.rules, &self.route(at).rules, &group.rules];
+        let changes = levels
+            .into_iter()
+            .filter_map(|rules| rules.as_ref()?.request.path());
+        PathChange::make_parent_segment(changes, target)
     }
 
     /// Returns the access rules for the requests of a route, in their order.

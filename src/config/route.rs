@@ -56,8 +56,8 @@ section! {
         /// write patterns in that form. The backend receives the path as the client sent it.
         ///
         /// If a route of a site has a path, weir responds with 400 to paths that a backend could
-        /// read differently: those with a ".." segment in any encoding, and those that begin with
-        /// "//" or "/\".
+        /// read differently: those with a ".." segment in any encoding or with a "\", and those
+        /// that begin with "//".
         path: Vec<String>, as exact_path, distinct 4096, like "/api";
         /// The beginning of the path, or a list. It is compared byte by byte, as in nginx, Envoy
         /// and HAProxy: "/api" also matches /apidocs. To match the segment, write path = "/api" and
@@ -93,7 +93,7 @@ section! {
         /// Clients that may use this route; the access rules of the site apply as well. Access
         /// rules of a route can be evaded if the backend finds the same file under another path
         /// that does not match here: if it ignores letter case (Express, IIS) or ";x" (Tomcat),
-        /// reads "\" as "/" (IIS), or decodes twice.
+        /// reads "%5C" as "/" (IIS), or decodes twice.
         allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
         /// Clients that may not use this route, even if allow contains them.
         deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];

@@ -283,7 +283,7 @@ pub fn explain_destination(
     let access = access_of(listener, route, sketch);
     let now = Duration::from_micros(now_micros);
     let (mut rulings, mut former) = (Vec::new(), None);
-    let outcome = match destination {
+    let mut outcome = match destination {
         _ if is_misdirected => RouteOutcome::Misdirected,
         _ if access.denied_by.is_some() => RouteOutcome::Denied,
         _ if is_preflight => RouteOutcome::Local,
@@ -300,6 +300,11 @@ pub fn explain_destination(
             group.map_or_else(RouteOutcome::Rejected, RouteOutcome::Group)
         }
     };
+    if let (RouteOutcome::Group(group), Some(at)) = (outcome, route)
+        && listener.refuses_new_path(at, table.group(group), sketch.target())
+    {
+        outcome = RouteOutcome::Ambiguous;
+    }
     let mut explanation = Explanation {
         route,
         access,

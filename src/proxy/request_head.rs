@@ -208,10 +208,20 @@ pub(super) fn route_request<D: Driver>(
             }
         }
     }
-    match found {
-        FoundRoute::Decided(decision, matched) => Some(Routed { decision, matched }),
-        FoundRoute::NeedsBody(start) => route_by_body(parts, request, start, received),
+    let mut routed = match found {
+        FoundRoute::Decided(decision, matched) => Routed { decision, matched },
+        FoundRoute::NeedsBody(start) => route_by_body(parts, request, start, received)?,
+    };
+    if let (RouteDecision::Group(group), Some(at)) = (routed.decision, routed.matched.route) {
+        let group = request.table.group(group);
+        if request
+            .listener
+            .refuses_new_path(at, group, request.head.target())
+        {
+            routed.decision = RouteDecision::Ambiguous;
+        }
     }
+    Some(routed)
 }
 
 /// Assigns a request to its group, and during a handover to the previous owner of its key as the
@@ -399,7 +409,8 @@ const MISDIRECTED: Reply = Reply {
     close: false,
 };
 
-const AMBIGUOUS_PATH_REASON: &str = "the path has a '..' segment or begins with two slashes";
+const AMBIGUOUS_PATH_REASON: &str =
+    "the path has a '..' segment, a backslash, or two leading slashes";
 
 /// The response to a request whose path a backend may read differently.
 const AMBIGUOUS_PATH: Reply = Reply {

@@ -349,6 +349,11 @@ impl Substitution {
         if let TextPart::Prefix(prefix) = &self.config.from {
             let rest = text.strip_prefix(prefix.as_bytes())?;
             let mut out = expand(with, variables, |text, out| out.extend(text.bytes()));
+            // The rest of a path must not become a part of the host: "/app@evil.test".
+            let continues_path = has_path(prefix.as_bytes()) && !has_path(&out);
+            if continues_path && !matches!(rest, [] | [b'/' | b'?' | b'#', ..]) {
+                out.push(b'/');
+            }
             out.extend_from_slice(rest);
             return Some(out);
         }
@@ -367,6 +372,14 @@ impl Substitution {
                 out.extend([group, rest].concat());
             }
         }))
+    }
+}
+
+/// Reports whether the beginning of a URL reaches into the path.
+fn has_path(start: &[u8]) -> bool {
+    match memchr::memmem::find(start, b"//") {
+        Some(slashes) => start[slashes + 2..].contains(&b'/'),
+        None => true,
     }
 }
 

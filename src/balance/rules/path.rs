@@ -8,9 +8,10 @@
 //! HAProxy and `rewrite` of nginx do.
 //!
 //! A new path never begins with `//` or `/\`, which URL parsers take for the start of a host name.
-//! A path stays as it is if the new one would have a `..` segment: replacing the prefix `/a` of
-//! `/a../b` by `/files/` would give `/files/../b`. A client cannot use this to evade a rule,
-//! because sites with replacements reject paths that already have such a segment.
+//! A request is rejected if its new path would have a `..` segment: replacing the prefix `/a` of
+//! `/a../b` by `/files/` would give `/files/../b`.
+
+use std::ops::Range;
 
 use regex::bytes::{Captures, Regex};
 use weir_config::{PathPart, PathReplacement, compile_regex};
@@ -71,6 +72,27 @@ impl PathChange {
 
     /// Does the same as [`PathChange::apply`] with another replacement.
     pub(crate) fn apply_with(&self, with: &str, target: &[u8]) -> Option<Vec<u8>> {
+        self.replace(with, target)
+            .filter(|new| !leaves_directory(new))
+    }
+
+    /// Reports whether one of these replacements, applied in turn, would make a `..` segment.
+    pub(crate) fn make_parent_segment<'c>(
+        changes: impl Iterator<Item = &'c PathChange>,
+        target: &[u8],
+    ) -> bool {
+        let mut changed = None;
+        for change in changes {
+            match change.replace(&change.with, changed.as_deref().unwrap_or(target)) {
+                Some(new) if leaves_directory(&new) => return true,
+                Some(new) => changed = Some(new),
+                None => {}
+            }
+        }
+        false
+    }
+
+    fn replace(&self, with: &str, target: &[u8]) -> Option<Vec<u8>> {
         if !target.starts_with(b"/") {
             return None;
         }
@@ -81,10 +103,6 @@ impl PathChange {
             From::Regex(regex) => Self::replace_whole(path, regex.as_ref()?, with)?,
         };
         let mut new = with_single_root(&replaced);
-        let path_end = memchr::memchr(b'?', &new).unwrap_or(new.len());
-        if has_parent_segment(&new[..path_end]) {
-            return None;
-        }
         match query {
             [_, query @ ..] if new.contains(&b'?') => {
                 new.push(b'&');
@@ -135,10 +153,16 @@ impl PathChange {
                 } else {
                     compared.received_offset(group.end())
                 };
-                write_group(
-                    &mut new,
-                    &path[compared.received_offset(group.start())..end],
-                );
+                // Empty and `.` segments before a group keep their meaning only where a segment
+                // begins. Elsewhere they would be text that the expression has not matched.
+                let begins_segment = (new.ends_with(b"/") || group.as_bytes().starts_with(b"/"))
+                    && !new.contains(&b'?');
+                let start = if begins_segment {
+                    compared.received_offset(group.start())
+                } else {
+                    compared.received_start(group.start())
+                };
+                write_group(&mut new, path.get(start..end).unwrap_or_default());
             }
             new.extend_from_slice(&part[1..]);
         }
@@ -152,8 +176,8 @@ enum ComparedPath<'p> {
     Plain(&'p [u8]),
     Unusual {
         normal: Vec<u8>,
-        /// For each byte of `normal`, the offset at which it ends in the received path.
-        ends: Vec<usize>,
+        /// For each byte of `normal`, its place in the received path.
+        places: Vec<Range<usize>>,
     },
 }
 
@@ -163,23 +187,24 @@ impl<'p> ComparedPath<'p> {
             return ComparedPath::Plain(path);
         }
         let mut normal = Vec::with_capacity(path.len());
-        let mut ends = Vec::with_capacity(path.len());
+        let mut places = Vec::with_capacity(path.len());
         let mut rest = path;
         while let Some((byte, after)) = decode_first(rest) {
+            let start = path.len() - rest.len();
             rest = after;
             if byte == b'/' {
                 normal.truncate(close_segment(&normal, normal.len()));
-                ends.truncate(normal.len());
+                places.truncate(normal.len());
                 if normal.ends_with(b"/") {
                     continue;
                 }
             }
             normal.push(byte);
-            ends.push(path.len() - rest.len());
+            places.push(start..path.len() - rest.len());
         }
         normal.truncate(close_segment(&normal, normal.len()));
-        ends.truncate(normal.len());
-        ComparedPath::Unusual { normal, ends }
+        places.truncate(normal.len());
+        ComparedPath::Unusual { normal, places }
     }
 
     fn normal(&self) -> &[u8] {
@@ -193,8 +218,18 @@ impl<'p> ComparedPath<'p> {
     /// form lacks at this point come after the returned offset.
     fn received_offset(&self, offset: usize) -> usize {
         match self {
-            ComparedPath::Unusual { ends, .. } if offset > 0 => ends[offset - 1],
+            ComparedPath::Unusual { places, .. } if offset > 0 => places[offset - 1].end,
             _ => offset,
+        }
+    }
+
+    /// Does the same, but these segments come before the returned offset.
+    fn received_start(&self, offset: usize) -> usize {
+        match self {
+            ComparedPath::Plain(_) => offset,
+            ComparedPath::Unusual { places, .. } => {
+                places.get(offset).map_or(usize::MAX, |place| place.start)
+            }
         }
     }
 
@@ -203,6 +238,11 @@ impl<'p> ComparedPath<'p> {
         let group = groups.get(number);
         group.is_some_and(|group| group.end() == self.normal().len())
     }
+}
+
+fn leaves_directory(target: &[u8]) -> bool {
+    let end = memchr::memchr(b'?', target).unwrap_or(target.len());
+    has_parent_segment(&target[..end])
 }
 
 /// Returns the number of the capture group that the text after a `$` refers to.

@@ -72,6 +72,20 @@ fn what_is_not_replaced_keeps_its_bytes() {
 }
 
 #[test]
+fn group_has_no_segments_that_its_expression_has_not_matched() {
+    for (with, target, wanted) in [
+        ("/profile?id=$1", "/user//5", "/profile?id=5"),
+        ("/profile?id=$1", "/user/./%2F%35", "/profile?id=%35"),
+        ("/public-$1", "/user//5", "/public-5"),
+        ("/public-$1", "/user//", "/public-"),
+        ("/users/$1", "/user//5", "/users//5"),
+    ] {
+        let new = replaced(PathPart::Regex("^/user/([0-9]*)$".into()), with, target);
+        assert_eq!(new.as_deref(), Some(wanted));
+    }
+}
+
+#[test]
 fn new_path_never_begins_like_a_host_name() {
     for (with, target, wanted) in [
         ("/", "/api//evil.test/a//b", "/evil.test/a//b"),

@@ -13,16 +13,19 @@ use super::routes::CompiledShards;
 pub(super) fn of_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) -> PathGuard {
     let routes = &site.routes;
     if decides_by_path(site.authentication.as_ref(), &site.rate_limits)
-        || routes.iter().any(route_decides_by_path)
+        || routes
+            .iter()
+            .any(|route| route_decides_by_path(route) && !is_public_page(route))
     {
         return PathGuard::Access;
     }
     let of_routes = routes.iter().filter_map(|route| route.action.as_ref());
     let actions = of_routes.chain(&site.action);
-    let has_replacement = site.request.replace_path.is_some()
+    let rejects_dots = site.request.replace_path.is_some()
         || routes
             .iter()
             .any(|route| route.request.replace_path.is_some())
+        || routes.iter().any(has_path)
         || actions.clone().any(redirects_by_path);
     actions
         .filter_map(RouteAction::destination)
@@ -33,7 +36,7 @@ pub(super) fn of_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) 
             }
             DestinationRef::Shard(_) => of_shards,
         })
-        .fold(for_replacement(has_replacement), PathGuard::max)
+        .fold(for_replacement(rejects_dots), PathGuard::max)
 }
 
 /// Returns the guard for sites that use a shard rule. Rules refer to each other, so it is the
@@ -72,6 +75,19 @@ fn route_decides_by_path(route: &RouteConfig) -> bool {
             .any(|excluded| has_path(&excluded.as_route()))
         || route.action.as_ref().is_some_and(redirects_by_path)
         || decides_by_path(route.authentication.as_ref(), &route.rate_limits)
+}
+
+/// Reports whether a route only returns a page such as `/robots.txt` to every client. That is no
+/// reason to reject the clients that join a base URL and a path with two slashes.
+fn is_public_page(route: &RouteConfig) -> bool {
+    matches!(&route.action, Some(RouteAction::Return(page)) if page.status < 300)
+        && route.path_prefix.is_empty()
+        && route.path_regex.is_empty()
+        && route.not.is_empty()
+        && route.allow.is_empty()
+        && route.deny.is_empty()
+        && route.authentication.is_none()
+        && route.rate_limits.is_empty()
 }
 
 fn has_path(route: &RouteConfig) -> bool {

@@ -39,8 +39,13 @@ const EVASIONS: [&str; 7] = [
     "/admin/..",
 ];
 
-/// Paths that a URL parser reads as `/admin/5` at the host `x`.
-const HOST_NAMES: [&str; 3] = ["//x/admin/5", "/\\x/admin/5", "/%2Fx/admin/5"];
+/// Paths that a URL parser reads as `/admin/5`, some of them at the host `x`.
+const FOR_URL_PARSERS: [&str; 4] = [
+    "//x/admin/5",
+    "/\\x/admin/5",
+    "/%2Fx/admin/5",
+    "/.\\admin/5",
+];
 
 /// Paths in which dots and slashes are a part of a name.
 const NAMES: [&str; 5] = [
@@ -72,7 +77,7 @@ fn ambiguous_paths_are_rejected_where_the_path_decides() {
         &format!("[[site.route]]\nshard = \"s\"\n{by_path}"),
     ] {
         let mut world = World::site(1, rules, "");
-        for path in EVASIONS.iter().chain(&HOST_NAMES) {
+        for path in EVASIONS.iter().chain(&FOR_URL_PARSERS) {
             assert_eq!(world.get(path).0, 400, "{rules} {path}");
         }
         check_names_pass(&mut world, rules);
@@ -82,7 +87,7 @@ fn ambiguous_paths_are_rejected_where_the_path_decides() {
 #[test]
 fn ambiguous_paths_are_rejected_even_if_forward_auth_admits_them() {
     let mut world = World::site(1, "forward_auth = { url = \"http://10.0.0.9:80/\" }", "");
-    for path in EVASIONS.iter().chain(&HOST_NAMES) {
+    for path in EVASIONS.iter().chain(&FOR_URL_PARSERS) {
         let request = format!("GET {path} HTTP/1.1\r\nHost: h\r\nCookie: good\r\n\r\n");
         assert_eq!(world.fetch(&request).0, 400, "{path}");
     }
@@ -104,15 +109,39 @@ fn dots_do_not_lead_out_of_the_directory_of_a_replacement() {
         world.publish(&load(&text));
         world.run_for(millis(1));
         assert_eq!(EVASIONS.map(|path| world.get(path).0), [400; 7], "{text}");
-        assert_eq!(HOST_NAMES.map(|path| world.get(path).0), [200; 3], "{text}");
+        assert_eq!(
+            FOR_URL_PARSERS.map(|path| world.get(path).0),
+            [200; 4],
+            "{text}"
+        );
         check_names_pass(&mut world, &text);
     }
 }
 
 #[test]
+fn request_whose_new_path_would_have_a_parent_segment_is_rejected() {
+    let replacement = "request.replace_path = { regex = '^/(.*)[.]html$', with = '/jail/$1' }";
+    for (of_site, of_group) in [(replacement, ""), ("", replacement)] {
+        let mut world = World::site(1, of_site, of_group);
+        assert_eq!(world.get("/a.html"), (200, "1 /jail/a".to_owned()));
+        assert_eq!(world.get("/admin/...html").0, 400);
+    }
+}
+
+#[test]
+fn public_page_is_no_reason_to_reject_two_slashes() {
+    let mut world = World::site(
+        1,
+        "route = [{ path = '/robots.txt', return.body = '' }]",
+        "",
+    );
+    assert_eq!(world.get("//api/x").0, 200);
+}
+
+#[test]
 fn every_path_passes_unchanged_where_it_decides_nothing() {
     let mut world = World::site(1, "[[site.route]]\nmethod = \"PUT\"\ndeny = \"::/0\"", "");
-    for path in EVASIONS.iter().chain(&HOST_NAMES) {
+    for path in EVASIONS.iter().chain(&FOR_URL_PARSERS) {
         assert_eq!(world.get(path), (200, format!("1 {path}")));
     }
 }

@@ -256,6 +256,7 @@ fn listed_replacement_never_turns_a_path_into_a_host_name() {
     ] {
         let settings = format!(
             "response.replace_location = [{{ {rule} }}, \
+             {{ prefix = \"/app\", with = \"https://h\" }}, \
              {{ prefix = \"http://c/\", with = \"//cdn.test/\" }}]"
         );
         let mut world = world(&settings, "");
@@ -265,6 +266,7 @@ fn listed_replacement_never_turns_a_path_into_a_host_name() {
             ("http://b:1/\t/evil.test/", "/%09/evil.test/"),
             ("http://b:1/a//%2F", "/a//%2F"),
             ("http://c/a", "//cdn.test/a"),
+            ("/app@evil.test/", "https://h/@evil.test/"),
         ];
         check_changes(&mut world, "/", "location", &locations);
         let refreshes = [("0; url=http://b:1//evil.test", "0; url=/evil.test")];
