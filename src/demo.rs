@@ -50,7 +50,8 @@ pub fn run(demo: &Demo) -> Exit {
     };
     match stage {
         Ok(stage) => {
-            let (file, socket) = (stage.file(), stage.socket(NODE));
+            let file = stage.file();
+            let socket = stage.socket(NODE);
             let shown = file.clone();
             node::show(
                 &file,

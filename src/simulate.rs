@@ -34,8 +34,9 @@ type Problem = (Exit, String);
 fn run_all(sim: &Sim) -> Result<(), Problem> {
     let mut csv = match &sim.csv {
         Some(path) => {
-            let file = File::create(path).map_err(|error| cannot("write", path, &error))?;
-            let mut file = BufWriter::new(file);
+            let mut file = File::create(path)
+                .map(BufWriter::new)
+                .map_err(|error| cannot("write", path, &error))?;
             file.write_all(summary::CSV_HEAD.as_bytes())
                 .map_err(|error| cannot("write", path, &error))?;
             Some(file)
@@ -103,8 +104,10 @@ fn prepared(sim: &Sim, path: &Path) -> Result<Scenario, Problem> {
 fn entrant(scenario: &Scenario, name: &str) -> Result<Entrant, Problem> {
     let nodes = scenario.nodes;
     let known = scenario.entrants.iter().find(|one| one.name == name);
-    let found = known.cloned().or_else(|| Entrant::of_rival(name, nodes));
-    let found = found.unwrap_or_else(|| Entrant::of_weir(name, name, nodes));
+    let found = known
+        .cloned()
+        .or_else(|| Entrant::of_rival(name, nodes))
+        .unwrap_or_else(|| Entrant::of_weir(name, name, nodes));
     match scenario.config_for(&found) {
         Ok(_) => Ok(found),
         Err(errors) => {
@@ -133,22 +136,23 @@ fn replayed(sim: &Sim, scenario: &mut Scenario) -> Result<Option<Replay>, Proble
 
 /// Prints the properties derived from a log.
 fn print(replay: &Replay) {
-    let at = |share: f64| {
+    let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| {
         let at = (replay.took.len() as f64 * share) as usize;
         replay.took[at.min(replay.took.len() - 1)] * 1000.0
-    };
+    });
     stderr::print_line(format_args!(
         "group {}: {} requests in the log, {} lines skipped; logged p50 {:.3} ms, p99 {:.3} \
          ms, p99.9 {:.3} ms",
         replay.group,
         replay.replayed.len(),
         replay.skipped,
-        at(0.5),
-        at(0.99),
-        at(0.999)
+        p50,
+        p99,
+        p999
     ));
     for (id, like) in replay.ids.iter().zip(&replay.backends) {
-        let (capacity, speed) = (like.capacity / like.speed, like.speed);
+        let capacity = like.capacity / like.speed;
+        let speed = like.speed;
         stderr::print_line(format_args!(
             "  {id}: speed {speed:.2}, {capacity:.1} concurrent requests"
         ));
@@ -170,7 +174,8 @@ fn compare(
         .map_err(|errors| (Exit::Config, errors.to_string()))?;
     let seeds: Vec<u64> = (0..scenario.seeds).map(|at| scenario.seed + at).collect();
     let task = |number: usize| {
-        let (who, seed) = (number / seeds.len(), seeds[number % seeds.len()]);
+        let who = number / seeds.len();
+        let seed = seeds[number % seeds.len()];
         RunSettings {
             scenario,
             entrant: &scenario.entrants[who],
@@ -180,11 +185,10 @@ fn compare(
         }
     };
     let count = scenario.entrants.len() * seeds.len();
-    let outcomes = match csv {
-        Some(csv) => one_by_one(count, task, csv)?,
-        None => side_by_side(count, task, jobs),
+    let mut outcomes = match csv {
+        Some(csv) => one_by_one(count, task, csv)?.into_iter(),
+        None => side_by_side(count, task, jobs).into_iter(),
     };
-    let mut outcomes = outcomes.into_iter();
     Ok(scenario
         .entrants
         .iter()
@@ -254,7 +258,8 @@ fn report(sim: &Sim, scenario: &Scenario, rows: &[Row]) -> Result<(), Problem> {
     let text = if sim.jsonl {
         summary::json_lines(&scenario.name, rows)
     } else {
-        let (name, about) = (&scenario.name, &scenario.about);
+        let name = &scenario.name;
+        let about = &scenario.about;
         let first = rows.first().and_then(|row| row.outcomes.first());
         let requests = first.map_or(0, |outcome| outcome.requests);
         let used = first.map_or(0.0, Outcome::utilisation_mean) * 100.0;

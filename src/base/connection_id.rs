@@ -40,8 +40,11 @@ impl PortSecret {
     /// Returns the keys of the hash: one for an exclusive or, and two odd factors.
     #[must_use]
     pub fn hash_keys(&self) -> [u32; 3] {
-        let key = |at: usize| word(&self.0[4 * at..]);
-        [key(0), key(1) | 1, key(2) | 1]
+        [
+            word(&self.0[0..]),
+            word(&self.0[4..]) | 1,
+            word(&self.0[8..]) | 1,
+        ]
     }
 
     /// Returns the key for stateless resets, which has nothing in common with those of the hash.

@@ -11,7 +11,8 @@ const SHIFT: u64 = 719_468;
 #[must_use]
 pub fn date_of(days: u64) -> (u64, usize, u64) {
     let shifted = days + SHIFT;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
+    let era = shifted / 146_097;
+    let day_of_era = shifted % 146_097;
     let year_of_era =
         (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
@@ -34,7 +35,8 @@ fn days_of(year: u64, month: u64, day: u64) -> Option<u64> {
     }
     let year_from_march = year - u64::from(month <= 2);
     let month_from_march = (month + 9) % 12;
-    let (era, year_of_era) = (year_from_march / 400, year_from_march % 400);
+    let era = year_from_march / 400;
+    let year_of_era = year_from_march % 400;
     let day_of_year = (153 * month_from_march + 2) / 5 + day - 1;
     let day_of_era = 365 * year_of_era + year_of_era / 4 - year_of_era / 100 + day_of_year;
     let days = (era * 146_097 + day_of_era).checked_sub(SHIFT)?;
@@ -48,7 +50,9 @@ fn days_of(year: u64, month: u64, day: u64) -> Option<u64> {
 pub fn time_text(since_1970: Duration) -> String {
     let second = since_1970.as_secs();
     let (year, month, day) = date_of(second / 86_400);
-    let (hour, minute, second) = (second / 3600 % 24, second / 60 % 60, second % 60);
+    let hour = second / 3600 % 24;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 
@@ -69,7 +73,9 @@ pub fn time_of(text: &str) -> Option<Duration> {
         .split(['-', 'T', ':', 'Z'])
         .map_while(|digits| digits.parse::<u64>().ok());
     let days = days_of(numbers.next()?, numbers.next()?, numbers.next()?)?;
-    let (hour, minute, second) = (numbers.next()?, numbers.next()?, numbers.next()?);
+    let hour = numbers.next()?;
+    let minute = numbers.next()?;
+    let second = numbers.next()?;
     let exists = hour < 24 && minute < 60 && second < 60;
     exists.then(|| Duration::from_secs(days * 86_400 + hour * 3600 + minute * 60 + second))
 }

@@ -54,7 +54,8 @@ impl Epoch {
 
     /// Writes the epoch as text into `room`, without `fmt`.
     pub fn text(self, room: &mut [u8; TEXT_BYTES_MAX]) -> &[u8] {
-        let (mut revision, mut found) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut revision = itoa::Buffer::new();
+        let mut found = itoa::Buffer::new();
         let revision = revision.format(self.revision()).as_bytes();
         let mut end = revision.len();
         room[..end].copy_from_slice(revision);

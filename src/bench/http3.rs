@@ -62,16 +62,18 @@ struct BenchConnection {
 /// Generates the load and prints the results.
 pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
     let mut load = Http3Load::new(args)?;
-    let (mut connections, started) = (Vec::new(), Instant::now());
-    let ready = |all: &[BenchConnection]| all.iter().filter(|it| it.is_connected).count();
-    while ready(&connections) < args.connections && started.elapsed() < PATIENCE {
-        let most = args.connections.min(ready(&connections) + HANDSHAKES_MAX);
+    let mut connections = Vec::new();
+    let started = Instant::now();
+    while count_connected(&connections) < args.connections && started.elapsed() < PATIENCE {
+        let most = args
+            .connections
+            .min(count_connected(&connections) + HANDSHAKES_MAX);
         while connections.len() < most {
             connections.push(load.connect()?);
         }
         load.turn(&mut connections)?;
     }
-    load.counts.established = ready(&connections) as u64;
+    load.counts.established = count_connected(&connections) as u64;
     load.counts.setup_nanos = nanos(started.elapsed());
     let running = Instant::now();
     load.is_running = true;
@@ -86,12 +88,11 @@ pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
     load.is_running = false;
     let seconds = running.elapsed().as_secs_f64();
     load.counts.counted = load.counts.answered;
-    let open = |all: &[BenchConnection]| all.iter().map(|it| it.requests.len()).sum::<usize>();
     let ended = Instant::now();
-    while open(&connections) > 0 && ended.elapsed() < PATIENCE {
+    while count_open_requests(&connections) > 0 && ended.elapsed() < PATIENCE {
         load.turn(&mut connections)?;
     }
-    load.counts.unfinished = open(&connections) as u64;
+    load.counts.unfinished = count_open_requests(&connections) as u64;
     for connection in &mut connections {
         connection.client.close(Instant::now());
         load.send(connection, Instant::now());
@@ -111,15 +112,32 @@ pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
     }
 }
 
+fn count_connected(connections: &[BenchConnection]) -> usize {
+    connections
+        .iter()
+        .filter(|connection| connection.is_connected)
+        .count()
+}
+
+fn count_open_requests(connections: &[BenchConnection]) -> usize {
+    connections
+        .iter()
+        .map(|connection| connection.requests.len())
+        .sum()
+}
+
 impl Http3Load<'_> {
     fn new(args: &BenchHttp3) -> io::Result<Http3Load<'_>> {
         let invalid =
             || io::Error::other(format!("{:?} is not https://HOST[:PORT]/PATH", args.url));
         let rest = args.url.strip_prefix("https://").ok_or_else(invalid)?;
         let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));
-        let with_port = authority.rsplit_once(':').filter(|it| !it.1.contains(']'));
+        let with_port = authority
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.contains(']'));
         let (host, port) = with_port.unwrap_or((authority, "443"));
-        let (host, port) = (host.trim_matches(['[', ']']), port.parse::<u16>());
+        let host = host.trim_matches(['[', ']']);
+        let port = port.parse::<u16>();
         let mut addresses = (host, port.map_err(|_| invalid())?).to_socket_addrs()?;
         let unverified = GroupTls {
             insecure_skip_verify: true,
@@ -149,7 +167,8 @@ impl Http3Load<'_> {
         } else {
             "[::]:0"
         };
-        let (socket, began) = (UdpSocket::bind(any)?, Instant::now());
+        let socket = UdpSocket::bind(any)?;
+        let began = Instant::now();
         let client = Http3Client::connect(self.config.clone(), self.server, &self.name, began);
         Ok(BenchConnection {
             features: DatagramSocket::new(socket.as_fd())?,
@@ -164,11 +183,13 @@ impl Http3Load<'_> {
 
     /// Waits for datagrams, and serves all connections once.
     fn turn(&mut self, connections: &mut [BenchConnection]) -> io::Result<()> {
-        let sockets = connections.iter().map(|it| &it.socket);
-        let mut polled: Vec<_> = sockets.map(|it| PollFd::new(it, PollFlags::IN)).collect();
+        let sockets = connections.iter().map(|connection| &connection.socket);
+        let mut polled: Vec<_> = sockets
+            .map(|socket| PollFd::new(socket, PollFlags::IN))
+            .collect();
         // After a signal, no socket is marked as readable.
         let _ = poll(&mut polled, Some(&SLEEP_MAX));
-        let readable: Vec<bool> = polled.iter().map(|it| !it.revents().is_empty()).collect();
+        let readable: Vec<bool> = polled.iter().map(|fd| !fd.revents().is_empty()).collect();
         for (connection, mut is_readable) in connections.iter_mut().zip(readable) {
             let now = Instant::now();
             while is_readable {
@@ -242,7 +263,7 @@ impl Http3Load<'_> {
         let status = outcome
             .map_err(|code| format!("stream reset with {code:#x}"))
             .and_then(|bytes| {
-                let status = Http3Response::parse(&bytes).and_then(|it| it.status());
+                let status = Http3Response::parse(&bytes).and_then(|response| response.status());
                 status.ok_or_else(|| "invalid response".to_owned())
             });
         match status {
@@ -257,7 +278,8 @@ impl Http3Load<'_> {
     }
 
     fn send(&mut self, connection: &mut BenchConnection, now: Instant) {
-        let (features, outgoing) = (&connection.features, &mut self.outgoing);
+        let features = &connection.features;
+        let outgoing = &mut self.outgoing;
         while connection
             .client
             .transmit(now, features.segments_max(), outgoing)

@@ -246,7 +246,7 @@ impl<D: Driver> Loader<D> {
         self.running = false;
         self.count_unsent(end);
         let patience = end + self.orders.timeout;
-        while self.now < patience && self.slots.iter().any(|it| it.in_progress().is_some()) {
+        while self.now < patience && self.slots.iter().any(|slot| slot.in_progress().is_some()) {
             self.turn(patience)?;
         }
         self.count_unfinished();
@@ -274,7 +274,7 @@ impl<D: Driver> Loader<D> {
             self.shut(index, false);
         }
         let patience = self.now + self.orders.timeout;
-        while self.now < patience && self.slots.iter().any(|it| it.fd.is_some()) {
+        while self.now < patience && self.slots.iter().any(|slot| slot.fd.is_some()) {
             self.turn(patience)?;
         }
         // So far, the last closes were only submitted to the ring. This iteration completes them.

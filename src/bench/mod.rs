@@ -124,7 +124,9 @@ fn generate(options: &RunOptions) -> io::Result<()> {
     let echoes = options.kind == "tcp";
     let mut threads = Vec::new();
     for (index, orders) in options.orders.iter().enumerate() {
-        let (orders, gate, done) = (orders.clone(), Arc::clone(&gate), done.clone());
+        let orders = orders.clone();
+        let gate = Arc::clone(&gate);
+        let done = done.clone();
         let listener = listener.as_ref().map(|socket| Arc::clone(&socket.fd));
         threads.push(spawn(index, &load.cpus, move || {
             let backend = listener.map(|fd| backend(fd, echoes)).transpose()?;
@@ -237,7 +239,8 @@ fn serve_until_stopped(serve: &BenchServe) -> io::Result<()> {
     let answer = (!serve.echo).then(|| serve::answer(serve.body));
     let mut threads = Vec::new();
     for (index, socket) in sockets.into_iter().enumerate() {
-        let (served, answer) = (Arc::clone(&served), answer.clone());
+        let served = Arc::clone(&served);
+        let answer = answer.clone();
         threads.push(spawn(index, &serve.cpus, move || -> io::Result<()> {
             let driver = RingDriver::new(Kick::new()?)?;
             BackendThread::new(driver, socket.fd, answer, served).run()

@@ -131,7 +131,8 @@ impl Answer {
             // Only one response was requested.
             true if used < bytes.len() => Came::Bad,
             true => {
-                let (status, stays) = (rest.status, rest.stays);
+                let status = rest.status;
+                let stays = rest.stays;
                 self.done(status, stays)
             }
             false => Came::Part,

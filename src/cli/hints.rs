@@ -12,7 +12,7 @@ pub fn refused(error: &clap::Error) -> u8 {
     let code = u8::try_from(error.exit_code()).unwrap_or(1);
     let words: Vec<String> = std::env::args_os()
         .skip(1)
-        .map(|it| it.to_string_lossy().into_owned())
+        .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match meant(&words).filter(|_| code > 0) {

@@ -77,6 +77,6 @@ pub struct ImportArgs {
 
 fn proxy_address(text: &str) -> Result<Url, &'static str> {
     let url = text.parse::<Url>().ok();
-    url.filter(|it| !it.host.is_empty() && it.path == "/")
+    url.filter(|url| !url.host.is_empty() && url.path == "/")
         .ok_or("write http://HOST:PORT or https://HOST:PORT")
 }

@@ -25,7 +25,9 @@ pub enum LiveCommand {
     /// Show or set the level of weir's own log
     LogLevel {
         /// The new level; it lasts until a restart, or until a reload changes the level
-        #[arg(value_parser = PossibleValuesParser::new(LogLevel::ALL.iter().map(|it| it.name())))]
+        #[arg(value_parser = PossibleValuesParser::new(
+            LogLevel::ALL.iter().map(|level| level.name())
+        ))]
         level: Option<String>,
     },
     /// Find out why a client gets 429; clear or set its rate (HAProxy: show table)

@@ -102,7 +102,8 @@ impl FromStr for Url {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let schemes = [("http", "http://"), ("https", "https://")].into_iter();
-        let mut found = schemes.filter_map(|(name, it)| Some((name, text.strip_prefix(it)?)));
+        let mut found =
+            schemes.filter_map(|(name, prefix)| Some((name, text.strip_prefix(prefix)?)));
         let Some((scheme, rest)) = found.next() else {
             let url = Url {
                 scheme: None,

@@ -82,7 +82,8 @@ fn indented(message: &[u8]) -> Vec<u8> {
 
 /// From now on, no other thread waits for standard error.
 pub fn never_wait() {
-    let is_file = fstat(io::stderr()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
+    let is_file =
+        fstat(io::stderr()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
     if is_file || lock().has_thread {
         return;
     }

@@ -72,7 +72,8 @@ fn explain(readies: &[ReadyNode], stage: &Stage) {
     let Some((_, proxy)) = proxy else {
         return;
     };
-    let (count, pid) = (readies.len(), std::process::id());
+    let count = readies.len();
+    let pid = std::process::id();
     let sockets = ["n1".to_owned(), format!("n{count}")].map(|node| stage.socket(&node));
     let [first, last] = sockets.each_ref().map(|socket| socket.display());
     let mut text = format!(

@@ -28,7 +28,8 @@ pub(super) fn minus_log2(number: u64) -> u64 {
     let missing = !(number << halvings);
     let segment = (missing >> REST_BITS) as usize;
     let rest = missing & ((1 << REST_BITS) - 1);
-    let (low, high) = (TABLE[segment], TABLE[segment + 1]);
+    let low = TABLE[segment];
+    let high = TABLE[segment + 1];
     let between = (u128::from(high - low) * u128::from(rest)) >> REST_BITS;
     (u64::from(halvings) << FRACTION_BITS) + low + between as u64
 }

@@ -134,7 +134,8 @@ impl Course for Ring {
     fn begin(&self, hash: u64) -> u32 {
         let place = hash >> 32;
         let part = (place >> self.part_shift) as usize;
-        let (from, to) = (self.starts[part], self.starts[part + 1]);
+        let from = self.starts[part];
+        let to = self.starts[part + 1];
         let points = &self.points[from as usize..to as usize];
         let at = from + points.partition_point(|point| point >> 32 < place) as u32;
         if at < count(&self.points) { at } else { 0 }

@@ -141,7 +141,8 @@ impl Census {
         let mut end = start_line_len(head, fields);
         for (index, field) in fields.iter().enumerate() {
             let name = field.name.as_bytes();
-            let (at, value_at) = (offset(head, name), offset(head, field.value));
+            let at = offset(head, name);
+            let value_at = offset(head, field.value);
             if head.get(at.wrapping_sub(2)..at) != Some(b"\r\n") {
                 return Err(Refusal::bad(RefusalReason::BareLf));
             }
@@ -172,7 +173,8 @@ impl Census {
     /// Returns the positions of all these kinds. A head hardly ever has more than two of them.
     #[inline(always)]
     pub(super) fn any(&self, kinds: &[FieldKind]) -> FieldSet {
-        let (mut left, mut all) = (self.kinds & mask_of(kinds), FieldSet::EMPTY);
+        let mut left = self.kinds & mask_of(kinds);
+        let mut all = FieldSet::EMPTY;
         while left != 0 {
             all = all.union(self.places[left.trailing_zeros() as usize % KINDS]);
             left &= left - 1;
@@ -230,10 +232,12 @@ pub(super) fn classify(name: &[u8]) -> FieldKind {
     if is_same(name, known) {
         return kind;
     }
-    match first {
-        _ if is_folded(name, known) => FieldKind::Twin,
-        b'x' => classify_forwarded(name),
-        _ => FieldKind::Plain,
+    if is_folded(name, known) {
+        FieldKind::Twin
+    } else if first == b'x' {
+        classify_forwarded(name)
+    } else {
+        FieldKind::Plain
     }
 }
 

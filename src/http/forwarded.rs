@@ -107,7 +107,11 @@ fn parameter<'e>(element: &'e [u8], name: &[u8]) -> Option<&'e [u8]> {
         found.eq_ignore_ascii_case(name).then_some(value)
     })?;
     let inner = value.strip_prefix(b"\"");
-    Some(inner.and_then(|it| it.strip_suffix(b"\"")).unwrap_or(value))
+    Some(
+        inner
+            .and_then(|rest| rest.strip_suffix(b"\""))
+            .unwrap_or(value),
+    )
 }
 
 /// Parses an address with or without port; IPv6 may be in brackets.

@@ -33,7 +33,9 @@ struct Line {
 /// unchanged, and the parser rejects them.
 #[must_use]
 pub fn rewrite_response(bytes: &[u8]) -> Option<LegacyHead> {
-    let (mut start_line, mut lines, mut length) = (None, Vec::<Line>::new(), 0);
+    let mut start_line = None;
+    let mut lines = Vec::<Line>::new();
+    let mut length = 0;
     loop {
         let end = memchr::memchr(b'\n', &bytes[length..])?;
         let line = &bytes[length..length + end];
@@ -72,7 +74,8 @@ pub fn rewrite_response(bytes: &[u8]) -> Option<LegacyHead> {
             && line.is_sound()
             && !list(&nominated).any(|name| name.eq_ignore_ascii_case(line.name()))
     };
-    let (mut head, mut more) = (start_line, Vec::new());
+    let mut head = start_line;
+    let mut more = Vec::new();
     head.extend_from_slice(b"\r\nConnection: close\r\n");
     let special = lines.iter().filter(|line| !is_plain(line)).count();
     let mut room = (FIELDS_MAX - 1).saturating_sub(special);
@@ -100,7 +103,8 @@ impl Line {
                 name_len: line.len(),
             };
         };
-        let (name, value) = (trim(&line[..colon]), trim(&line[colon + 1..]));
+        let name = trim(&line[..colon]);
+        let value = trim(&line[colon + 1..]);
         Line {
             kind: classify(name),
             text: [name, b": ", &printable(value)].concat(),

@@ -68,7 +68,8 @@ impl MaskedHead {
     /// The parser does not report positions, which would cost every valid message something. So the
     /// faulty byte is found by bisection: it is the first with which the head is no longer partial.
     fn of(bytes: &[u8], is_partial: impl Fn(&[u8]) -> bool) -> MaskedHead {
-        let (mut partial, mut refused) = (0, bytes.len());
+        let mut partial = 0;
+        let mut refused = bytes.len();
         while partial + 1 < refused {
             let middle = partial.midpoint(refused);
             if is_partial(&bytes[..middle]) {
@@ -95,7 +96,8 @@ impl MaskedHead {
 
 fn masked_lines(head: &[u8]) -> Vec<String> {
     let count = memchr::memchr_iter(b'\n', head).count() + 1;
-    let (mut lines, mut is_first) = (Vec::new(), true);
+    let mut lines = Vec::new();
+    let mut is_first = true;
     for (number, line) in head.split(|byte| *byte == b'\n').enumerate() {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         if number < LINES_MAX || number + 1 == count {
@@ -137,11 +139,12 @@ fn field(line: &[u8]) -> String {
             masked(line)
         };
     };
-    let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii_start());
+    let name = &line[..colon];
+    let raw = line[colon + 1..].trim_ascii_start();
     let value = if is_harmless(name) {
-        shown(value)
+        shown(raw)
     } else {
-        masked(value)
+        masked(raw)
     };
     format!("{}: {value}", shown(name))
 }
@@ -149,7 +152,7 @@ fn field(line: &[u8]) -> String {
 fn is_harmless(name: &[u8]) -> bool {
     HARMLESS
         .iter()
-        .any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+        .any(|harmless| name.eq_ignore_ascii_case(harmless.as_bytes()))
 }
 
 fn shown(text: &[u8]) -> String {

@@ -18,7 +18,8 @@ pub(super) fn begins_as_written(head: &RequestHead<'_, '_>) -> bool {
     let Some(first) = head.fields.first() else {
         return false;
     };
-    let (method, target) = (head.method_text(), head.target());
+    let method = head.method_text();
+    let target = head.target();
     let target_at = offset(head.bytes, target);
     head.census.is_tidy
         && head.version() != Version::Http10
@@ -87,7 +88,8 @@ pub(super) fn write_lines(
     dropped: FieldSet,
 ) {
     for index in dropped.iter() {
-        let (name, value) = (fields[index].name.as_bytes(), fields[index].value);
+        let name = fields[index].name.as_bytes();
+        let value = fields[index].value;
         let line = offset(head, name);
         if from < line {
             out.extend_from_slice(&head[from..line]);

@@ -111,7 +111,8 @@ fn line_endpoints<'l, A: FromStr + Into<IpAddr>>(
 ) -> Option<Endpoints> {
     let client = A::from_str(words.next()?).ok()?.into();
     let destination = A::from_str(words.next()?).ok()?.into();
-    let (from, to) = (port(words.next()?)?, port(words.next()?)?);
+    let from = port(words.next()?)?;
+    let to = port(words.next()?)?;
     words.next().is_none().then(|| Endpoints {
         client: SocketAddr::new(client, from),
         destination: SocketAddr::new(destination, to),
@@ -156,7 +157,8 @@ fn endpoints_v4(payload: &[u8], whole: &[u8]) -> Result<Endpoints, &'static str>
     let (addresses, extensions) = payload.split_first_chunk::<12>().ok_or(SHORT)?;
     check_extensions(extensions, whole)?;
     let [a, b, c, d, e, f, g, h, ports @ ..] = *addresses;
-    let (client, destination) = (IpAddr::from([a, b, c, d]), IpAddr::from([e, f, g, h]));
+    let client = IpAddr::from([a, b, c, d]);
+    let destination = IpAddr::from([e, f, g, h]);
     Ok(with_ports(client, destination, ports))
 }
 
@@ -165,7 +167,8 @@ fn endpoints_v6(payload: &[u8], whole: &[u8]) -> Result<Endpoints, &'static str>
     let (destination, rest) = rest.split_first_chunk::<16>().ok_or(SHORT)?;
     let (ports, extensions) = rest.split_first_chunk::<4>().ok_or(SHORT)?;
     check_extensions(extensions, whole)?;
-    let (client, destination) = (IpAddr::from(*client), IpAddr::from(*destination));
+    let client = IpAddr::from(*client);
+    let destination = IpAddr::from(*destination);
     Ok(with_ports(client, destination, *ports))
 }
 
@@ -251,14 +254,16 @@ fn write_line(endpoints: Option<Endpoints>) -> Vec<u8> {
         return b"PROXY UNKNOWN\r\n".to_vec();
     };
     let family = if client.is_ipv4() { "TCP4" } else { "TCP6" };
-    let (from, to) = (client.ip(), destination.ip());
-    let (from_port, to_port) = (client.port(), destination.port());
+    let from = client.ip();
+    let to = destination.ip();
+    let from_port = client.port();
+    let to_port = destination.port();
     format!("PROXY {family} {from} {to} {from_port} {to_port}\r\n").into_bytes()
 }
 
 fn write_binary(endpoints: Option<Endpoints>) -> Vec<u8> {
     let mut header = SIGNATURE.to_vec();
-    match endpoints.map(|it| (it, it.client.ip(), it.destination.ip())) {
+    match endpoints.map(|ends| (ends, ends.client.ip(), ends.destination.ip())) {
         Some((ends, IpAddr::V4(from), IpAddr::V4(to))) => {
             header.extend([0x21, 0x11, 0, 12]);
             header.extend(from.octets().into_iter().chain(to.octets()));

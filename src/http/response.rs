@@ -80,11 +80,13 @@ impl<'s, 'b> ResponseHead<'s, 'b> {
     #[must_use]
     pub fn delivery(&self, request: Method, client: Version) -> Delivery {
         let has_end = matches!(self.framing(request), Framing::Empty | Framing::Length(_));
-        match client {
-            _ if has_end => Delivery {
+        if has_end {
+            return Delivery {
                 output: BodyFraming::Raw,
                 until_close: false,
-            },
+            };
+        }
+        match client {
             Version::Http10 => Delivery {
                 output: BodyFraming::Raw,
                 until_close: true,

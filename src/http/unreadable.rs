@@ -23,8 +23,8 @@ impl<'b> UnreadableRequest<'b> {
             .map(<[u8]>::trim_ascii_end);
         let line = lines.next().unwrap_or_default();
         let mut words = line.splitn(2, |byte| *byte == b' ');
-        let (method, rest) = (words.next().unwrap_or_default(), words.next());
-        let rest = rest.unwrap_or_default();
+        let method = words.next().unwrap_or_default();
+        let rest = words.next().unwrap_or_default();
         let end = memchr::memmem::rfind(rest, b" HTTP/").unwrap_or(rest.len());
         let host = lines.take_while(|line| !line.is_empty()).find(|line| {
             let name = line.split(|byte| *byte == b':').next();

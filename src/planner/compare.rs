@@ -149,7 +149,8 @@ fn group(
     new: Option<&Group>,
     keys: u32,
 ) -> GroupChange {
-    let (before, after) = (picks(old, keys), picks(new, keys));
+    let before = picks(old, keys);
+    let after = picks(new, keys);
     let comparable = old.zip(new).is_some_and(|(old, new)| {
         let places = |group: &Group| group.policy.kind().needs_key();
         places(old) && places(new) && old.hash_on == new.hash_on

@@ -226,7 +226,8 @@ pub fn plan_with_pauses(
         outdated_sites,
         has_moved.subsets,
         subsets,
-        (groups, shards),
+        groups,
+        shards,
         context,
     );
     let sockets = listeners.compile(&changes, sites, trial.as_ref(), subsets, context);

@@ -40,7 +40,8 @@ pub fn run(before: &Config, after: &Config, facts: &Discovered, keys: u32) -> Dr
         warnings,
         ..
     } = planned(after, facts);
-    let (listening, would_listen) = (listeners(&old), listeners(&new));
+    let listening = listeners(&old);
+    let would_listen = listeners(&new);
     DryRun {
         comparison: compare(&old, &new, keys),
         opens: would_listen.difference(&listening).cloned().collect(),

@@ -243,7 +243,8 @@ pub fn explain(
 ) -> Explanation {
     let mut explanation = explain_destination(table, listener, sketch, now_micros);
     if let RouteOutcome::Group(group) = explanation.outcome {
-        let (group, protocol) = (table.group(group), listener.config.protocol);
+        let group = table.group(group);
+        let protocol = listener.config.protocol;
         explanation.choice = Some(choice(group, protocol, sketch, now_micros));
     }
     if listener.config.protocol == Protocol::Http {
@@ -273,31 +274,38 @@ pub fn explain_destination(
         && listener.config.protocol == Protocol::Http
         && listener.is_misdirected(route, Some(name));
     let is_ambiguous = route.is_some_and(|at| listener.site(at).refuses_path(sketch.path()));
-    let destination = match route {
-        _ if is_ambiguous || is_misdirected => None,
-        _ if is_own => Some(Destination::Local),
-        Some(at) => listener.route(at).destination,
-        None => listener.relay_to,
+    let destination = if is_ambiguous || is_misdirected {
+        None
+    } else if is_own {
+        Some(Destination::Local)
+    } else {
+        route.map_or(listener.relay_to, |at| listener.route(at).destination)
     };
     let is_preflight = route.is_some_and(|at| listener.route(at).answers_preflight(sketch));
     let access = access_of(listener, route, sketch);
     let now = Duration::from_micros(now_micros);
-    let (mut rulings, mut former) = (Vec::new(), None);
-    let mut outcome = match destination {
-        _ if is_misdirected => RouteOutcome::Misdirected,
-        _ if access.denied_by.is_some() => RouteOutcome::Denied,
-        _ if is_preflight => RouteOutcome::Local,
-        None if is_ambiguous => RouteOutcome::Ambiguous,
-        None => RouteOutcome::NoRoute,
-        Some(Destination::Group(group)) => RouteOutcome::Group(group),
-        Some(Destination::Local) => RouteOutcome::Local,
-        Some(Destination::Shard(first)) => {
-            rulings = rulings_of(table, first, sketch);
-            let route = table.follow(first, sketch, now);
-            former = route.ok().and_then(|route| route.former);
-            // A hypothetical request has its whole body, so no key is unread.
-            let group = route.map_or(Err(Reject::Missing), |route| route.group);
-            group.map_or_else(RouteOutcome::Rejected, RouteOutcome::Group)
+    let mut rulings = Vec::new();
+    let mut former = None;
+    let mut outcome = if is_misdirected {
+        RouteOutcome::Misdirected
+    } else if access.denied_by.is_some() {
+        RouteOutcome::Denied
+    } else if is_preflight {
+        RouteOutcome::Local
+    } else {
+        match destination {
+            None if is_ambiguous => RouteOutcome::Ambiguous,
+            None => RouteOutcome::NoRoute,
+            Some(Destination::Group(group)) => RouteOutcome::Group(group),
+            Some(Destination::Local) => RouteOutcome::Local,
+            Some(Destination::Shard(first)) => {
+                rulings = rulings_of(table, first, sketch);
+                let route = table.follow(first, sketch, now);
+                former = route.ok().and_then(|route| route.former);
+                // A hypothetical request has its whole body, so no key is unread.
+                let group = route.map_or(Err(Reject::Missing), |route| route.group);
+                group.map_or_else(RouteOutcome::Rejected, RouteOutcome::Group)
+            }
         }
     };
     if let (RouteOutcome::Group(group), Some(at)) = (outcome, route)
@@ -405,7 +413,10 @@ fn changes_of(
         group: group.map_or("", |group| &group.name),
         shard: explanation.rulings.last().map_or("", |last| &last.rule),
         backend: backend.unwrap_or(""),
-        status: explanation.answer.as_ref().map_or(200, |it| it.0),
+        status: explanation
+            .answer
+            .as_ref()
+            .map_or(200, |(status, _)| *status),
         request: HeadText(&request),
     };
     let levels = [of_site, of_route, of_group];

@@ -379,9 +379,10 @@ impl Registry {
         let sibling = self
             .listeners
             .iter()
-            .find(|(_, it, _)| it.identity.0 == *name);
-        let gate = sibling.map_or_else(Arc::default, |(_, it, _)| Arc::clone(&it.state.gate));
-        let (identity, workers) = ((Arc::clone(name), address), self.workers);
+            .find(|(_, entry, _)| entry.identity.0 == *name);
+        let gate = sibling.map_or_else(Arc::default, |(_, entry, _)| Arc::clone(&entry.state.gate));
+        let identity = (Arc::clone(name), address);
+        let workers = self.workers;
         let (slot, state) = self
             .listeners
             .claim(identity, self.epoch, |_| ListenerState {
@@ -396,7 +397,8 @@ impl Registry {
     /// of the site.
     pub(super) fn claim_route(&mut self, site: &Arc<str>, name: &Arc<str>) -> RouteAccount {
         let identity = (Arc::clone(site), Arc::clone(name));
-        let (workers, last) = (self.workers, &mut self.last_route);
+        let workers = self.workers;
+        let last = &mut self.last_route;
         self.routes
             .claim(identity, self.epoch, |_| {
                 last.0 += 1;
@@ -422,7 +424,8 @@ impl Registry {
         required: &Arc<[Arc<str>]>,
     ) -> (GroupSlot, GroupState) {
         let identity = (Arc::clone(name), Arc::clone(required));
-        let (loads, norms) = (&mut self.group_loads, &mut self.norms);
+        let loads = &mut self.group_loads;
+        let norms = &mut self.norms;
         let workers = self.workers;
         let (slot, state) = self.groups.claim(identity, self.epoch, |slot| {
             let waiting = WaitQueue::default();
@@ -440,7 +443,8 @@ impl Registry {
 
     /// Creates a policy for these backends, once all backends are claimed.
     pub(super) fn make_policy(&mut self, settings: PolicySettings, backends: &[Backend]) -> Policy {
-        let (loads, standings) = (&self.backend_loads, &self.standings);
+        let loads = &self.backend_loads;
+        let standings = &self.standings;
         Policy::new(settings, backends, loads, standings, &mut self.placements)
     }
 
@@ -453,7 +457,8 @@ impl Registry {
         queue: &WaitQueue,
     ) -> (BackendSlot, RegisteredBackend) {
         let identity = (Arc::clone(group), Arc::clone(id), address);
-        let (workers, loads) = (self.workers, &mut self.backend_loads);
+        let workers = self.workers;
+        let loads = &mut self.backend_loads;
         let standings = &mut self.standings;
         let (slot, state) = self
             .backends

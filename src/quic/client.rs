@@ -74,7 +74,8 @@ impl Http3Client {
     }
 
     pub fn receive(&mut self, now: Instant, path: DatagramPath, bytes: &[u8]) {
-        let (ecn, reply) = (EcnCodepoint::from_bits(path.ecn), &mut Vec::new());
+        let ecn = EcnCodepoint::from_bits(path.ecn);
+        let reply = &mut Vec::new();
         let event = self
             .endpoint
             .handle(now, path.remote, None, ecn, bytes.into(), reply);

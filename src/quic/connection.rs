@@ -177,24 +177,26 @@ impl Http3Connection {
     pub(crate) fn poll(&mut self, context: &mut EndpointContext) {
         let mut has_room = false;
         while let Some(event) = self.quic.poll() {
-            let result = match event {
-                Event::ConnectionLost { reason } => {
-                    tracing::debug!(%reason, "QUIC connection ended");
-                    let is_violation = matches!(reason, ConnectionError::TransportError(_));
-                    if is_violation && self.phase == ConnectionPhase::Open {
-                        context.stats.http3.protocol_errors.inc();
+            let result = if let Event::ConnectionLost { reason } = event {
+                tracing::debug!(%reason, "QUIC connection ended");
+                let is_violation = matches!(reason, ConnectionError::TransportError(_));
+                if is_violation && self.phase == ConnectionPhase::Open {
+                    context.stats.http3.protocol_errors.inc();
+                }
+                self.end(context);
+                Ok(())
+            } else if self.quic.is_closed() {
+                Ok(())
+            } else {
+                match event {
+                    Event::Connected => self.begin(context),
+                    Event::Stream(StreamEvent::Writable { .. }) => {
+                        has_room = true;
+                        Ok(())
                     }
-                    self.end(context);
-                    Ok(())
+                    Event::Stream(event) => self.stream_event(event, context),
+                    _ => Ok(()),
                 }
-                _ if self.quic.is_closed() => Ok(()),
-                Event::Connected => self.begin(context),
-                Event::Stream(StreamEvent::Writable { .. }) => {
-                    has_room = true;
-                    Ok(())
-                }
-                Event::Stream(event) => self.stream_event(event, context),
-                _ => Ok(()),
             };
             self.settle(result, context);
         }
@@ -230,7 +232,8 @@ impl Http3Connection {
         context: &mut EndpointContext,
     ) -> ReadProgress {
         let request = self.requests.get_mut(&index);
-        let Some(request) = request.filter(|it| it.error.is_none() && !self.quic.is_closed())
+        let Some(request) =
+            request.filter(|request| request.error.is_none() && !self.quic.is_closed())
         else {
             return ReadProgress::Failed;
         };
@@ -276,7 +279,8 @@ impl Http3Connection {
             return;
         };
         self.blocked.retain(|blocked| *blocked != index);
-        let (id, code) = (request_id(index), request.closing_code());
+        let id = request_id(index);
+        let code = request.closing_code();
         let _ = self.quic.recv_stream(id).stop(varint(code));
         let mut stream = self.quic.send_stream(id);
         if !request.is_answered() || stream.stopped().is_ok_and(|code| code.is_some()) {
@@ -388,15 +392,21 @@ impl Http3Connection {
 
     /// Begins HTTP/3 after the handshake.
     fn begin(&mut self, context: &mut EndpointContext) -> Result<(), Http3Code> {
-        let handshake = self.quic.crypto_session().handshake_data();
-        let handshake = handshake.and_then(|handshake| handshake.downcast().ok());
+        let handshake = self
+            .quic
+            .crypto_session()
+            .handshake_data()
+            .and_then(|data| data.downcast().ok());
         let client = Box::new(QuicClient {
             address: self.address,
             local: self.quic.local_ip(),
             handshake: *handshake.ok_or(Http3Code::InternalError)?,
         });
-        let control = self.quic.streams().open(Dir::Uni);
-        let control = control.ok_or(Http3Code::GeneralProtocolError)?;
+        let control = self
+            .quic
+            .streams()
+            .open(Dir::Uni)
+            .ok_or(Http3Code::GeneralProtocolError)?;
         let _ = self.quic.send_stream(control).set_priority(1);
         self.control = Some(control);
         self.write_control();
@@ -486,7 +496,11 @@ impl Http3Connection {
     }
 
     fn read_unidirectional(&mut self, id: StreamId, now_micros: u64) -> Result<(), Http3Code> {
-        let Some(at) = self.unidirectional.iter().position(|it| it.0 == id) else {
+        let Some(at) = self
+            .unidirectional
+            .iter()
+            .position(|(stream, _)| *stream == id)
+        else {
             return Ok(());
         };
         let reader = &mut self.unidirectional[at].1;

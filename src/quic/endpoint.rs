@@ -142,7 +142,8 @@ impl QuicEndpoint {
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
         // quinn-proto answers an unknown id with a stateless reset, which the client believes. So
         // it must not see the packets of another socket whose reader may be alive.
-        let is_orphan = identity.is_steered && number.is_some_and(|it| it < identity.sockets);
+        let is_orphan =
+            identity.is_steered && number.is_some_and(|number| number < identity.sockets);
         if is_ours || is_orphan && !has_long_header {
             let Some(incoming) = self.handle(path, bytes.into()) else {
                 return;
@@ -172,7 +173,8 @@ impl QuicEndpoint {
         let Some(incoming) = self.handle(path, bytes) else {
             return true;
         };
-        let (stats, mut reply) = (&self.context.stats.http3, Vec::new());
+        let stats = &self.context.stats.http3;
+        let mut reply = Vec::new();
         let transmit = match admit(path.remote) {
             Err(_) => {
                 stats.handshakes_refused.inc();
@@ -228,8 +230,8 @@ impl QuicEndpoint {
     pub fn read(&mut self, key: Key, stream: u64, out: &mut Vec<u8>) -> ReadProgress {
         self.touch(key);
         let connection = self.connections.find_mut(key);
-        connection.map_or(ReadProgress::Failed, |it| {
-            it.read(stream, out, &mut self.context)
+        connection.map_or(ReadProgress::Failed, |connection| {
+            connection.read(stream, out, &mut self.context)
         })
     }
 
@@ -237,7 +239,9 @@ impl QuicEndpoint {
     pub fn write(&mut self, key: Key, stream: u64, bytes: &[u8]) -> WriteProgress {
         self.touch(key);
         let connection = self.connections.find_mut(key);
-        connection.map_or_else(WriteProgress::default, |it| it.write(stream, bytes))
+        connection.map_or_else(WriteProgress::default, |connection| {
+            connection.write(stream, bytes)
+        })
     }
 
     /// Ends a stream, by a reset unless it has taken the whole response.
@@ -275,7 +279,8 @@ impl QuicEndpoint {
     pub fn transmit(&mut self, segments_max: usize, out: &mut OutgoingDatagrams) -> bool {
         if let Some(reply) = self.replies.pop_front() {
             out.bytes.clone_from(&reply.bytes);
-            (out.path, out.length) = (reply.path, reply.length);
+            out.path = reply.path;
+            out.length = reply.length;
             return true;
         }
         while let Some(key) = self.sending.pop_front() {
@@ -316,7 +321,8 @@ impl QuicEndpoint {
     fn handle(&mut self, path: DatagramPath, bytes: BytesMut) -> Option<Incoming> {
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
         let is_short = bytes.len() < FIRST_DATAGRAM_BYTES;
-        let (now, ecn) = (self.context.now, EcnCodepoint::from_bits(path.ecn));
+        let now = self.context.now;
+        let ecn = EcnCodepoint::from_bits(path.ecn);
         let mut reply = Vec::new();
         let event = self
             .quic
@@ -348,7 +354,8 @@ impl QuicEndpoint {
         reply: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let is_proved = incoming.remote_address_validated();
-        let (client, now) = (incoming.remote_address(), self.context.now);
+        let client = incoming.remote_address();
+        let now = self.context.now;
         self.shared.state().failure = None;
         let accepted = self.quic.accept(incoming, now, reply, None);
         self.report_failure(client);
@@ -491,15 +498,18 @@ impl QuicEndpoint {
 
 /// Reports whether a datagram was sent from one host to one host, and from a port that can receive.
 fn permits_reply(path: DatagramPath) -> bool {
-    let is_unicast = |address: IpAddr| match address.to_canonical() {
-        IpAddr::V4(address) => !address.is_multicast() && !address.is_broadcast(),
-        IpAddr::V6(address) => !address.is_multicast(),
-    };
     let source = path.remote.ip().to_canonical();
     path.remote.port() != 0
         && !source.is_unspecified()
         && is_unicast(source)
         && path.local.is_none_or(is_unicast)
+}
+
+fn is_unicast(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => !address.is_multicast() && !address.is_broadcast(),
+        IpAddr::V6(address) => !address.is_multicast(),
+    }
 }
 
 /// Sets the destination and the length of datagrams whose bytes are in `out` already.

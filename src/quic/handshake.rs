@@ -148,11 +148,11 @@ impl QuicHandshake {
             }
         };
         let name = name.as_deref();
-        let settings = match listener.handshake_for(name) {
+        let site_tls = match listener.handshake_for(name) {
             SiteHandshake::Passthrough => None,
             handshake => listener.tls_of(handshake),
         };
-        let settings = settings.ok_or_else(|| refuse(PASSED_THROUGH, name))?;
+        let settings = site_tls.ok_or_else(|| refuse(PASSED_THROUGH, name))?;
         let tls = settings.accept_quic(name, std::mem::take(&mut self.parameters));
         self.tls = Some(tls.map_err(|error| refuse(error.client_problem(), name))?);
         Ok(())

@@ -37,7 +37,6 @@ pub(crate) fn endpoint_config(identity: SocketIdentity) -> EndpointConfig {
 
 pub(crate) fn transport_config(listener: &ListenerConfig) -> TransportConfig {
     let http3 = listener.http3.unwrap_or_default();
-    let window = |bytes: Bytes| VarInt::from_u64(bytes.0).unwrap_or(VarInt::MAX);
     let idle = listener
         .timeouts
         .idle
@@ -54,6 +53,10 @@ pub(crate) fn transport_config(listener: &ListenerConfig) -> TransportConfig {
         .datagram_receive_buffer_size(None)
         .allow_spin(false);
     config
+}
+
+fn window(bytes: Bytes) -> VarInt {
+    VarInt::from_u64(bytes.0).unwrap_or(VarInt::MAX)
 }
 
 /// Makes ids that name a socket.

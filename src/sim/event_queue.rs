@@ -69,7 +69,8 @@ impl Moments {
     }
 
     fn is_before(&self, left: u32, right: u32) -> bool {
-        let (earlier, later) = (self.at[left as usize], self.at[right as usize]);
+        let earlier = self.at[left as usize];
+        let later = self.at[right as usize];
         earlier.total_cmp(&later).then(left.cmp(&right)) == Ordering::Less
     }
 

@@ -84,7 +84,8 @@ pub fn read(bytes: &[u8], group: Option<&str>) -> Result<Replay, String> {
 
 /// Returns the requests of the log, and the number of skipped lines.
 fn requests_of(text: &str) -> (Vec<LoggedRequest>, usize) {
-    let (mut known, mut skipped) = (Vec::new(), 0);
+    let mut known = Vec::new();
+    let mut skipped = 0;
     for line in text.lines() {
         let line = serde_json::from_str::<Line>(line).ok();
         let request = line.and_then(|line| {
@@ -184,9 +185,13 @@ fn entries_of(lines: &[LoggedRequest], group: &str) -> (Vec<Entry>, Vec<String>)
 fn seconds_of(text: &str) -> Option<f64> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
     let mut parts = date.split('-').map(|part| part.parse::<i64>().ok());
-    let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
+    let year = parts.next()??;
+    let month = parts.next()??;
+    let day = parts.next()??;
     let mut parts = time.split(':').map(|part| part.parse::<f64>().ok());
-    let (hour, minute, second) = (parts.next()??, parts.next()??, parts.next()??);
+    let hour = parts.next()??;
+    let minute = parts.next()??;
+    let second = parts.next()??;
     // Years begin in March here, so that a leap day is the last of its year.
     let year = if month <= 2 { year - 1 } else { year };
     let months = (month + 9) % 12;

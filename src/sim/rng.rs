@@ -147,10 +147,12 @@ fn mean_of_raised(mean: f64, sd: f64, min: f64) -> f64 {
             let z = f64::from(at) * step - FAR;
             let density = (-z * z / 2.0).exp() / (2.0 * std::f64::consts::PI).sqrt();
             let height = (mean + sd * z).max(min) * density;
-            match at {
-                0 | STEPS => height,
-                _ if at % 2 == 1 => 4.0 * height,
-                _ => 2.0 * height,
+            if at == 0 || at == STEPS {
+                height
+            } else if at % 2 == 1 {
+                4.0 * height
+            } else {
+                2.0 * height
             }
         })
         .sum();

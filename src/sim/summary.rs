@@ -97,7 +97,7 @@ pub fn table(rows: &[Row]) -> String {
     let mut lines = vec![HEADS.map(str::to_owned).to_vec()];
     for row in rows {
         let versus = rows.first().map(|first| row.against(first, 0.99));
-        let retried = row.figure(|it| it.retries as f64 / it.requests.max(1) as f64);
+        let retried = row.figure(|outcome| outcome.retries as f64 / outcome.requests.max(1) as f64);
         let available = row.figure(Outcome::availability).mean * 100.0;
         lines.push(vec![
             row.name.clone(),
@@ -180,7 +180,8 @@ pub fn markdown(scenarios: &[(String, Vec<Row>)]) -> String {
 }
 
 fn cell(row: &Row) -> String {
-    let (p95, p99) = (row.millis(0.95).mean, row.millis(0.99));
+    let p95 = row.millis(0.95).mean;
+    let p99 = row.millis(0.99);
     let mut text = format!("{p95:.0}/{:.0} +-{:.0}", p99.mean, p99.half);
     let available = row.figure(Outcome::availability).mean * 100.0;
     if available < 99.995 {

@@ -170,7 +170,9 @@ impl<'s> RunSettings<'s> {
 
 impl<'s> World<'s> {
     fn new(run: &RunSettings<'s>, watch: Option<&'s mut dyn FnMut(&FinishedRequest)>) -> World<'s> {
-        let (scenario, entrant, seed) = (run.scenario, run.entrant, run.seed);
+        let scenario = run.scenario;
+        let entrant = run.entrant;
+        let seed = run.seed;
         let each = scenario.backends.iter();
         let backends: Vec<SimulatedBackend> = each
             .flat_map(|like| (0..like.count).map(move |_| SimulatedBackend::new(like)))

@@ -94,16 +94,18 @@ pub fn overload_totals(workers: &[Arc<WorkerStats>]) -> Overload {
     let pressure = Resource::ALL.map(|resource| {
         let pressures = stats
             .iter()
-            .map(|it| it.pressures[resource as usize].read());
+            .map(|worker| worker.pressures[resource as usize].read());
         let most = pressures.max().unwrap_or(0);
         (resource.name().into(), f64::from(most) / 1e3)
     });
     let actions = OverloadAction::ALL.map(|action| {
-        let is_on = stats.iter().any(|it| it.on[action as usize].read() > 0);
+        let is_on = stats
+            .iter()
+            .any(|worker| worker.on[action as usize].read() > 0);
         (action.name().into(), is_on)
     });
     let shed = Shed::ALL.map(|shed| {
-        let counts = stats.iter().map(|it| it.shed[shed as usize].read());
+        let counts = stats.iter().map(|worker| worker.shed[shed as usize].read());
         (shed.name().into(), counts.sum())
     });
     Overload {

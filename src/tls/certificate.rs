@@ -119,7 +119,7 @@ impl Certificate {
             .map_err(|error| format!("cannot use the private key: {error}"))?;
         // `CertifiedKey::keys_match` would refuse a certificate of version 1.
         if let Some(own) = key.public_key()
-            && public_key.to_der().is_ok_and(|it| *it != *own)
+            && public_key.to_der().is_ok_and(|der| *der != *own)
         {
             return Err("the private key does not belong to the certificate".to_owned());
         }

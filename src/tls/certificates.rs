@@ -83,7 +83,10 @@ impl CertificateSource {
 impl CertificateSource {
     /// Returns the names for which the certificate can be used, each with the reason.
     fn names(&self) -> impl Iterator<Item = (&str, CertificateOrigin)> {
-        let own = self.certificate.iter().flat_map(|it| &it.names);
+        let own = self
+            .certificate
+            .iter()
+            .flat_map(|certificate| &certificate.names);
         let chosen = self.hosts.iter().filter(|_| self.certificate.is_some());
         let own = own.map(|name| (&**name, self.origin));
         own.chain(chosen.map(|name| (&**name, CertificateOrigin::Chosen)))
@@ -163,7 +166,9 @@ impl CertificateSet {
 
     /// Returns the set of a listener that has only these certificates.
     pub(crate) fn subset(&self, own: &[ListenerCertificate]) -> CertificateSet {
-        let by_name: HashMap<&str, &CertificateSource> = (self.sources.iter())
+        let by_name: HashMap<&str, &CertificateSource> = self
+            .sources
+            .iter()
             .filter_map(|source| Some((&**source.name.as_ref()?, source)))
             .collect();
         let sources = own.iter().filter_map(|own| {
@@ -228,7 +233,8 @@ fn changed_names<'s>(
         .zip(after)
         .take_while(|(before, after)| is_same(before, after))
         .count();
-    let (before, after) = (&before[start..], &after[start..]);
+    let before = &before[start..];
+    let after = &after[start..];
     let end = before
         .iter()
         .rev()
@@ -255,7 +261,7 @@ fn certificates_of(
     sources: &[CertificateSource],
 ) -> impl Iterator<Item = (&Arc<Certificate>, CertificateOrigin)> {
     let sources = sources.iter();
-    sources.filter_map(|it| Some((it.certificate.as_ref()?, it.origin)))
+    sources.filter_map(|source| Some((source.certificate.as_ref()?, source.origin)))
 }
 
 impl CertificateNames {
@@ -328,10 +334,12 @@ impl NamedCertificates {
         let schemes = hello.signature_schemes();
         let mut verifiable = self
             .all()
-            .filter(|it| it.key.key.choose_scheme(schemes).is_some());
+            .filter(|certificate| certificate.key.key.choose_scheme(schemes).is_some());
         // If the client can verify none, rustls gets one anyway, so that it reports this as the
         // error.
-        let found = (verifiable.clone().find(|it| is_valid(it)))
+        let found = verifiable
+            .clone()
+            .find(|certificate| is_valid(certificate))
             .or_else(|| verifiable.next())
             .or_else(|| self.all().next())?;
         Some(Arc::clone(&found.key))

@@ -86,7 +86,8 @@ impl ClientTls {
         } else if options.subject_alt_names.is_empty() {
             builder.with_root_certificates(roots.store())
         } else {
-            let (roots, names) = (roots.store(), options.subject_alt_names.clone());
+            let roots = roots.store();
+            let names = options.subject_alt_names.clone();
             let verifier = Arc::new(AlternativeNames { roots, names });
             builder
                 .dangerous()

@@ -137,8 +137,10 @@ impl ClientHandshake {
     #[must_use]
     pub fn certificate(&self) -> Option<&Arc<ClientCertificate>> {
         let first = self.chain.first().filter(|_| self.is_authenticated())?;
-        let parse = || Arc::new(ClientCertificate::new(first));
-        Some(self.certificate.get_or_init(parse))
+        Some(
+            self.certificate
+                .get_or_init(|| Arc::new(ClientCertificate::new(first))),
+        )
     }
 
     /// Returns the name that the client asked for, in lower case and without a final dot.

@@ -49,10 +49,12 @@ impl SelfSigned {
     /// them. Keeps those that were already made.
     #[must_use]
     pub fn with_hosts(&self, hosts: Option<&BTreeSet<Arc<str>>>) -> SelfSigned {
-        let kept = |host: &Arc<str>| self.hosts.get(host).cloned().unwrap_or_default();
-        let all = hosts.into_iter().flatten();
+        let kept = hosts.into_iter().flatten().map(|host| {
+            let certificate = self.hosts.get(host).cloned().unwrap_or_default();
+            (Arc::clone(host), certificate)
+        });
         SelfSigned {
-            hosts: all.map(|host| (Arc::clone(host), kept(host))).collect(),
+            hosts: kept.collect(),
             rest: hosts.map(|_| self.rest.clone().unwrap_or_default()),
         }
     }
@@ -78,11 +80,10 @@ impl SelfSigned {
     /// address, or for an unknown one.
     pub(crate) fn certificate_of_rest(&self) -> Option<Arc<CertifiedKey>> {
         made(self.rest.as_ref()?, || {
-            let is_address = |host: &&Arc<str>| host.parse::<IpAddr>().is_ok();
             let addresses = self
                 .hosts
                 .keys()
-                .filter(is_address)
+                .filter(|host| host.parse::<IpAddr>().is_ok())
                 .map(ToString::to_string);
             std::iter::once("localhost".to_owned())
                 .chain(addresses)

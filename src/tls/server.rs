@@ -78,8 +78,9 @@ impl ServerTls {
                 .with_protocol_versions(versions(options.min_version))
                 .expect("each version has cipher suites and groups");
         let mut settings = Sha256::new();
-        let (files, own) = (&shared.files, &options.certificates);
-        let own = (!own.is_empty()).then(|| files.certificates.subset(own));
+        let files = &shared.files;
+        let names = &options.certificates;
+        let own = (!names.is_empty()).then(|| files.certificates.subset(names));
         let certificates = own.as_ref().unwrap_or(&files.certificates);
         settings.update(certificates.digest());
         settings.update(options.min_version.name());

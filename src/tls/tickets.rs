@@ -125,7 +125,8 @@ impl TicketKeys {
 
 impl TicketKey {
     fn new(made: Duration) -> Option<TicketKey> {
-        let (mut name, mut key) = ([0; NAME_BYTES], [0; 32]);
+        let mut name = [0; NAME_BYTES];
+        let mut key = [0; 32];
         provider().secure_random.fill(&mut name).ok()?;
         provider().secure_random.fill(&mut key).ok()?;
         Some(TicketKey { name, key, made })

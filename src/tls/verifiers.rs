@@ -41,11 +41,14 @@ impl ServerCertVerifier for AlternativeNames {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let (roots, all) = (
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
             &self.roots,
-            provider().signature_verification_algorithms.all,
-        );
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
+            intermediates,
+            now,
+            algorithms,
+        )?;
         let written = written_names(certificate);
         let has_name = self.names.iter().any(|name| {
             let host = ServerName::try_from(&**name);
@@ -91,7 +94,10 @@ fn written_names(certificate: &CertificateDer<'_>) -> Vec<String> {
         return Vec::new();
     };
     let extension = parsed.tbs_certificate().get_extension::<SubjectAltName>();
-    let names = extension.into_iter().flatten().flat_map(|(_, it)| it.0);
+    let names = extension
+        .into_iter()
+        .flatten()
+        .flat_map(|(_, names)| names.0);
     names
         .filter_map(|name| match name {
             GeneralName::DnsName(name) | GeneralName::UniformResourceIdentifier(name) => {
@@ -126,7 +132,8 @@ impl ClientCertVerifier for VerifyLater {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        (self.0).verify_tls12_signature(message, certificate, signature)
+        self.0
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -135,7 +142,8 @@ impl ClientCertVerifier for VerifyLater {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        (self.0).verify_tls13_signature(message, certificate, signature)
+        self.0
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -97,9 +97,10 @@ pub struct ClientFigures {
 impl TrialLook {
     /// Returns the looks of a trial, each with its time since the start.
     pub fn schedule(duration: Duration) -> impl Iterator<Item = (Duration, TrialLook)> {
-        let interim = (1..).map(|number| (LOOK_EVERY * number, TrialLook::Interim(number)));
-        let interim = interim.take_while(move |(at, _)| *at < duration);
-        interim.chain([(duration, TrialLook::Last)])
+        (1..)
+            .map(|number| (LOOK_EVERY * number, TrialLook::Interim(number)))
+            .take_while(move |(at, _)| *at < duration)
+            .chain([(duration, TrialLook::Last)])
     }
 
     /// Returns the p-value below which one measure counts as worse, if this many sites and groups
@@ -144,7 +145,7 @@ impl TrialSample {
         [&self.on_trial, &self.others].iter().all(|cells| {
             let requests = cells
                 .iter()
-                .map(|it| it.requests.min(REQUESTS_PER_CELL_MAX));
+                .map(|cell| cell.requests.min(REQUESTS_PER_CELL_MAX));
             cells.len() >= CLIENTS_MIN && requests.sum::<u64>() >= REQUESTS_MIN
         })
     }
@@ -153,7 +154,8 @@ impl TrialSample {
     #[must_use]
     pub fn figures(&self) -> [ClientFigures; 2] {
         [&self.on_trial, &self.others].map(|cells| {
-            let [errors, refusals, latency] = TrialMeasure::ALL.map(|it| mean(&it.values(cells)));
+            let [errors, refusals, latency] =
+                TrialMeasure::ALL.map(|measure| mean(&measure.values(cells)));
             ClientFigures {
                 clients: cells.len(),
                 requests: cells.iter().map(|cell| cell.requests).sum(),
@@ -168,7 +170,8 @@ impl TrialSample {
     #[must_use]
     pub fn describe(&self, measure: TrialMeasure) -> String {
         let [on_trial, others] = self.figures();
-        let (ours, theirs) = (measure.text(&on_trial), measure.text(&others));
+        let ours = measure.text(&on_trial);
+        let theirs = measure.text(&others);
         format!("{measure} {ours} on trial ({on_trial}), {theirs} for the others ({others})")
     }
 }

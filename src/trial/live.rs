@@ -33,9 +33,11 @@ impl LiveTrial {
         LiveTrial {
             id,
             split,
-            sites: before.map(|it| it.sites.clone()).unwrap_or_default(),
-            groups: before.map(|it| it.groups.clone()).unwrap_or_default(),
-            gate: before.map(|it| Arc::clone(&it.gate)).unwrap_or_default(),
+            sites: before.map(|trial| trial.sites.clone()).unwrap_or_default(),
+            groups: before.map(|trial| trial.groups.clone()).unwrap_or_default(),
+            gate: before
+                .map(|trial| Arc::clone(&trial.gate))
+                .unwrap_or_default(),
         }
     }
 

@@ -18,7 +18,8 @@ pub(crate) fn p_value(chosen: &[f64], others: &[f64]) -> f64 {
         return 1.0;
     }
     let (ranks, observed) = ranks(chosen, others);
-    let (drawn, all) = (chosen.len() as f64, ranks.len() as f64);
+    let drawn = chosen.len() as f64;
+    let all = ranks.len() as f64;
     let squares: f64 = ranks.iter().map(|rank| (rank - 0.5).powi(2)).sum();
     let variance = drawn * (all - drawn) / (all * (all - 1.0)) * squares;
     let excess = observed - drawn / 2.0;
@@ -42,7 +43,8 @@ fn ranks(chosen: &[f64], others: &[f64]) -> (Vec<f64>, f64) {
     let mut values: Vec<(f64, bool)> = chosen.iter().map(|value| (*value, true)).collect();
     values.extend(others.iter().map(|value| (*value, false)));
     values.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    let (mut ranks, mut sum) = (Vec::with_capacity(values.len()), 0.0);
+    let mut ranks = Vec::with_capacity(values.len());
+    let mut sum = 0.0;
     for tied in values.chunk_by(|a, b| a.0.total_cmp(&b.0).is_eq()) {
         let middle = ranks.len() as f64 + tied.len() as f64 / 2.0;
         let rank = 1.0 - middle / values.len() as f64;

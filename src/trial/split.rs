@@ -44,7 +44,8 @@ impl ClientSplit {
             // One customer can have a whole /48, and must not count as thousands of clients.
             IpAddr::V6(address) => hash_key(self.seed, &address.octets()[..6]),
         };
-        let (steps, width) = (100 * CELLS_ON_TRIAL, usize::from(self.percent));
+        let steps = 100 * CELLS_ON_TRIAL;
+        let width = usize::from(self.percent);
         let cell = (hash % steps as u64) as usize / width;
         // A last cell that is narrower than the others is left out.
         (cell < CELLS_MAX.min(steps / width)).then_some(ClientCell(cell))

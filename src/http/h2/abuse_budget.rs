@@ -155,7 +155,8 @@ impl AbuseBudget {
     #[cold]
     pub(crate) fn charge_tiny(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
         if now_micros != self.tiny_micros {
-            (self.tiny, self.tiny_micros) = (0, now_micros);
+            self.tiny = 0;
+            self.tiny_micros = now_micros;
         }
         self.tiny += 1;
         if self.tiny > TINY_FREE {

@@ -401,9 +401,10 @@ impl Connection {
     ) -> Stepped<'static> {
         let increment = i64::from(increment);
         if id == 0 {
-            let changed = self.send_window.change(increment);
-            return match changed {
-                _ if increment == 0 => Err(ErrorCode::Protocol),
+            if increment == 0 {
+                return Err(ErrorCode::Protocol);
+            }
+            return match self.send_window.change(increment) {
                 Ok(()) => Ok(Step::Event(StreamEvent::WindowOpened { stream: None })),
                 Err(_) => Err(ErrorCode::FlowControl),
             };
@@ -424,12 +425,13 @@ impl Connection {
 
     /// Handles a reset by the peer.
     fn reset(&mut self, id: u32, code: u32, now_micros: u64) -> Stepped<'static> {
-        let Some(stream) = self.streams.find(id).filter(|it| !it.is_reset) else {
+        let Some(stream) = self.streams.find(id).filter(|stream| !stream.is_reset) else {
             return self.late_frame(id, now_micros);
         };
         let is_answered = matches!(stream.outgoing, Outgoing::Ended);
         let opened_micros = stream.opened_micros;
-        (stream.is_reset, stream.is_reset_by_peer) = (true, true);
+        stream.is_reset = true;
+        stream.is_reset_by_peer = true;
         stream.incoming = Incoming::Ended;
         if !is_answered && self.side == Side::Server {
             self.budget.charge_reset(opened_micros, now_micros)?;
@@ -448,7 +450,8 @@ impl Connection {
         now_micros: u64,
         out: &mut Vec<u8>,
     ) -> Stepped<'static> {
-        let (id, is_end) = (header.stream, header.has(END_STREAM));
+        let id = header.stream;
+        let is_end = header.has(END_STREAM);
         let padding = payload.first().map_or(0, |length| usize::from(*length));
         let overhead = payload.len() + padding;
         let content = header
@@ -483,23 +486,26 @@ impl Connection {
             Some(stream) => {
                 let is_allowed = stream.receive_window.receive(header.length as u32);
                 let has_length = stream.incoming.admits(content as u64, is_end);
-                match stream.incoming {
-                    _ if stream.is_reset_by_peer => Some(ErrorCode::StreamClosed),
-                    _ if stream.is_reset => None,
-                    Incoming::Ended => Some(ErrorCode::StreamClosed),
-                    _ if !is_allowed => Some(ErrorCode::FlowControl),
-                    _ if !has_length => Some(ErrorCode::Protocol),
-                    _ => {
-                        stream.unread += content as u32;
-                        self.reading = Reading::Data {
-                            stream: id,
-                            left: content,
-                            padding,
-                            is_end,
-                        };
-                        self.pass_on_padding(id, overhead as u32, out);
-                        return Ok(Step::Continue);
-                    }
+                if stream.is_reset_by_peer {
+                    Some(ErrorCode::StreamClosed)
+                } else if stream.is_reset {
+                    None
+                } else if stream.incoming == Incoming::Ended {
+                    Some(ErrorCode::StreamClosed)
+                } else if !is_allowed {
+                    Some(ErrorCode::FlowControl)
+                } else if !has_length {
+                    Some(ErrorCode::Protocol)
+                } else {
+                    stream.unread += content as u32;
+                    self.reading = Reading::Data {
+                        stream: id,
+                        left: content,
+                        padding,
+                        is_end,
+                    };
+                    self.pass_on_padding(id, overhead as u32, out);
+                    return Ok(Step::Continue);
                 }
             }
         };
@@ -569,11 +575,13 @@ impl Connection {
         room: &mut Room,
         out: &mut Vec<u8>,
     ) -> Stepped<'static> {
-        let (id, is_end) = (block.stream, block.is_end);
+        let id = block.stream;
+        let is_end = block.is_end;
         let Some(stream) = self.streams.find(id) else {
             return self.new_stream(block, now_micros, room, out);
         };
-        let (incoming, is_ignored) = (stream.incoming, stream.is_reset && !stream.is_reset_by_peer);
+        let incoming = stream.incoming;
+        let is_ignored = stream.is_reset && !stream.is_reset_by_peer;
         let section = match incoming {
             Incoming::Head => Section::Response {
                 to_head: stream.is_head,
@@ -583,11 +591,11 @@ impl Connection {
             },
         };
         let head = self.decode(section, block, room)?;
+        if is_ignored {
+            self.budget.charge(Cost::Frame, now_micros)?;
+            return Ok(Step::Continue);
+        }
         let error = match (incoming, head) {
-            _ if is_ignored => {
-                self.budget.charge(Cost::Frame, now_micros)?;
-                return Ok(Step::Continue);
-            }
             (Incoming::Ended, _) => ErrorCode::StreamClosed,
             (Incoming::Length(1..), _) | (_, Err(_)) => ErrorCode::Protocol,
             (_, Ok(head)) => {

@@ -48,11 +48,12 @@ pub(crate) fn describe_response(
     is_chunked: bool,
 ) -> Encoded {
     let has_no_body = to_head || matches!(status, [b'1', ..] | b"204" | b"304");
-    let framing = match length {
-        _ if has_no_body => Framing::Empty,
-        _ if is_chunked => Framing::Chunked,
-        Some(length) => Framing::Length(length),
-        None => Framing::UntilClose,
+    let framing = if has_no_body {
+        Framing::Empty
+    } else if is_chunked {
+        Framing::Chunked
+    } else {
+        length.map_or(Framing::UntilClose, Framing::Length)
     };
     Encoded {
         framing,
@@ -75,10 +76,10 @@ pub(crate) fn encode_request(head: &[u8], scheme: &str, out: &mut Vec<u8>) -> En
     }
     let (length, is_chunked) = encode_fields(fields, out);
     write_field(out, b"te", b"trailers");
-    let framing = match length {
-        _ if is_chunked => Framing::Chunked,
-        Some(length) => Framing::Length(length),
-        None => Framing::Empty,
+    let framing = if is_chunked {
+        Framing::Chunked
+    } else {
+        length.map_or(Framing::Empty, Framing::Length)
     };
     Encoded {
         framing,
@@ -100,7 +101,8 @@ pub(crate) fn permitted_fields(
     fields: &[u8],
     mut field: impl FnMut(&[u8], &[u8]),
 ) -> (Option<u64>, bool) {
-    let (mut length, mut is_chunked) = (None, false);
+    let mut length = None;
+    let mut is_chunked = false;
     for (name, value) in field_lines(fields) {
         match classify(name) {
             FieldKind::Connection | FieldKind::Hop | FieldKind::Host | FieldKind::Upgrade => {

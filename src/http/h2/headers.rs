@@ -46,7 +46,8 @@ pub(super) fn begin(header: FrameHeader, payload: &[u8]) -> Result<Begun<'_>, Er
         }
         (true, Some((_, bytes))) => bytes,
     };
-    let (stream, is_end) = (header.stream, header.has(END_STREAM));
+    let stream = header.stream;
+    let is_end = header.has(END_STREAM);
     Ok(if header.has(END_HEADERS) {
         Begun::Complete(HeaderBlock {
             stream,

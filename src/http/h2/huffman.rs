@@ -45,7 +45,9 @@ const fn tables() -> DecodingTables {
         first: [0; LONGEST + 2],
         position: [0; LONGEST + 2],
     };
-    let (mut code, mut position, mut length) = (0_u64, 0, 1);
+    let mut code = 0_u64;
+    let mut position = 0;
+    let mut length = 1;
     while length <= LONGEST {
         tables.first[length] = code;
         tables.position[length] = position;
@@ -80,7 +82,9 @@ pub(crate) fn decode(text: &[u8], out: &mut Vec<u8>) -> Result<(), Invalid> {
     // The shortest code has 5 bits.
     out.reserve(text.len() * 8 / 5);
     // The next bits of the text, aligned to the left, and their number.
-    let (mut bits, mut count, mut rest) = (0_u64, 0_u32, text);
+    let mut bits = 0_u64;
+    let mut count = 0_u32;
+    let mut rest = text;
     loop {
         if count < 32 {
             (bits, count, rest) = refill(bits, count, rest);
@@ -119,8 +123,7 @@ fn refill(mut bits: u64, mut count: u32, mut rest: &[u8]) -> (u64, u32, &[u8]) {
 /// end-of-string symbol.
 #[cold]
 fn long_code(bits: u64) -> Option<(u8, u8)> {
-    let longer = SHORT + 1..=LONGEST;
-    let length = longer.into_iter().find(|it| bits < TABLES.first[it + 1])?;
+    let length = (SHORT + 1..=LONGEST).find(|length| bits < TABLES.first[length + 1])?;
     let offset = (bits - TABLES.first[length]) >> (32 - length);
     let symbol = TABLES.symbols[TABLES.position[length] + offset as usize];
     Some((u8::try_from(symbol).ok()?, length as u8))
@@ -129,13 +132,17 @@ fn long_code(bits: u64) -> Option<(u8, u8)> {
 /// Encodes `text`, for tests: weir sends strings as they are.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn encode(text: &[u8], out: &mut Vec<u8>) {
-    let (mut bits, mut count) = (0_u64, 0);
+    let mut bits = 0_u64;
+    let mut count = 0;
     for byte in text {
         let length = usize::from(LENGTHS[usize::from(*byte)]);
         let symbols = TABLES.symbols[TABLES.position[length]..].iter();
-        let offset = symbols.take_while(|it| **it != u16::from(*byte)).count();
+        let offset = symbols
+            .take_while(|symbol| **symbol != u16::from(*byte))
+            .count();
         let code = (TABLES.first[length] >> (32 - length)) + offset as u64;
-        (bits, count) = (bits << length | code, count + length);
+        bits = bits << length | code;
+        count += length;
         while count >= 8 {
             count -= 8;
             out.push((bits >> count) as u8);

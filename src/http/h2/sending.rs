@@ -54,7 +54,7 @@ impl Connection {
     pub fn send(&mut self, id: StreamId, bytes: &[u8], out: &mut Vec<u8>) -> usize {
         let mut used = 0;
         while used < bytes.len() {
-            let Some(stream) = self.streams.find(id.0).filter(|it| !it.is_reset) else {
+            let Some(stream) = self.streams.find(id.0).filter(|stream| !stream.is_reset) else {
                 return bytes.len();
             };
             match &stream.outgoing {
@@ -84,7 +84,8 @@ impl Connection {
         stream.interim_bytes = 0;
         let bytes = std::mem::take(&mut stream.unread);
         if stream.needs_window() {
-            let (window, pace) = (&mut stream.receive_window, &mut stream.pace);
+            let window = &mut stream.receive_window;
+            let pace = &mut stream.pace;
             if pace.outgrows(window.size(), bytes, now_micros, self.round_trip_micros) {
                 let room = NUMBER_MAX.saturating_sub(self.receive_window.size());
                 let more = self.growth.take(window.size().min(room));
@@ -239,7 +240,8 @@ impl Connection {
         if bytes > 0 {
             self.pass_on_bytes(bytes, out);
             let stream = self.streams.find(id);
-            if let Some(increment) = stream.and_then(|it| it.receive_window.pass_on(bytes)) {
+            if let Some(increment) = stream.and_then(|stream| stream.receive_window.pass_on(bytes))
+            {
                 write_window_update(out, id, increment);
             }
         }
@@ -256,7 +258,7 @@ impl Connection {
     ) -> Stepped<'static> {
         // The first error on a stream to a server is free: it ends only the request on that stream,
         // and a faulty response must not end the requests of other clients.
-        let is_first = self.streams.find(id).is_some_and(|it| !it.is_reset);
+        let is_first = self.streams.find(id).is_some_and(|stream| !stream.is_reset);
         if self.side == Side::Server || !is_first {
             self.budget.charge(Cost::StreamError, now_micros)?;
         }

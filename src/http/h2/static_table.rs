@@ -87,7 +87,9 @@ pub(crate) const fn hash(name: &[u8]) -> usize {
     if length == 0 {
         return 0;
     }
-    let (first, middle, last) = (name[0], name[length / 2], name[length - 1]);
+    let first = name[0];
+    let middle = name[length / 2];
+    let last = name[length - 1];
     let ends = ((first | 0x20) as usize + (middle | 0x20) as usize) * 18;
     (length * 109 + ends + (last | 0x20) as usize * 91) & 0xff
 }

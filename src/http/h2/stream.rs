@@ -169,12 +169,13 @@ impl ClosedStreams {
 
     pub(super) fn remember(&mut self, id: u32, how: Closed) {
         let at = usize::from(self.next);
-        (self.ids[at], self.how[at]) = (id, how);
+        self.ids[at] = id;
+        self.how[at] = how;
         self.next = (self.next + 1) % REMEMBERED as u8;
     }
 
     pub(super) fn find(&self, id: u32) -> Closed {
-        let found = self.ids.iter().position(|it| *it == id);
+        let found = self.ids.iter().position(|closed| *closed == id);
         found.map_or(Closed::Unknown, |at| self.how[at])
     }
 }

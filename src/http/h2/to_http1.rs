@@ -376,10 +376,14 @@ impl<'r> HeadWriter<'r> {
                 Ok(Incoming::Head)
             };
         }
-        let has_no_body = to_head || has_no_body(status);
+        if to_head || has_no_body(status) {
+            return Ok(if is_end {
+                Incoming::Ended
+            } else {
+                Incoming::Empty
+            });
+        }
         match self.length {
-            _ if has_no_body && is_end => Ok(Incoming::Ended),
-            _ if has_no_body => Ok(Incoming::Empty),
             Some(0) if is_end => Ok(Incoming::Ended),
             Some(0) => Ok(Incoming::Empty),
             Some(_) if is_end => Err(Malformed::Value),

@@ -59,12 +59,13 @@ impl Http3Response {
     #[must_use]
     pub fn parse(stream: &[u8]) -> Option<Http3Response> {
         let mut response = Http3Response::default();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         for (kind, payload) in whole_frames(stream)? {
             match kind {
                 DATA => response.body.extend_from_slice(payload),
                 HEADERS => qpack::decode(payload, &mut Vec::new(), |name, value| {
-                    response.fields.push((text(name), text(value)));
+                    let name = String::from_utf8_lossy(name).into_owned();
+                    let value = String::from_utf8_lossy(value).into_owned();
+                    response.fields.push((name, value));
                 })
                 .ok()?,
                 _ => {}
@@ -88,7 +89,8 @@ impl Http3Response {
 
 /// Returns kind and payload of each frame; `None` if the last one is incomplete.
 fn whole_frames(mut bytes: &[u8]) -> Option<Vec<(u64, &[u8])>> {
-    let (mut splitter, mut frames) = (FrameSplitter::default(), Vec::new());
+    let mut splitter = FrameSplitter::default();
+    let mut frames = Vec::new();
     while let Some(piece) = splitter.next(&mut bytes) {
         match piece {
             FramePiece::Start { kind, .. } => frames.push((kind, &[][..])),

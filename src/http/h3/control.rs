@@ -141,12 +141,15 @@ impl ControlReader {
 
     fn begin(&mut self, kind: u64, length: u64) -> Result<(), Http3Code> {
         let is_first = self.kind.replace(kind).is_none();
-        let length_max = match kind {
-            SETTINGS if is_first => PAYLOAD_MAX,
-            _ if is_first => return Err(Http3Code::MissingSettings),
-            CANCEL_PUSH | GOAWAY | MAX_PUSH_ID => PAYLOAD_MAX,
-            _ if is_defined(kind) => return Err(Http3Code::FrameUnexpected),
-            _ => UNKNOWN_BYTES_MAX,
+        if is_first && kind != SETTINGS {
+            return Err(Http3Code::MissingSettings);
+        }
+        let length_max = if is_first || matches!(kind, CANCEL_PUSH | GOAWAY | MAX_PUSH_ID) {
+            PAYLOAD_MAX
+        } else if is_defined(kind) {
+            return Err(Http3Code::FrameUnexpected);
+        } else {
+            UNKNOWN_BYTES_MAX
         };
         if length > length_max {
             return Err(Http3Code::ExcessiveLoad);
@@ -162,8 +165,9 @@ impl ControlReader {
             Some(kind) if is_defined(kind) => kind,
             _ => return Ok(()),
         };
-        let id = read_varint(&mut rest).filter(|_| rest.is_empty());
-        let id = id.ok_or(Http3Code::FrameError)?;
+        let id = read_varint(&mut rest)
+            .filter(|_| rest.is_empty())
+            .ok_or(Http3Code::FrameError)?;
         match kind {
             GOAWAY if self.go_away.is_none_or(|before| id <= before) => self.go_away = Some(id),
             MAX_PUSH_ID if id >= self.max_push_id => self.max_push_id = id,

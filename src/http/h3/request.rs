@@ -207,8 +207,10 @@ impl RequestReader {
     fn pass_on(&mut self, head: &TranslatedHead, context: &mut RequestContext<'_>) {
         context.out.extend_from_slice(context.room.text_of(head));
         self.part = RequestPart::Body(head.body);
-        (self.is_head, self.is_malformed) = (head.is_head, head.is_malformed);
-        (self.section, self.is_cut) = (Vec::new(), false);
+        self.is_head = head.is_head;
+        self.is_malformed = head.is_malformed;
+        self.section = Vec::new();
+        self.is_cut = false;
     }
 
     /// Decodes the collected section into the room.

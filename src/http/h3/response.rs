@@ -114,8 +114,10 @@ fn write_head(head: &[u8], to_head: bool, out: &mut Vec<u8>) -> ResponsePart {
         write_fields(fields, out)
     });
     let response = describe_response(status, to_head, length, is_chunked);
+    if response.is_interim {
+        return ResponsePart::Head(Vec::new());
+    }
     match response.framing {
-        _ if response.is_interim => ResponsePart::Head(Vec::new()),
         Framing::Empty | Framing::Length(0) => ResponsePart::Complete,
         // No stream can be longer than 2^62 bytes, and no frame.
         Framing::Length(length) if length < 1 << 62 => {

@@ -56,7 +56,8 @@ impl RouteTarget {
 type RoutePlace = (Arc<str>, Option<Arc<str>>);
 
 pub(super) fn compare(before: &Table, after: &Table) -> Vec<RouteChange> {
-    let (old, new) = (targets(before), targets(after));
+    let old = targets(before);
+    let new = targets(after);
     let places: BTreeSet<&RoutePlace> = old.keys().chain(new.keys()).collect();
     let changed = places
         .into_iter()

@@ -120,11 +120,13 @@ fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: u32) -> RuleChang
         }
         (None, None) => (SamplingMethod::Sampled(0), Vec::new()),
     };
-    let (mut whole, mut moved) = (0_u128, 0_u128);
+    let mut whole = 0_u128;
+    let mut moved = 0_u128;
     let mut counts = BTreeMap::<Option<Arc<str>>, (u128, u128)>::new();
     let mut moves = Vec::new();
     for probe in probes {
-        let (before, after) = (place(old, &probe.key), place(new, &probe.key));
+        let before = place(old, &probe.key);
+        let after = place(new, &probe.key);
         whole += probe.weight;
         if old.is_some() {
             counts.entry(before.clone()).or_default().0 += probe.weight;

@@ -32,7 +32,8 @@ pub(super) fn find(
     group: &GroupConfig,
     resolved: &Resolved,
     registry: &mut Registry,
-    (members, warnings): (&mut Vec<PlannedBackend>, &mut Vec<PlanWarning>),
+    members: &mut Vec<PlannedBackend>,
+    warnings: &mut Vec<PlanWarning>,
 ) {
     let member = |address| PlannedBackend {
         id: Arc::clone(&backend.id),
@@ -41,8 +42,7 @@ pub(super) fn find(
     };
     match &backend.address {
         BackendAddress::Host(HostAddress::Name { host, port }) => {
-            let name = (host, *port);
-            let addresses = addresses_of(backend, group, name, resolved, registry, warnings);
+            let addresses = addresses_of(backend, group, host, *port, resolved, registry, warnings);
             members.extend(addresses.into_iter().map(Address::Ip).map(member));
         }
         BackendAddress::Service(name) => {
@@ -58,7 +58,8 @@ pub(super) fn find(
 fn addresses_of(
     backend: &BackendConfig,
     group: &GroupConfig,
-    (host, port): (&Arc<str>, u16),
+    host: &Arc<str>,
+    port: u16,
     resolved: &Resolved,
     registry: &mut Registry,
     warnings: &mut Vec<PlanWarning>,
@@ -120,15 +121,9 @@ fn of_service(
 
 /// Returns those targets with the lowest priority number among all that have an address.
 fn preferred(targets: &[SrvTarget]) -> impl Iterator<Item = &SrvTarget> {
-    let found = |target: &&SrvTarget| !target.addresses.is_empty();
-    let lowest = targets
-        .iter()
-        .filter(found)
-        .map(|target| target.priority)
-        .min();
-    targets
-        .iter()
-        .filter(move |target| found(target) && Some(target.priority) == lowest)
+    let found = targets.iter().filter(|target| !target.addresses.is_empty());
+    let lowest = found.clone().map(|target| target.priority).min();
+    found.filter(move |target| Some(target.priority) == lowest)
 }
 
 /// Returns why a backend must not be used at this address, if that is so: it would reach an
@@ -137,7 +132,8 @@ fn preferred(targets: &[SrvTarget]) -> impl Iterator<Item = &SrvTarget> {
 /// changes there.
 pub(super) fn refused(
     backend: &BackendConfig,
-    (group, position): (&GroupConfig, usize),
+    group: &GroupConfig,
+    position: usize,
     address: &Address,
     own: &OwnInterfaces,
 ) -> Option<RefusedBackend> {

@@ -158,7 +158,8 @@ impl CompiledGroups {
             own,
             ..
         } = context;
-        let (files, former_files) = (&resolved.tls.files, &self.resolved.tls.files);
+        let files = &resolved.tls.files;
+        let former_files = &self.resolved.tls.files;
         let are_all_outdated = self.hash_seed != config.hash_seed
             || self.own != **own
             || !Arc::ptr_eq(files, former_files)
@@ -176,7 +177,7 @@ impl CompiledGroups {
                         && !group
                             .backends
                             .iter()
-                            .all(|it| former.agrees_on(it, resolved))
+                            .all(|backend| former.agrees_on(backend, resolved))
             });
         }
         self.hash_seed = config.hash_seed;
@@ -217,7 +218,8 @@ impl CompiledGroups {
     /// Goes through all groups, to list them anew.
     fn sum_up(&mut self) {
         let mut all = AllGroups::default();
-        let (mut table, mut subsets) = (ObjectList::new(), Vec::new());
+        let mut table = ObjectList::new();
+        let mut subsets = Vec::new();
         for (at, group) in self.list.compiled().enumerate() {
             table.push(Arc::clone(&group.whole));
             subsets.extend(group.subsets.iter().cloned());
@@ -230,7 +232,8 @@ impl CompiledGroups {
             all.are_cut |= group.is_cut;
         }
         table.extend(subsets);
-        (self.table, self.all) = (table, Arc::new(all));
+        self.table = table;
+        self.all = Arc::new(all);
     }
 }
 
@@ -262,18 +265,20 @@ impl<'c> GroupMembers<'c> {
                 // The table has no room for those that were found already.
                 break;
             }
-            let (resolved, registry) = (context.resolved, &mut *context.registry);
+            let resolved = context.resolved;
+            let registry = &mut *context.registry;
             backends::find(
                 backend,
                 group,
                 resolved,
                 registry,
-                (&mut found, &mut warnings),
+                &mut found,
+                &mut warnings,
             );
             // A name can have thousands of addresses: one warning is enough.
             let mut is_reported = false;
             for found in found.drain(..) {
-                match backends::refused(backend, (group, position), &found.address, context.own) {
+                match backends::refused(backend, group, position, &found.address, context.own) {
                     None => members.push((backend, found)),
                     Some(refused) if !std::mem::replace(&mut is_reported, true) => {
                         warnings.push(PlanWarning::BackendRefused(refused));
@@ -331,7 +336,8 @@ fn plan_group(
     subsets: &GroupSubsets,
     context: &mut PlanContext<'_>,
 ) -> CompiledGroup {
-    let (group, mut warnings) = (members.group, members.warnings);
+    let group = members.group;
+    let mut warnings = members.warnings;
     let hash_seed = context.config.hash_seed;
     let required: Arc<[Arc<str>]> = Arc::default();
     let (slot, state) = context.registry.claim_group(&group.name, &required);
@@ -400,7 +406,8 @@ fn backends_of(
     members: Vec<AddressedBackend<'_>>,
     context: &mut PlanContext<'_>,
 ) -> Vec<Backend> {
-    let (shared, hash_seed) = (&context.resolved.tls, context.config.hash_seed);
+    let shared = &context.resolved.tls;
+    let hash_seed = context.config.hash_seed;
     let tls = TlsOfGroup::of_traffic(group, shared);
     let check_tls = TlsOfGroup::of_checks(group, shared);
     let mut backends = Vec::with_capacity(members.len());

@@ -88,7 +88,8 @@ impl ServedSites {
     /// Returns the sites after these changes. Each site that stays keeps its position, except that
     /// the last one takes the place of a site that is removed.
     fn after(&self, changes: &[ServedChange<'_>]) -> ServedSites {
-        let (mut hosts, mut count) = (self.hosts.clone(), self.count);
+        let mut hosts = self.hosts.clone();
+        let mut count = self.count;
         let mut sites = self.sites.clone();
         for (former, now) in changes {
             if let Some(former) = former {
@@ -145,7 +146,8 @@ impl ServedSites {
         if on_trial.is_empty() {
             return self;
         }
-        let (mut sites, mut positions) = (self.sites.clone(), BTreeMap::new());
+        let mut sites = self.sites.clone();
+        let mut positions = BTreeMap::new();
         for site in on_trial {
             let present = self.hosts.owner_of(&site.config.hosts);
             positions.extend(present.map(|present| (present, sites.len() as u32)));
@@ -172,10 +174,15 @@ impl CompiledListeners {
         subsets: &GroupSubsets,
         context: &mut PlanContext<'_>,
     ) -> ListenerChanges {
-        let (config, shared) = (context.config, &context.resolved.tls);
+        let config = context.config;
+        let shared = &context.resolved.tls;
         let before = context.registry.live_listeners();
         let mut open = Vec::new();
-        let are_same = self.list.iter().map(|it| &it.config).eq(&config.listeners);
+        let are_same = self
+            .list
+            .iter()
+            .map(|compiled| &compiled.config)
+            .eq(&config.listeners);
         let have_new_inputs = self.find_protected(changes, are_same, config)
             || !Arc::ptr_eq(&self.tls.files, &shared.files)
             || self.tls.tickets != shared.tickets
@@ -202,7 +209,8 @@ impl CompiledListeners {
             if known.is_some() && changes.is_empty() && !have_new_inputs {
                 continue;
             }
-            let mut served = known.map_or_else(ServedSites::default, |it| it.served.clone());
+            let mut served =
+                known.map_or_else(ServedSites::default, |compiled| compiled.served.clone());
             if !changes.is_empty() {
                 served = served.after(&changes);
             }
@@ -302,7 +310,8 @@ fn plan_listener(
     open: &mut Vec<OpenListener>,
     context: &mut PlanContext<'_>,
 ) -> CompiledListener {
-    let (mut listeners, mut warnings) = (Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut warnings = Vec::new();
     for address in &config.addresses {
         let registry = &mut *context.registry;
         let name = &config.name;
@@ -322,7 +331,7 @@ fn plan_listener(
                 backlog: state.backlog,
             });
         }
-        let listener = listener_at(config, address, (slot, state), &served, subsets, context);
+        let listener = listener_at(config, address, slot, state, &served, subsets, context);
         listeners.push(Arc::new(listener));
     }
     CompiledListener {
@@ -336,7 +345,8 @@ fn plan_listener(
 fn listener_at(
     listener: &Arc<ListenerConfig>,
     address: &Address,
-    (slot, state): (ListenerSlot, ListenerState),
+    slot: ListenerSlot,
+    state: ListenerState,
     served: &ServedSites,
     subsets: &GroupSubsets,
     context: &mut PlanContext<'_>,

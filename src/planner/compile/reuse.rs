@@ -70,7 +70,8 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
     ) -> Outdated<C, T> {
         let source = std::mem::replace(&mut self.source, next.clone());
         let shifted = source.shifted_end(next);
-        let (former_end, end) = (source.len() - shifted, next.len() - shifted);
+        let former_end = source.len() - shifted;
+        let end = next.len() - shifted;
         let differences = source.differences(next);
         let mut outdated = Outdated {
             changed: BTreeMap::new(),
@@ -90,7 +91,7 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
             let config = &next[position];
             outdated.has_moved |= source
                 .get(position)
-                .is_some_and(|it| name(it) != name(config));
+                .is_some_and(|former| name(former) != name(config));
             let (kept, former) = match known.remove(name(config)) {
                 Some(entry) if Arc::ptr_eq(&entry.config, config) || entry.config == *config => {
                     (entry.compiled, None)

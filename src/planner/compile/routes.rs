@@ -244,29 +244,42 @@ fn function_of(function: &ShardFunction, config: &Config, target_of: &TargetOf<'
 }
 
 fn ranges_of(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
-    let (mut integers, mut texts) = (Vec::new(), Vec::new());
+    let mut integers = Vec::new();
+    let mut texts = Vec::new();
     for range in ranges {
-        let (from, to, target) = (&range.from, &range.to, target_of(range.destination));
-        if let (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_))) = (from, to) {
-            let bytes = |bound: &Option<Bound>| match bound {
-                Some(Bound::Text(text)) => Some(text.as_bytes().into()),
-                _ => None,
-            };
-            let (from, to) = (bytes(from).unwrap_or_default(), bytes(to));
-            texts.push(TextRange { from, to, target });
+        let target = target_of(range.destination);
+        if let (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_))) = (&range.from, &range.to) {
+            texts.push(TextRange {
+                from: range.from.as_ref().and_then(text_of).unwrap_or_default(),
+                to: range.to.as_ref().and_then(text_of),
+                target,
+            });
         } else {
-            let number = |bound: &Option<Bound>, open| match bound {
-                Some(Bound::Integer(number)) => *number,
-                _ => open,
-            };
-            let (from, to) = (number(from, i64::MIN), number(to, i64::MAX));
-            integers.push(IntegerRange { from, to, target });
+            integers.push(IntegerRange {
+                from: range.from.as_ref().and_then(integer_of).unwrap_or(i64::MIN),
+                to: range.to.as_ref().and_then(integer_of).unwrap_or(i64::MAX),
+                target,
+            });
         }
     }
     if texts.is_empty() {
         KeyFunction::integers(integers)
     } else {
         KeyFunction::texts(texts)
+    }
+}
+
+fn text_of(bound: &Bound) -> Option<Box<[u8]>> {
+    match bound {
+        Bound::Text(text) => Some(text.as_bytes().into()),
+        Bound::Integer(_) => None,
+    }
+}
+
+fn integer_of(bound: &Bound) -> Option<i64> {
+    match bound {
+        Bound::Integer(number) => Some(*number),
+        Bound::Text(_) => None,
     }
 }
 
@@ -283,7 +296,7 @@ fn hash_of(hash: &ShardHash, config: &Config, target_of: &TargetOf<'_>) -> KeyFu
     let targets: Vec<(&str, ShardTarget, u32)> = names
         .iter()
         .zip(&hash.groups)
-        .map(|(name, it)| (&**name, target_of(it.destination), it.weight))
+        .map(|(name, entry)| (&**name, target_of(entry.destination), entry.weight))
         .collect();
     KeyFunction::hash(
         hash.algorithm,

@@ -89,10 +89,12 @@ impl CompiledSites {
         mut outdated: OutdatedSites,
         have_subsets_moved: bool,
         subsets: &GroupSubsets,
-        (groups, shards): (&CompiledGroups, &CompiledShards),
+        groups: &CompiledGroups,
+        shards: &CompiledShards,
         context: &mut PlanContext<'_>,
     ) -> Vec<SiteChange> {
-        let (config, files) = (context.config, &context.resolved.tls.files);
+        let config = context.config;
+        let files = &context.resolved.tls.files;
         let default_method = config.site_defaults.authentication.iter();
         let inputs = SiteInputs {
             https_port: https_port(config),
@@ -161,7 +163,9 @@ impl CompiledSites {
 
     /// Returns the versions on trial of the sites that the listener at this position serves.
     pub(super) fn on_trial(&self, listener: usize, config: &Config) -> Vec<&Arc<Site>> {
-        let on_trial = self.compiled().filter(|it| is_trial_name(it.site.name()));
+        let on_trial = self
+            .compiled()
+            .filter(|compiled| is_trial_name(compiled.site.name()));
         let served = on_trial.filter_map(|compiled| {
             let mut listeners = config.listeners_of(&compiled.site.config);
             let (_, serving) = listeners.find(|(at, _)| *at == listener)?;
@@ -182,7 +186,8 @@ pub(super) fn require_labels(outdated: &OutdatedSites, config: &Config) -> bool 
 /// them.
 fn https_port(config: &Config) -> Option<u16> {
     let listeners = config.listeners.iter();
-    let secure = listeners.filter(|it| it.protocol == Protocol::Http && it.tls.is_some());
+    let secure =
+        listeners.filter(|listener| listener.protocol == Protocol::Http && listener.tls.is_some());
     let ports = secure
         .flat_map(|listener| &listener.addresses)
         .filter_map(|address| Some(address.socket_addr()?.port()));
@@ -191,14 +196,16 @@ fn https_port(config: &Config) -> Option<u16> {
 
 /// Reports whether a site has no certificate, because none is ordered for its hosts.
 fn lacks_certificate(site: &SiteConfig, files: &TlsFiles) -> bool {
+    if site.certificate != Some(SiteCertificate::NotOrdered) {
+        return false;
+    }
     let certificates = &files.certificates;
-    let has_one = || match &site.hosts[..] {
-        [] => !certificates.is_empty(),
-        hosts => hosts
+    match &site.hosts[..] {
+        [] => certificates.is_empty(),
+        hosts => !hosts
             .iter()
             .any(|host| certificates.covers(&host.to_string())),
-    };
-    site.certificate == Some(SiteCertificate::NotOrdered) && !has_one()
+    }
 }
 
 /// Returns what listeners with TLS have instead of a site without a certificate: every request gets
@@ -329,7 +336,8 @@ fn https_redirect(
         scheme: Some(Scheme::Https),
         ..Redirect::default()
     });
-    let (route, name) = (RouteConfig::default(), Arc::default());
+    let route = RouteConfig::default();
+    let name = Arc::default();
     Route {
         redirect: Some(RedirectTarget::to_https(port)),
         // Passwords must not be asked for without TLS.

@@ -102,7 +102,7 @@ pub(super) fn with_subsets<'s>(
     labels: impl Iterator<Item = &'s Arc<[Arc<str>]>> + Clone,
     registry: &mut Registry,
 ) -> (Arc<Group>, Arc<[Arc<Group>]>) {
-    let backends = whole.backends.iter().map(|it| &it.labels[..]);
+    let backends = whole.backends.iter().map(|backend| &backend.labels[..]);
     let index = LabelIndex::new(labels.clone().map(|labels| &**labels), backends);
     let mut subsets: Vec<Group> = labels
         .map(|labels| subset_of(config, labels, &index.satisfying(labels), registry, &whole))

@@ -86,10 +86,12 @@ impl<'g> TlsOfGroup<'g> {
             Some(CheckTls::On) if group.tls.is_none() => &*UNVERIFIED,
             Some(CheckTls::On | CheckTls::Off) | None => return None,
         };
-        let protocol = match group.check.kind {
-            CheckKind::Grpc => GroupProtocol::Http2,
-            _ if group.check.port.is_some() => GroupProtocol::Http1,
-            _ => group.protocol,
+        let protocol = if matches!(group.check.kind, CheckKind::Grpc) {
+            GroupProtocol::Http2
+        } else if group.check.port.is_some() {
+            GroupProtocol::Http1
+        } else {
+            group.protocol
         };
         Some(TlsOfGroup::new(tls, protocol, shared))
     }
@@ -101,7 +103,7 @@ impl<'g> TlsOfGroup<'g> {
             .as_ref()
             .and_then(|file| files.identities.get(file));
         let authorities = files.authorities.get(&tls.ca_file);
-        let client = ClientTls::new(tls, authorities, identity.map(|it| &**it));
+        let client = ClientTls::new(tls, authorities, identity.map(AsRef::as_ref));
         TlsOfGroup {
             client: match protocol {
                 GroupProtocol::Http1 => client,
@@ -124,8 +126,10 @@ impl<'g> TlsOfGroup<'g> {
                 Some(domain.unwrap_or(name))
             }
         };
-        let name = self.server_name.or(host);
-        let name = name.and_then(|name| VerifiedName::try_from(name.to_owned()).ok());
+        let name = self
+            .server_name
+            .or(host)
+            .and_then(|name| VerifiedName::try_from(name.to_owned()).ok());
         Box::new(BackendTls {
             client: self.client.clone(),
             name: name.unwrap_or_else(|| address.ip().into()),

@@ -34,7 +34,8 @@ pub(super) fn explain(
     let name = format!("listener {}", listener.config.name);
     let mut levels = vec![(name, listener.access.as_ref(), limits)];
     if let Some(at) = at {
-        let (site, route) = (listener.site(at), listener.route(at));
+        let site = listener.site(at);
+        let route = listener.route(at);
         let name = format!("site {}", site.name());
         levels.push((name, site.access.as_ref(), &site.config.rate_limits));
         if let Some(config) = site.config.routes.get(at.route as usize) {

@@ -58,7 +58,9 @@ pub(super) fn changes<'r>(
         RuleChanges {
             by,
             request,
-            response: response.flat_map(|it| lines_of(it, variables)).collect(),
+            response: response
+                .flat_map(|changes| lines_of(changes, variables))
+                .collect(),
         }
     });
     removal.into_iter().chain(changes).collect()

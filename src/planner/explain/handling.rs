@@ -19,7 +19,8 @@ pub(super) fn explain(
     else {
         return Vec::new();
     };
-    let (route, group) = (listener.route(at), table.group(group));
+    let route = listener.route(at);
+    let group = table.group(group);
     let mut sentences = Vec::new();
     for mirror in &route.mirrors {
         let name = &table.group(mirror.group).name;
@@ -32,7 +33,10 @@ pub(super) fn explain(
         if group.retry.retries_non_idempotent() {
             sentences.push("retries: also of POST and other non-idempotent methods".to_owned());
         }
-        let usable = group.backends.iter().filter(|it| it.is_in_rotation());
+        let usable = group
+            .backends
+            .iter()
+            .filter(|backend| backend.is_in_rotation());
         if group.retry.same_backend && usable.count() == 1 {
             sentences.push("retries: on the same backend, because there is no other".to_owned());
         }

@@ -36,7 +36,8 @@ pub(super) fn of_compression(route: &Route, variables: &Variables<'_>) -> Option
     let types = settings.types.join(", ");
     let encoding = match compression::accepted(settings, variables.request).first() {
         Some(coding) => {
-            let (name, length) = (coding.name(), settings.length_min.0);
+            let name = coding.name();
+            let length = settings.length_min.0;
             format!("+ Content-Encoding: {name} (for these types, from {length} bytes on)")
         }
         None => "not compressed: the request has no Accept-Encoding among algorithms".to_owned(),

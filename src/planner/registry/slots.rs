@@ -94,19 +94,16 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
     /// Frees the slots that are in no table since `oldest` and in none of the `held` tables
     /// (sorted).
     pub(super) fn release(&mut self, oldest: Epoch, held: &[Epoch]) {
-        let is_unused = |(slot, last): &(&u32, &Epoch)| {
-            let first = self.entries[**slot as usize]
+        let mut unused = Vec::new();
+        for (&slot, &last) in &self.former {
+            let first = self.entries[slot as usize]
                 .as_ref()
                 .map(|entry| entry.first);
             let next = held.partition_point(|epoch| Some(*epoch) < first);
-            **last < oldest && held.get(next).is_none_or(|epoch| epoch > *last)
-        };
-        let unused: Vec<u32> = self
-            .former
-            .iter()
-            .filter(is_unused)
-            .map(|it| *it.0)
-            .collect();
+            if last < oldest && held.get(next).is_none_or(|epoch| *epoch > last) {
+                unused.push(slot);
+            }
+        }
         for slot in &unused {
             self.former.remove(slot);
             if let Some(entry) = self.entries[*slot as usize].take() {

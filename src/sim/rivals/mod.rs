@@ -82,7 +82,8 @@ impl Smooth {
     }
 
     fn pick(&mut self, among: impl Fn(usize) -> bool) -> Option<usize> {
-        let (mut best, mut total) = (None, 0.0);
+        let mut best = None;
+        let mut total = 0.0;
         for index in 0..self.weights.len() {
             if !among(index) {
                 continue;

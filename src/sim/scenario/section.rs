@@ -18,7 +18,8 @@ pub(super) struct Section<'v> {
 
 impl<'v> Section<'v> {
     pub(super) fn new(table: &'v Value<'v>) -> Self {
-        let (at, known) = (table.place, Vec::new());
+        let at = table.place;
+        let known = Vec::new();
         Section { table, at, known }
     }
 

@@ -40,7 +40,9 @@ impl World<'_> {
 
     /// Sends the probes that are due on every node.
     pub(super) fn probe(&mut self) {
-        let (now, micros, count) = (self.moment(), self.micros(), self.backends.len());
+        let now = self.moment();
+        let micros = self.micros();
+        let count = self.backends.len();
         let World {
             probers,
             balancers,

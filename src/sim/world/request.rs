@@ -89,8 +89,9 @@ impl World<'_> {
         let (balancer, worker) = place_of(self.entrant, node, worker);
         let request = &mut self.requests[id as usize];
         request.open = true;
-        (request.node, request.balancer, request.worker) =
-            (node as u32, balancer as u32, worker as u16);
+        request.node = node as u32;
+        request.balancer = balancer as u32;
+        request.worker = worker as u16;
         self.dispatch(id);
     }
 
@@ -115,7 +116,8 @@ impl World<'_> {
                 Ok(attempt) => attempt,
                 Err(fault) => return self.over(id, Some(Failed::of(fault))),
             };
-            let (index, micros) = (attempt.backend, self.micros());
+            let index = attempt.backend;
+            let micros = self.micros();
             let request = &mut self.requests[id as usize];
             if request.counts {
                 self.outcome.picks[index.index()] += 1;
@@ -174,7 +176,8 @@ impl World<'_> {
     /// Hands a request to its backend.
     fn hand(&mut self, id: u32, backend: usize) {
         let request = &self.requests[id as usize];
-        let (work, worker) = (request.work, request.worker);
+        let work = request.work;
+        let worker = request.worker;
         let job = Job {
             request: id,
             generation: request.generation,
@@ -217,7 +220,8 @@ impl World<'_> {
     pub(super) fn answered(&mut self, id: u32, status: u16) {
         let micros = self.micros();
         let request = &self.requests[id as usize];
-        let (balancer, worker) = (request.balancer as usize, WorkerId(request.worker));
+        let balancer = request.balancer as usize;
+        let worker = WorkerId(request.worker);
         let request_bucket = request.bucket;
         let Some(index) = request.backend else { return };
         let took = self.now - request.handed;
@@ -249,7 +253,8 @@ impl World<'_> {
     pub(super) fn too_late(&mut self, job: Job) {
         let id = job.request;
         let request = &self.requests[id as usize];
-        let (balancer, worker) = (request.balancer as usize, WorkerId(request.worker));
+        let balancer = request.balancer as usize;
+        let worker = WorkerId(request.worker);
         let Some(index) = request.backend else { return };
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
@@ -283,7 +288,8 @@ impl World<'_> {
         request.permits.request = None;
         let working = std::mem::take(&mut request.working);
         if let Some(index) = request.backend.take() {
-            let (balancer, worker) = (request.balancer as usize, request.worker);
+            let balancer = request.balancer as usize;
+            let worker = request.worker;
             self.balancers[balancer].leave(index, worker);
             if working {
                 self.backends[index.index()].server.abandon(self.now, job);
@@ -294,7 +300,8 @@ impl World<'_> {
 
     /// Records what an attempt has shown about a backend.
     pub(super) fn show(&mut self, id: u32, index: BackendIndex, shown: Shown) {
-        let (now, micros) = (self.moment(), self.micros());
+        let now = self.moment();
+        let micros = self.micros();
         let request = &mut self.requests[id as usize];
         let worker = WorkerId(request.worker);
         let balancer = &mut self.balancers[request.balancer as usize];

@@ -63,21 +63,25 @@ impl World<'_> {
         {
             self.deadlines.pop_front();
         }
-        let (mut at, mut next) = (self.next_arrival, Next::Arrival);
+        let mut at = self.next_arrival;
+        let mut next = Next::Arrival;
         if let Some((moment, backend)) = self.moments.first()
             && moment < at
         {
-            (at, next) = (moment, Next::Response(backend));
+            at = moment;
+            next = Next::Response(backend);
         }
         if let Some((moment, _)) = self.deadlines.front()
             && *moment < at
         {
-            (at, next) = (*moment, Next::Deadline);
+            at = *moment;
+            next = Next::Deadline;
         }
         if let Some(moment) = self.events.first()
             && moment <= at
         {
-            (at, next) = (moment, Next::Event);
+            at = moment;
+            next = Next::Event;
         }
         let end = self.scenario.warmup + self.scenario.duration;
         if !self.measuring && self.missing == 0 && self.now >= end {
@@ -204,7 +208,8 @@ impl World<'_> {
                     Behaviour::Well => Ok(CHECK),
                     _ => Err("failed".into()),
                 };
-                let (slot, address) = (check.slot, check.address);
+                let slot = check.slot;
+                let address = check.address;
                 balancer.tracker.checked(slot, address, &result, now);
             }
         }
@@ -369,7 +374,9 @@ impl World<'_> {
         if self.entrant.nodes.view == LoadView::Node {
             debug_assert_eq!(balancers_of(self.entrant), self.up.len());
             let workers = super::workers_of(self.entrant);
-            let (config, entrant, now) = (self.config, self.entrant, self.moment());
+            let config = self.config;
+            let entrant = self.entrant;
+            let now = self.moment();
             self.balancers[node] = Balancer::new(config, entrant, workers, self.seed, node, now);
         }
     }

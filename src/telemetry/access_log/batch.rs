@@ -45,7 +45,8 @@ impl Batch {
     }
 
     pub fn clear(&mut self) {
-        (self.used, self.lines) = (0, 0);
+        self.used = 0;
+        self.lines = 0;
     }
 }
 

@@ -76,7 +76,8 @@ impl LineWriter {
     ) {
         if let LineFormat::Template(template) = &self.format {
             self.line.clear();
-            let (line, stamp) = (&mut self.line, &mut self.stamp);
+            let line = &mut self.line;
+            let stamp = &mut self.stamp;
             template::write(line, template, stamp, names, record, texts);
             return out.add(self.line.len(), |out| out.put(&self.line));
         }

@@ -111,8 +111,10 @@ impl AccessRecord {
     /// Returns the version of HTTP; empty for TCP, and for a request whose head was not read to its
     /// end.
     fn protocol(&self) -> &'static str {
+        if self.status == 0 || self.reached == Reached::Head {
+            return "";
+        }
         match self.version {
-            _ if self.status == 0 || self.reached == Reached::Head => "",
             Version::Http10 => "HTTP/1.0",
             Version::Http11 => "HTTP/1.1",
             Version::Http2 => "HTTP/2.0",
@@ -259,7 +261,8 @@ impl AccessLogSender {
             && let Ok(latest) = self.settings.latest.try_lock()
         {
             (self.sample, self.captured) = latest.clone();
-            (self.version, self.until_next) = (version, 1);
+            self.version = version;
+            self.until_next = 1;
             return true;
         }
         false

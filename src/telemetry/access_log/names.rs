@@ -43,7 +43,8 @@ struct LoggedName {
 
 impl fmt::Debug for LogNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (listeners, backends) = (self.listeners.len(), self.backends.len());
+        let listeners = self.listeners.len();
+        let backends = self.backends.len();
         write!(f, "LogNames({listeners} listeners, {backends} backends)")
     }
 }

@@ -57,12 +57,15 @@ fn of_combined<'l>(before: &'l str, rest: &'l str) -> Option<TextLine<'l>> {
     Some(TextLine {
         request,
         status: numbers.next()?.parse().ok()?,
-        bytes_sent: numbers.next().and_then(|it| it.parse().ok()).unwrap_or(0),
+        bytes_sent: numbers
+            .next()
+            .and_then(|bytes| bytes.parse().ok())
+            .unwrap_or(0),
         referer: parts.next().unwrap_or_default(),
         user_agent: parts.nth(1).unwrap_or_default(),
         client: words.next()?,
         // A word with a colon at its end is the end of a syslog header.
-        virtual_host: words.next().filter(|it| !it.ends_with(':')),
+        virtual_host: words.next().filter(|word| !word.ends_with(':')),
         ..TextLine::default()
     })
 }
@@ -71,12 +74,15 @@ fn of_httplog<'l>(before: &'l str, rest: &'l str) -> Option<TextLine<'l>> {
     let (fields, request) = rest.split_once(" \"")?;
     let (fields, captures) = fields.split_once(" {").unwrap_or((fields, ""));
     let mut words = fields.split(' ');
-    let (frontend, (backend, server)) = (words.next()?, words.next()?.split_once('/')?);
-    let (times, status, bytes) = (words.next()?, words.next()?, words.next()?);
+    let frontend = words.next()?;
+    let (backend, server) = words.next()?.split_once('/')?;
+    let times = words.next()?;
+    let status = words.next()?;
+    let bytes = words.next()?;
     let termination = words.nth(2)?;
     let retries = words
         .next()
-        .and_then(|it| it.rsplit('/').next()?.parse().ok());
+        .and_then(|counts| counts.rsplit('/').next()?.parse().ok());
     let (client, _port) = before.rsplit(' ').next()?.rsplit_once(':')?;
     Some(TextLine {
         client: client.trim_matches(['[', ']']),

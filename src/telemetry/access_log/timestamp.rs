@@ -55,7 +55,9 @@ impl Timestamp {
     fn render(&mut self, second: u64) {
         self.second = second;
         let (year, month, day) = date_of(second / 86_400);
-        let (hour, minute, sec) = (second / 3600 % 24, second / 60 % 60, second % 60);
+        let hour = second / 3600 % 24;
+        let minute = second / 60 % 60;
+        let sec = second % 60;
         let name = MONTHS[month - 1];
         self.combined = format!("{day:02}/{name}/{year}:{hour:02}:{minute:02}:{sec:02} +0000");
         let text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{sec:02}");

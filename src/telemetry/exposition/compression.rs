@@ -9,14 +9,9 @@ use crate::stats::{CompressionStats, WorkerStats};
 type CompressionCount = fn(&CompressionStats) -> &Counter;
 
 pub(super) fn compression(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
-    let mut family = |name, help, label, counts: &[(&str, CompressionCount)]| {
-        page.family(name, MetricKind::Counter, help);
-        for (value, count) in counts {
-            let each = workers.iter().map(|it| count(&it.compression).read());
-            page.sample_by("", label, value, each.sum());
-        }
-    };
     family(
+        page,
+        workers,
         "weir_compression_responses_total",
         "Responses that were compressed, or skipped because a worker had too much to compress.",
         "result",
@@ -27,6 +22,8 @@ pub(super) fn compression(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]
         ],
     );
     family(
+        page,
+        workers,
         "weir_compression_bytes_total",
         "Bytes of response bodies before and after compression.",
         "side",
@@ -35,4 +32,22 @@ pub(super) fn compression(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]
             ("out", |stats| &stats.bytes_out),
         ],
     );
+}
+
+/// Writes a family of counters, each of which is the sum over all workers.
+fn family(
+    page: &mut MetricsWriter,
+    workers: &[Arc<WorkerStats>],
+    name: &'static str,
+    help: &str,
+    label: &str,
+    counts: &[(&str, CompressionCount)],
+) {
+    page.family(name, MetricKind::Counter, help);
+    for (value, count) in counts {
+        let each = workers
+            .iter()
+            .map(|worker| count(&worker.compression).read());
+        page.sample_by("", label, value, each.sum());
+    }
 }

@@ -68,7 +68,7 @@ impl<T> Families<'_, T> {
     }
 
     fn any(&self, is: fn(&T) -> bool) -> bool {
-        self.lines.values().flatten().any(|it| is(it))
+        self.lines.values().flatten().any(|object| is(object))
     }
 
     fn codes(&mut self, name: &'static str, help: &str, counts: fn(&T) -> &BTreeMap<u16, u64>) {
@@ -91,7 +91,9 @@ impl<T> Families<'_, T> {
         self.page.family(name, MetricKind::Counter, help);
         for (labels, objects) in self.lines {
             for fault in Fault::ALL.map(Fault::name) {
-                let counts = objects.iter().filter_map(|it| counts(it).get(fault));
+                let counts = objects
+                    .iter()
+                    .filter_map(|object| counts(object).get(fault));
                 let sum = counts.sum();
                 if zeros || sum > 0 {
                     self.page.sample_by(labels, "fault", fault, sum);
@@ -155,7 +157,11 @@ pub(super) fn listeners(page: &mut MetricsWriter, listeners: &[ListenerFacts<'_>
     );
     for (labels, listeners) in &lines {
         let workers = listeners.iter().flat_map(|facts| facts.stats.iter());
-        page.histogram(labels, &LISTENER_BOUNDS, workers.map(|it| &it.latency));
+        page.histogram(
+            labels,
+            &LISTENER_BOUNDS,
+            workers.map(|worker| &worker.latency),
+        );
     }
 }
 
@@ -247,8 +253,9 @@ fn shadows(all: &mut Families<'_, BackendFacts<'_>>) {
     let mut count = |name, help: &str, write, counter: fn(&BackendStats) -> &Counter| {
         all.page.family(name, MetricKind::Counter, help);
         all.samples(write, |facts| {
-            let sum = || facts.stats.sum(|worker| counter(worker).read());
-            facts.shadowed.then(sum)
+            facts
+                .shadowed
+                .then(|| facts.stats.sum(|worker| counter(worker).read()))
         });
     };
     count(
@@ -359,7 +366,10 @@ fn outcomes(all: &mut Families<'_, BackendFacts<'_>>) {
     );
     for (labels, backends) in all.lines {
         let workers = backends.iter().flat_map(|facts| facts.stats.iter());
-        all.page
-            .histogram(labels, &BACKEND_BOUNDS, workers.map(|it| &it.latency));
+        all.page.histogram(
+            labels,
+            &BACKEND_BOUNDS,
+            workers.map(|worker| &worker.latency),
+        );
     }
 }

@@ -10,14 +10,9 @@ use crate::stats::{Http2Stats, WorkerStats};
 type Count = fn(&Http2Stats) -> &Counter;
 
 pub(super) fn http2(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
-    let mut family = |name, help, label, counts: &[(&str, Count)]| {
-        page.family(name, MetricKind::Counter, help);
-        for (value, count) in counts {
-            let each = workers.iter().map(|worker| count(&worker.http2).read());
-            page.sample_by("", label, value, each.sum());
-        }
-    };
     family(
+        page,
+        workers,
         "weir_http2_abuse_total",
         "Events that use up the abuse budget of an HTTP/2 connection.",
         "event",
@@ -29,6 +24,8 @@ pub(super) fn http2(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
         ],
     );
     family(
+        page,
+        workers,
         "weir_http2_connection_errors_total",
         "HTTP/2 connections ended because the other end exceeded a limit or violated the protocol.",
         "reason",
@@ -37,4 +34,20 @@ pub(super) fn http2(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
             ("protocol", |stats| &stats.protocol_errors),
         ],
     );
+}
+
+/// Writes a family of counters, each of which is the sum over all workers.
+fn family(
+    page: &mut MetricsWriter,
+    workers: &[Arc<WorkerStats>],
+    name: &'static str,
+    help: &str,
+    label: &str,
+    counts: &[(&str, Count)],
+) {
+    page.family(name, MetricKind::Counter, help);
+    for (value, count) in counts {
+        let each = workers.iter().map(|worker| count(&worker.http2).read());
+        page.sample_by("", label, value, each.sum());
+    }
 }

@@ -92,13 +92,15 @@ const LABELLED: [(&str, &str, &str, LabelledCounts); 5] = [
 ];
 
 pub(super) fn http3(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
-    let all = || workers.iter().map(|worker| &worker.http3);
-    let sum = |count: Http3Count| all().map(|stats| count(stats).read()).sum();
+    let all = workers.iter().map(|worker| &worker.http3);
+    let sum = |count: Http3Count| all.clone().map(|stats| count(stats).read()).sum();
     page.single(
         "weir_http3_connections",
         MetricKind::Gauge,
         "Open HTTP/3 connections.",
-        all().map(|stats| u64::from(stats.connections.read())).sum(),
+        all.clone()
+            .map(|stats| u64::from(stats.connections.read()))
+            .sum(),
     );
     for (name, help, count) in SINGLE {
         page.single(name, MetricKind::Counter, help, sum(count));

@@ -16,7 +16,11 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
     let totals: Vec<Worker> = workers
         .zip((0..).map(WorkerId))
         .map(|((stats, epoch), id)| {
-            stats.totals(id, *epoch, facts.listeners.iter().map(|it| it.stats))
+            stats.totals(
+                id,
+                *epoch,
+                facts.listeners.iter().map(|listener| listener.stats),
+            )
         })
         .collect();
     let mut lines = MetricLines::new();
@@ -88,9 +92,9 @@ fn added_latency(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
         MetricKind::Histogram,
         "Time this node itself took to pass on a request or a response; sampled under load.",
     );
-    let requests = workers.iter().map(|it| &it.forwarding.to_backend);
+    let requests = workers.iter().map(|worker| &worker.forwarding.to_backend);
     page.histogram(&labels(&[("to", "request")]), &ADDED_BOUNDS, requests);
-    let responses = workers.iter().map(|it| &it.forwarding.to_client);
+    let responses = workers.iter().map(|worker| &worker.forwarding.to_client);
     page.histogram(&labels(&[("to", "response")]), &ADDED_BOUNDS, responses);
 }
 

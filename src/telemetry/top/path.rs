@@ -12,7 +12,7 @@ use super::KEY_BYTES_MAX;
 pub fn without_ids<'t>(target: &'t [u8], room: &'t mut [u8; KEY_BYTES_MAX]) -> &'t [u8] {
     let Some(first) = target
         .iter()
-        .position(|it| matches!(it, b'0'..=b'9' | b'?' | b';'))
+        .position(|byte| matches!(byte, b'0'..=b'9' | b'?' | b';'))
     else {
         return &target[..target.len().min(KEY_BYTES_MAX)];
     };
@@ -79,7 +79,10 @@ fn without_end(text: &[u8], is_end: impl Fn(&u8) -> bool) -> (&[u8], &[u8]) {
 
 /// Reports whether a part with a digit is an id as a whole.
 fn is_id(part: &[u8]) -> bool {
-    let is_hex = part.len() >= 8 && part.iter().all(|it| it.is_ascii_hexdigit() || *it == b'-');
+    let is_hex = part.len() >= 8
+        && part
+            .iter()
+            .all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
     is_hex || (part.len() >= 20 && is_token(part))
 }
 

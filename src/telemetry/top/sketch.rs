@@ -64,7 +64,9 @@ impl SketchSummary {
 
     /// Returns the keys with their counted sums, in no order.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = (&[u8], RequestSums)> {
-        self.entries.iter().map(|it| (it.key(), named(it.counted)))
+        self.entries
+            .iter()
+            .map(|entry| (entry.key(), named(entry.counted)))
     }
 
     /// Returns the first `rows` keys by a figure, and every further one that may have more than
@@ -76,8 +78,8 @@ impl SketchSummary {
         name_of: impl Fn(&[u8]) -> Option<String>,
     ) -> Vec<RankedName> {
         let mut entries: Vec<&CountedKey> = self.entries.iter().collect();
-        entries.retain(|it| by != RankBy::Errors || named(it.counted).errors > 0);
-        entries.sort_by_key(|it| (std::cmp::Reverse(by.of(&named(it.counted))), it.key()));
+        entries.retain(|entry| by != RankBy::Errors || named(entry.counted).errors > 0);
+        entries.sort_by_key(|entry| (std::cmp::Reverse(by.of(&named(entry.counted))), entry.key()));
         let mut ranked = Vec::new();
         for entry in entries {
             let most: Sums = std::array::from_fn(|at| self.floor[at] + entry.above_floor[at]);
@@ -147,7 +149,8 @@ impl Sketch {
     pub fn take(&mut self, seed: u64) -> SketchSummary {
         let taken = self.summary.clone();
         self.summary.entries.clear();
-        (self.summary.floor, self.summary.total) = Default::default();
+        self.summary.floor = Default::default();
+        self.summary.total = Default::default();
         self.slots.fill(0);
         self.seed = seed;
         taken
