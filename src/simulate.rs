@@ -29,9 +29,9 @@ pub fn run(sim: &Sim) -> Exit {
     }
 }
 
-type Problem = (Exit, String);
+type SimulationFailure = (Exit, String);
 
-fn run_all(sim: &Sim) -> Result<(), Problem> {
+fn run_all(sim: &Sim) -> Result<(), SimulationFailure> {
     let mut csv = match &sim.csv {
         Some(path) => {
             let mut file = File::create(path)
@@ -66,13 +66,13 @@ fn run_all(sim: &Sim) -> Result<(), Problem> {
     Ok(())
 }
 
-fn cannot(what: &str, path: &Path, error: &io::Error) -> Problem {
+fn cannot(what: &str, path: &Path, error: &io::Error) -> SimulationFailure {
     let text = format!("cannot {what} {}: {error}", path.display());
     (Exit::Start, text)
 }
 
 /// Loads the scenario of a file and applies the command line options.
-fn prepared(sim: &Sim, path: &Path) -> Result<Scenario, Problem> {
+fn prepared(sim: &Sim, path: &Path) -> Result<Scenario, SimulationFailure> {
     let text = fs::read_to_string(path).map_err(|error| {
         let text = format!("cannot read {}: {error}", path.display());
         (Exit::Config, text)
@@ -101,7 +101,7 @@ fn prepared(sim: &Sim, path: &Path) -> Result<Scenario, Problem> {
 }
 
 /// Returns the entrant of the scenario with this name, or else the policy or model with this name.
-fn entrant(scenario: &Scenario, name: &str) -> Result<Entrant, Problem> {
+fn entrant(scenario: &Scenario, name: &str) -> Result<Entrant, SimulationFailure> {
     let nodes = scenario.nodes;
     let known = scenario.entrants.iter().find(|one| one.name == name);
     let found = known
@@ -119,7 +119,7 @@ fn entrant(scenario: &Scenario, name: &str) -> Result<Entrant, Problem> {
 }
 
 /// Reads the log to replay, if there is one, and inserts its backends into the scenario.
-fn replayed(sim: &Sim, scenario: &mut Scenario) -> Result<Option<Replay>, Problem> {
+fn replayed(sim: &Sim, scenario: &mut Scenario) -> Result<Option<Replay>, SimulationFailure> {
     let Some(path) = &sim.replay else {
         return Ok(None);
     };
@@ -165,7 +165,7 @@ fn compare(
     replay: Option<&Replay>,
     jobs: Option<usize>,
     csv: Option<&mut BufWriter<File>>,
-) -> Result<Vec<Row>, Problem> {
+) -> Result<Vec<Row>, SimulationFailure> {
     let configs = scenario
         .entrants
         .iter()
@@ -204,7 +204,7 @@ fn one_by_one<'s>(
     count: usize,
     task: impl Fn(usize) -> RunSettings<'s>,
     csv: &mut BufWriter<File>,
-) -> Result<Vec<Outcome>, Problem> {
+) -> Result<Vec<Outcome>, SimulationFailure> {
     let mut outcomes = Vec::with_capacity(count);
     for number in 0..count {
         let run = task(number);
@@ -250,11 +250,11 @@ fn side_by_side<'s>(
     done.into_iter().map(|(_, outcome)| outcome).collect()
 }
 
-fn show(text: &str) -> Result<(), Problem> {
+fn show(text: &str) -> Result<(), SimulationFailure> {
     output::show(text).map_err(|error| (Exit::Start, format!("cannot write: {error}")))
 }
 
-fn report(sim: &Sim, scenario: &Scenario, rows: &[Row]) -> Result<(), Problem> {
+fn report(sim: &Sim, scenario: &Scenario, rows: &[Row]) -> Result<(), SimulationFailure> {
     let text = if sim.jsonl {
         summary::json_lines(&scenario.name, rows)
     } else {

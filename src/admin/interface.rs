@@ -49,7 +49,7 @@ struct Interface {
     sessions: Sessions,
     /// Duplicates of the listening sockets, to be passed to another process.
     sockets: AdminSockets,
-    waiting: Option<Waiting>,
+    waiting: Option<UnservedListeners>,
     answering: Vec<ActiveListener>,
     /// Task that collects samples of the traffic, and of the time that requests take.
     profiling: Option<JoinHandle<()>>,
@@ -78,7 +78,7 @@ impl ActiveListener {
     }
 }
 
-struct Waiting {
+struct UnservedListeners {
     sources: Arc<ApiContext>,
     tcp: Vec<(TcpListener, Router)>,
     unix: Option<(UnixListener, Router)>,
@@ -114,7 +114,7 @@ impl Interface {
         let access = Arc::new(access);
         let tcp = tcp.map(|it| (it, router(Arc::clone(&sources), &access)));
         let health = health.map(|it| (it, health_router(Arc::clone(&sources), &access)));
-        interface.waiting = Some(Waiting {
+        interface.waiting = Some(UnservedListeners {
             unix: unix.map(|listener| (listener, router(Arc::clone(&sources), &of_socket))),
             tcp: tcp.into_iter().chain(health).collect(),
             sources,
@@ -214,7 +214,7 @@ impl AdminInterface for Interface {
         let Some(waiting) = self.waiting.take() else {
             return;
         };
-        let Waiting { sources, tcp, unix } = waiting;
+        let UnservedListeners { sources, tcp, unix } = waiting;
         self.profiling = Some(tokio::spawn(async move {
             tokio::join!(
                 recent::follow(Arc::clone(&sources)),

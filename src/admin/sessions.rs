@@ -21,10 +21,10 @@ const LINK_LIFE: Duration = Duration::from_secs(60 * 60);
 
 /// Sessions and login links of one node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sessions(Arc<Mutex<Known>>);
+pub(crate) struct Sessions(Arc<Mutex<LoginSecrets>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct LoginSecrets {
     links: Secrets<LINKS_MAX>,
     sessions: Secrets<SESSIONS_MAX>,
 }
@@ -63,7 +63,7 @@ impl Sessions {
         })
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Known, Instant) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&mut LoginSecrets, Instant) -> T) -> T {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         act(&mut known, Instant::now())
     }

@@ -197,7 +197,7 @@ pub enum CtlCommand {
 
 /// Settings to change; the others stay.
 #[derive(Args, Clone, Debug)]
-pub struct Changes {
+pub struct SettingArgs {
     /// Settings with the keys of the configuration file, such as retries=1 or timeouts.idle=5s;
     /// null restores the default
     #[arg(value_name = "KEY=VALUE", required = true)]
@@ -246,7 +246,7 @@ pub enum CertificateCommand {
         name: String,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a certificate as a section of the configuration file
     Show(Name),
@@ -325,7 +325,7 @@ pub enum BackendCommand {
         backend: BackendName,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a backend as a section of the configuration file
     Show(BackendName),
@@ -391,7 +391,7 @@ pub enum GroupCommand {
         name: String,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a group as a section of the configuration file
     Show(Name),
@@ -423,7 +423,7 @@ pub enum ListenerCommand {
         name: String,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a listener as a section of the configuration file
     Show(Name),
@@ -465,7 +465,7 @@ pub enum RouteCommand {
         route: RouteName,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a route as a section of the configuration file
     Show(RouteName),
@@ -504,7 +504,7 @@ pub enum SiteCommand {
         name: String,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a site as a section of the configuration file
     Show(Name),
@@ -529,7 +529,7 @@ pub enum StoreCommand {
 #[derive(Clone, Debug, Subcommand)]
 pub enum SettingsCommand {
     /// Change settings
-    Set(Changes),
+    Set(SettingArgs),
     /// Print the settings as in the configuration file
     Show,
 }
@@ -565,7 +565,7 @@ pub enum ShardCommand {
         name: String,
         /// The settings
         #[command(flatten)]
-        changes: Changes,
+        changes: SettingArgs,
     },
     /// Print a shard rule as a section of the configuration file
     Show(Name),

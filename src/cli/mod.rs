@@ -23,9 +23,9 @@ mod trial;
 pub use bench::{Bench, BenchHttp, BenchHttp3, BenchKind, BenchLoad, BenchServe, BenchTcp};
 pub use check_machine::CheckMachine;
 pub use ctl::{
-    AdminAddress, BackendCommand, BackendName, CTL_EXIT_CODES, CertificateCommand, Changes, Ctl,
-    CtlCommand, GroupCommand, KeyAssignment, KeyText, ListenerCommand, MapCommand, MapKey, Name,
-    NodeCommand, NodeOptions, RouteCommand, RouteName, SettingsCommand, ShardCommand, SiteCommand,
+    AdminAddress, BackendCommand, BackendName, CTL_EXIT_CODES, CertificateCommand, Ctl, CtlCommand,
+    GroupCommand, KeyAssignment, KeyText, ListenerCommand, MapCommand, MapKey, Name, NodeCommand,
+    NodeOptions, RouteCommand, RouteName, SettingArgs, SettingsCommand, ShardCommand, SiteCommand,
     StateScope, StoreCommand, Wait,
 };
 pub use hints::refused;

@@ -39,7 +39,7 @@ type Combination = [u32; 4];
 /// whose other conditions are the same or none. So a route that can still match is never rejected.
 /// Two regular expressions are known to match the same requests only if they are equal.
 #[derive(Default)]
-struct Seen {
+struct EarlierMatches {
     hosts: Numbers<HostPattern>,
     paths: Numbers<PathPattern>,
     methods: Numbers<Arc<str>>,
@@ -59,7 +59,7 @@ struct Taker {
 
 /// Checks the routes of a site, which are `written` in this list.
 pub(super) fn check(site: &SiteConfig, written: &Value<'_>, reader: &mut Reader<'_>) {
-    let mut seen = Seen::default();
+    let mut seen = EarlierMatches::default();
     for (route, written) in site.routes.iter().zip(written.items()) {
         if !reader.noted(written.place)
             && let Some(by) = seen.add(site, route, written.place, false, reader)
@@ -70,7 +70,7 @@ pub(super) fn check(site: &SiteConfig, written: &Value<'_>, reader: &mut Reader<
     let defaults = reader.site_defaults.clone();
     let defaults = defaults.filter(|it| it.routes().next().is_some());
     let Some(defaults) = defaults else { return };
-    let mut seen = Seen::default();
+    let mut seen = EarlierMatches::default();
     for (route, place) in defaults.routes() {
         seen.add(site, route, place, true, reader);
     }
@@ -129,7 +129,7 @@ impl<T: Clone + Eq + Hash> Numbers<T> {
     }
 }
 
-impl Seen {
+impl EarlierMatches {
     /// Adds a route. Returns an earlier one if earlier ones take all of its requests.
     fn add(
         &mut self,

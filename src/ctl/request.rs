@@ -5,10 +5,10 @@ mod live;
 use axum::http::Method;
 use serde_json::{Map, Value, json};
 use weir_cli::{
-    BackendCommand, BackendName, CertificateCommand, Changes, Ctl, CtlCommand, GroupCommand,
-    KeyAssignment, KeyText, ListenerCommand, MapCommand, MapKey, NodeCommand, RouteCommand,
-    RouteName, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand, TrialCommand,
-    Wait,
+    BackendCommand, BackendName, CertificateCommand, Ctl, CtlCommand, GroupCommand, KeyAssignment,
+    KeyText, ListenerCommand, MapCommand, MapKey, NodeCommand, RouteCommand, RouteName,
+    SettingArgs, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand,
+    TrialCommand, Wait,
 };
 
 pub(super) use self::live::with_query;
@@ -368,7 +368,7 @@ fn write(target: &str, value: Map<String, Value>, what: &'static str) -> Request
 }
 
 /// Changes some keys of an object.
-fn set(target: &str, changes: &Changes) -> Result<RequestParts, String> {
+fn set(target: &str, changes: &SettingArgs) -> Result<RequestParts, String> {
     let body = Some(Value::Object(section(&changes.keys)?));
     let shape = ResponseFormat::Change("changed");
     Ok((Method::PATCH, target.to_owned(), body, shape))

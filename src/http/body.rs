@@ -84,7 +84,7 @@ pub struct Body {
     state: State,
     overhead: u32,
     trailer_bytes_max: u32,
-    input: Input,
+    input: InputFraming,
     output: BodyFraming,
     drops_trailers: bool,
     legacy: Legacy,
@@ -106,7 +106,7 @@ struct Section {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Input {
+enum InputFraming {
     Chunked,
     Length,
     UntilClose,
@@ -116,12 +116,14 @@ impl Body {
     #[must_use]
     pub fn new(input: Framing, output: BodyFraming, limits: BodyLimits) -> Self {
         let (input, remaining, state) = match input {
-            Framing::Chunked => (Input::Chunked, 0, State::Size(SizeLine::START)),
-            Framing::Empty => (Input::Length, 0, State::Done),
+            Framing::Chunked => (InputFraming::Chunked, 0, State::Size(SizeLine::START)),
+            Framing::Empty => (InputFraming::Length, 0, State::Done),
             // An empty body that is sent chunked still needs a last chunk.
-            Framing::Length(0) if output == BodyFraming::Raw => (Input::Length, 0, State::Done),
-            Framing::Length(length) => (Input::Length, length, State::Data),
-            Framing::UntilClose => (Input::UntilClose, 0, State::Data),
+            Framing::Length(0) if output == BodyFraming::Raw => {
+                (InputFraming::Length, 0, State::Done)
+            }
+            Framing::Length(length) => (InputFraming::Length, length, State::Data),
+            Framing::UntilClose => (InputFraming::UntilClose, 0, State::Data),
         };
         Self {
             remaining,
@@ -176,14 +178,14 @@ impl Body {
     /// Reports whether bytes pass unchanged, so that `take_verbatim` works without a copy.
     #[must_use]
     pub fn is_verbatim(&self) -> bool {
-        self.input != Input::Chunked && self.output == BodyFraming::Raw
+        self.input != InputFraming::Chunked && self.output == BodyFraming::Raw
     }
 
     /// Reports whether the declared length, or the length so far, exceeds the limit. Call it at the
     /// start to reject a declared length at once, and after `take_verbatim`, which cannot reject.
     #[must_use]
     pub fn is_oversized(&self) -> bool {
-        let declared = if self.input == Input::Length {
+        let declared = if self.input == InputFraming::Length {
             self.remaining
         } else {
             0
@@ -206,13 +208,13 @@ impl Body {
     /// Returns the number of bytes left, if the length is known.
     #[must_use]
     pub fn remaining(&self) -> Option<u64> {
-        (self.input == Input::Length).then_some(self.remaining)
+        (self.input == InputFraming::Length).then_some(self.remaining)
     }
 
     /// Reports whether only the end of the connection completes the body.
     #[must_use]
     pub fn is_until_close(&self) -> bool {
-        self.input == Input::UntilClose
+        self.input == InputFraming::UntilClose
     }
 
     /// Reports whether the next byte is content and not framing.
@@ -238,8 +240,8 @@ impl Body {
     /// fails.
     pub fn transcode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Refusal> {
         let result = match self.input {
-            Input::Chunked => self.decode(input, out),
-            Input::Length | Input::UntilClose => self.pass(input, out),
+            InputFraming::Chunked => self.decode(input, out),
+            InputFraming::Length | InputFraming::UntilClose => self.pass(input, out),
         };
         if result.is_err() {
             self.state = State::Failed;
@@ -255,7 +257,7 @@ impl Body {
             State::Failed => Err(REFUSED_BEFORE),
             // In this state, `remaining` is 0 only if Content-Length was 0 and `transcode` was
             // never called.
-            State::Data if self.input == Input::UntilClose || self.remaining == 0 => {
+            State::Data if self.input == InputFraming::UntilClose || self.remaining == 0 => {
                 self.finish(out);
                 Ok(())
             }
@@ -280,7 +282,7 @@ impl Body {
             return Err(TOO_LARGE);
         }
         self.emit(&input[..taken], out);
-        if self.input == Input::Length && self.remaining == 0 {
+        if self.input == InputFraming::Length && self.remaining == 0 {
             self.finish(out);
         }
         Ok(taken)
@@ -432,7 +434,7 @@ impl Body {
     /// Returns how many of `available` bytes are data before the next framing.
     fn data_within(&self, available: usize) -> usize {
         match self.input {
-            Input::UntilClose => available,
+            InputFraming::UntilClose => available,
             _ => usize::try_from(self.remaining).map_or(available, |rest| rest.min(available)),
         }
     }
@@ -452,7 +454,7 @@ impl Body {
 
     fn count(&mut self, taken: usize) {
         self.bytes = self.bytes.saturating_add(taken as u64);
-        if self.input != Input::UntilClose {
+        if self.input != InputFraming::UntilClose {
             self.remaining -= taken as u64;
             if self.remaining == 0 && self.is_verbatim() {
                 self.state = State::Done;

@@ -184,13 +184,13 @@ pub struct BackendChoice {
     /// can also be the substitute for an unusable backend.
     pub sticks: bool,
     /// Every backend in the order of the table.
-    pub candidates: Vec<BackendAvailability>,
+    pub candidates: Vec<CandidateBackend>,
     pub pick: Result<BackendIndex, NoPick>,
 }
 
 /// The state of one backend.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct BackendAvailability {
+pub struct CandidateBackend {
     /// Requests in flight, all workers together.
     pub in_flight: u32,
     /// The estimate of the adaptive policy, if it is in use and has observations.
@@ -504,7 +504,7 @@ fn choice(
             .backends
             .iter()
             .enumerate()
-            .map(|(at, backend)| BackendAvailability {
+            .map(|(at, backend)| CandidateBackend {
                 estimate: estimate(group, BackendIndex(at as u32), WorkerId(0), now_micros),
                 ..standing(group, backend)
             })
@@ -516,11 +516,11 @@ fn choice(
     }
 }
 
-fn standing(group: &Group, backend: &Backend) -> BackendAvailability {
+fn standing(group: &Group, backend: &Backend) -> CandidateBackend {
     let word = backend.standing.word();
     let is_tried = word.standing().available && backend.standing.has_half_open_permits();
     let is_usable = group.is_usable(word) || is_tried;
-    BackendAvailability {
+    CandidateBackend {
         in_flight: backend.load.in_flight(),
         estimate: None,
         can: match word.state() {

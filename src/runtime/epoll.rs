@@ -28,7 +28,7 @@ use weir_base::slab::Key;
 
 use crate::buffers::{BufPool, Segment};
 use crate::driver::{Completion, Driver, Event, Readiness, Receive, SystemCalls};
-use crate::epoll_socket::{Descriptor, Share, Socket};
+use crate::epoll_socket::{Descriptor, IterationShare, Socket};
 use crate::kick::Kick;
 use crate::net;
 
@@ -69,7 +69,7 @@ impl Owner {
 
 struct ListeningSocket {
     fd: Descriptor,
-    share: Share,
+    share: IterationShare,
     accepting: bool,
     ready: bool,
 }
@@ -165,7 +165,7 @@ impl EpollDriver {
             let fd = self.register(number, Owner::Listener(listener))?;
             self.listeners[index] = Some(ListeningSocket {
                 fd,
-                share: Share::default(),
+                share: IterationShare::default(),
                 accepting: false,
                 ready: false,
             });

@@ -55,9 +55,9 @@ pub(super) struct Socket {
     fd: Descriptor,
     pub(super) key: Key,
     /// The number of receives in the present iteration.
-    pub(super) share: Share,
+    pub(super) share: IterationShare,
     /// The number of sends in the present iteration.
-    pub(super) sends: Share,
+    pub(super) sends: IterationShare,
     receiving: Option<Receive>,
     sending: Option<PendingSend>,
     polling_in: bool,
@@ -75,8 +75,8 @@ impl Socket {
         Socket {
             fd,
             key,
-            share: Share::default(),
-            sends: Share::default(),
+            share: IterationShare::default(),
+            sends: IterationShare::default(),
             receiving: None,
             sending: None,
             polling_in: false,
@@ -239,13 +239,13 @@ impl AsFd for Socket {
 /// Counts the operations of a descriptor in one iteration, which are limited. `queued` is true
 /// while the descriptor is queued for its next operation.
 #[derive(Default)]
-pub(super) struct Share {
+pub(super) struct IterationShare {
     pub(super) queued: bool,
     turn: u64,
     used: u32,
 }
 
-impl Share {
+impl IterationShare {
     /// Takes one of `most` operations of iteration `turn`; returns false when none is left.
     pub(super) fn take(&mut self, turn: u64, most: u32) -> bool {
         if self.turn != turn {

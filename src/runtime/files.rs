@@ -173,12 +173,12 @@ pub fn within<T: Send + 'static>(
 }
 
 /// A function that long work calls to report progress.
-pub type Progress = dyn Fn() + Sync;
+pub type ReportProgress = dyn Fn() + Sync;
 
 /// Same as [`within`], but `limit` applies to the time between two reports of progress.
 pub fn while_progressing<T: Send + 'static>(
     limit: Duration,
-    work: impl FnOnce(&Progress) -> T + Send + 'static,
+    work: impl FnOnce(&ReportProgress) -> T + Send + 'static,
 ) -> io::Result<T> {
     static READS: Semaphore = Semaphore::const_new(READS_MAX);
     let place = READS

@@ -25,7 +25,7 @@ const DESCRIPTORS_RESERVED: u64 = 256;
 
 /// A soft limit, and how far it may be raised. `None` is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limit {
+pub struct ResourceLimit {
     /// The limit in force.
     pub soft: Option<u64>,
     /// How far `soft` may be raised without privilege.
@@ -73,7 +73,7 @@ pub fn descriptors_needed(connections_max: u64) -> u64 {
 }
 
 /// Requests the limits of [`attempts`] until the kernel grants one; returns the limit in force.
-fn raise(resource: Resource, wanted: u64) -> Limit {
+fn raise(resource: Resource, wanted: u64) -> ResourceLimit {
     for attempt in attempts(read(resource), wanted) {
         let limit = Rlimit {
             current: attempt.soft,
@@ -86,9 +86,9 @@ fn raise(resource: Resource, wanted: u64) -> Limit {
     read(resource)
 }
 
-fn read(resource: Resource) -> Limit {
+fn read(resource: Resource) -> ResourceLimit {
     let limit = getrlimit(resource);
-    Limit {
+    ResourceLimit {
         soft: limit.current,
         hard: limit.maximum,
     }
@@ -96,19 +96,19 @@ fn read(resource: Resource) -> Limit {
 
 /// Returns the limits to request, best first: `wanted` with the hard limit raised to it (a
 /// privilege), then what the hard limit allows. A limit is never lowered.
-fn attempts(now: Limit, wanted: u64) -> Vec<Limit> {
+fn attempts(now: ResourceLimit, wanted: u64) -> Vec<ResourceLimit> {
     if now.soft.is_none_or(|limit| limit >= wanted) {
         return Vec::new();
     }
     if now.hard.is_none_or(|limit| limit >= wanted) {
         let soft = Some(wanted);
-        return vec![Limit { soft, ..now }];
+        return vec![ResourceLimit { soft, ..now }];
     }
-    let privileged = Limit {
+    let privileged = ResourceLimit {
         soft: Some(wanted),
         hard: Some(wanted),
     };
-    let allowed = Limit {
+    let allowed = ResourceLimit {
         soft: now.hard,
         ..now
     };
@@ -119,8 +119,8 @@ fn attempts(now: Limit, wanted: u64) -> Vec<Limit> {
 mod tests {
     use super::*;
 
-    fn limit(soft: u64, hard: u64) -> Limit {
-        Limit {
+    fn limit(soft: u64, hard: u64) -> ResourceLimit {
+        ResourceLimit {
             soft: Some(soft),
             hard: Some(hard),
         }
@@ -140,11 +140,11 @@ mod tests {
             attempts(limit(1024, 524_288), 65_536),
             [limit(65_536, 524_288)]
         );
-        let unlimited = Limit {
+        let unlimited = ResourceLimit {
             soft: Some(1024),
             hard: None,
         };
-        let raised = Limit {
+        let raised = ResourceLimit {
             soft: Some(65_536),
             hard: None,
         };
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn limits_are_never_lowered() {
         assert_eq!(attempts(limit(4096, 4096), 1024), []);
-        let unlimited = Limit {
+        let unlimited = ResourceLimit {
             soft: None,
             hard: None,
         };

@@ -1,6 +1,6 @@
 //! A simulated backend and what affects it: contention, failures, a cold start.
 
-use super::scenario::Backends;
+use super::scenario::BackendBatch;
 use super::server::SimulatedServer;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,7 +18,7 @@ pub(super) enum Behaviour {
 /// A simulated backend.
 pub(super) struct SimulatedBackend {
     pub(super) server: SimulatedServer,
-    pub(super) like: Backends,
+    pub(super) like: BackendBatch,
     pub(super) behaviour: Behaviour,
     /// The factor for speed and capacity during a failure.
     pub(super) slow: f64,
@@ -31,7 +31,7 @@ pub(super) struct SimulatedBackend {
 }
 
 impl SimulatedBackend {
-    pub(super) fn new(like: &Backends) -> SimulatedBackend {
+    pub(super) fn new(like: &BackendBatch) -> SimulatedBackend {
         let mut backend = SimulatedBackend {
             server: SimulatedServer::new(like.discipline, like.capacity, like.speed),
             like: *like,

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::scenario::Backends;
+use super::scenario::BackendBatch;
 use super::server::Discipline;
 use super::world::ReplayedRequest;
 
@@ -29,7 +29,7 @@ pub struct Replay {
     /// Requests in order of arrival.
     pub replayed: Vec<ReplayedRequest>,
     /// Backends, sorted by id.
-    pub backends: Vec<Backends>,
+    pub backends: Vec<BackendBatch>,
     /// Ids of the backends.
     pub ids: Vec<String>,
     /// Logged durations of all requests in seconds, sorted.
@@ -270,9 +270,9 @@ fn fit(entries: &[Entry], backend: usize, most: u32) -> Fit {
 
 /// Returns a simulated backend with the fitted properties. `typical` is the latency that a backend
 /// of speed 1 has with little load.
-fn like(fit: &Fit, typical: f64) -> Backends {
+fn like(fit: &Fit, typical: f64) -> BackendBatch {
     let speed = typical / fit.base;
-    Backends {
+    BackendBatch {
         count: 1,
         weight: 1,
         capacity: fit.capacity * speed,

@@ -11,11 +11,11 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
 thread_local! {
-    static CALL: Cell<Option<Call>> = const { Cell::new(None) };
+    static CALL: Cell<Option<CallValues>> = const { Cell::new(None) };
 }
 
 #[derive(Clone, Copy)]
-struct Call {
+struct CallValues {
     now: Duration,
     prefers_p384: bool,
 }
@@ -32,7 +32,7 @@ impl Drop for CallGuard {
 /// Makes a call into rustls. `now` is the time since 1970.
 pub(crate) fn at<T>(now: Duration, call: impl FnOnce() -> T) -> T {
     let _guard = CallGuard;
-    CALL.set(Some(Call {
+    CALL.set(Some(CallValues {
         now,
         prefers_p384: false,
     }));
@@ -47,7 +47,7 @@ pub(crate) fn now() -> Duration {
 /// Records whether the client prefers P-384, which rustls shows only while it looks for a
 /// certificate.
 pub(crate) fn set_prefers_p384(prefers_p384: bool) {
-    CALL.set(CALL.get().map(|call| Call {
+    CALL.set(CALL.get().map(|call| CallValues {
         prefers_p384,
         ..call
     }));

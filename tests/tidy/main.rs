@@ -179,7 +179,7 @@ const UNSAFE_FILES: [&str; 1] = [
 const TUPLE_PARAMETERS_MAX: usize = 49;
 
 /// The number of type names that several types have, such as `Entry`; it may only fall.
-const SHARED_TYPE_NAMES_MAX: usize = 38;
+const SHARED_TYPE_NAMES_MAX: usize = 25;
 
 /// Parts of names that carry no meaning.
 const BANNED_PARTS: [&str; 7] = [

@@ -36,7 +36,7 @@ use crate::status::state_name;
 #[serde(deny_unknown_fields)]
 struct Asks {
     listener: Option<String>,
-    scheme: Option<Scheme>,
+    scheme: Option<RequestScheme>,
     method: Option<String>,
     host: Option<String>,
     path: Option<String>,
@@ -52,16 +52,16 @@ struct Asks {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Scheme {
+enum RequestScheme {
     Http,
     Https,
 }
 
-impl Scheme {
-    fn of(listener: &Listener) -> Scheme {
+impl RequestScheme {
+    fn of(listener: &Listener) -> RequestScheme {
         match listener.tls {
-            None => Scheme::Http,
-            Some(_) => Scheme::Https,
+            None => RequestScheme::Http,
+            Some(_) => RequestScheme::Https,
         }
     }
 }
@@ -119,7 +119,7 @@ fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, Change
         let criteria: [&dyn Fn(&Listener) -> bool; 3] = [
             &|_| true,
             &|it| asks.port() == Some(it.address.port()),
-            &|it| asks.scheme == Some(Scheme::of(it)),
+            &|it| asks.scheme == Some(RequestScheme::of(it)),
         ];
         for criterion in criteria {
             // A listener has an entry for each of its addresses.

@@ -76,7 +76,7 @@ pub(super) struct JsonObject(pub(super) Section);
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct ChangeParameters {
     wait: Option<String>,
     timeout: Option<u64>,
     before: Option<String>,
@@ -155,7 +155,7 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
         parts: &mut Parts,
         sources: &Arc<ApiContext>,
     ) -> Result<Self, Response> {
-        let Query(parameters) = Query::<Parameters>::try_from_uri(&parts.uri)
+        let Query(parameters) = Query::<ChangeParameters>::try_from_uri(&parts.uri)
             .map_err(|error| bad_request(&format!("query: {}", error.body_text())))?;
         let seconds = parameters.timeout;
         if seconds.is_some_and(|seconds| !(1..=WAIT_SECONDS_MAX).contains(&seconds)) {

@@ -29,7 +29,7 @@ const LATENCIES_MAX: usize = 200;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Parameters {
+struct HealthParameters {
     backends: Option<String>,
     group: Option<String>,
     down: Option<String>,
@@ -51,7 +51,7 @@ impl<S: Send + Sync> FromRequestParts<S> for BackendParams {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
-        let Query(params) = Query::<Parameters>::try_from_uri(&parts.uri)
+        let Query(params) = Query::<HealthParameters>::try_from_uri(&parts.uri)
             .map_err(|error| bad_request(&error.body_text()))?;
         let latency = slots(params.latency.as_deref().unwrap_or_default())
             .filter(|slots| slots.len() <= LATENCIES_MAX)

@@ -6,10 +6,10 @@
 //! integers; a share is off by less than 2^-32.
 
 /// Backends to draw from, by weight.
-pub(super) struct Alias(Box<[Place]>);
+pub(super) struct Alias(Box<[AliasSlot]>);
 
 #[derive(Clone, Copy)]
-struct Place {
+struct AliasSlot {
     /// The backend that the place belongs to, and the one selected above the threshold.
     shared: [u32; 2],
     /// The first backend is selected if the lower half of the random number is below this.
@@ -31,9 +31,9 @@ impl Alias {
                 large.push(at);
             }
         }
-        let mut places: Vec<Place> = indices
+        let mut places: Vec<AliasSlot> = indices
             .iter()
-            .map(|index| Place {
+            .map(|index| AliasSlot {
                 shared: [*index, *index],
                 threshold: 1 << 32,
             })

@@ -38,7 +38,7 @@ use weir_tls::{
 
 use crate::acme;
 use crate::change::ChangeError;
-use weir_runtime::files::Progress;
+use weir_runtime::files::ReportProgress;
 use weir_runtime::user::Permission;
 
 /// Time limit for reading a certificate.
@@ -399,7 +399,7 @@ impl CertificateReader {
     /// Runs `work` on a thread of its own. Returns an error if a file system does not respond.
     fn use_memory<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Memory, &Progress) -> T + Send + 'static,
+        work: impl FnOnce(&mut Memory, &ReportProgress) -> T + Send + 'static,
     ) -> io::Result<T> {
         let memory = Arc::clone(&self.memory);
         weir_runtime::files::while_progressing(READ_WITHIN, move |progress| {
@@ -416,7 +416,7 @@ impl Memory {
         places: Arc<CertificatePlaces>,
         changed: &ChangedNames,
         before: &TlsFiles,
-        progress: &Progress,
+        progress: &ReportProgress,
     ) -> Option<TlsFiles> {
         let replaced = changed.as_ref();
         if let Some(replaced) = replaced.and_then(|names| self.replaced(&places, names)) {
@@ -473,7 +473,7 @@ impl Memory {
         &mut self,
         places: &CertificatePlaces,
         of_all: bool,
-        progress: &Progress,
+        progress: &ReportProgress,
     ) -> Vec<String> {
         let batch = self.batch(progress);
         let authority_files = places.authority_files();
@@ -498,7 +498,7 @@ impl Memory {
         mistakes.concat()
     }
 
-    fn batch<'p>(&self, progress: &'p Progress) -> CertificateBatch<'p> {
+    fn batch<'p>(&self, progress: &'p ReportProgress) -> CertificateBatch<'p> {
         let known = self.certificates.values().chain(self.identities.values());
         let bytes = known.map(|certificate| certificate.size()).sum();
         CertificateBatch::new(bytes, progress)
@@ -597,7 +597,7 @@ impl Memory {
         &mut self,
         replaced: &[Paths],
         before: &TlsFiles,
-        progress: &Progress,
+        progress: &ReportProgress,
     ) -> Option<TlsFiles> {
         let batch = self.batch(progress);
         if !self

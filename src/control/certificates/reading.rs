@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use weir_runtime::files::{Progress, SECRET_BYTES_MAX};
+use weir_runtime::files::{ReportProgress, SECRET_BYTES_MAX};
 use weir_tls::Certificate;
 
 use super::cache::Paths;
@@ -20,7 +20,7 @@ const EXPOSED_MAX: usize = 10;
 
 /// Certificates that are being read together.
 pub(super) struct CertificateBatch<'p> {
-    progress: &'p Progress,
+    progress: &'p ReportProgress,
     bytes: AtomicUsize,
     /// Number of private keys that every user of this machine can read.
     exposed: AtomicUsize,
@@ -28,7 +28,7 @@ pub(super) struct CertificateBatch<'p> {
 
 impl CertificateBatch<'_> {
     /// Begins a batch; `bytes` is the size of the certificates in memory.
-    pub(super) fn new(bytes: usize, progress: &Progress) -> CertificateBatch<'_> {
+    pub(super) fn new(bytes: usize, progress: &ReportProgress) -> CertificateBatch<'_> {
         CertificateBatch {
             progress,
             bytes: bytes.into(),

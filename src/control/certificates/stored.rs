@@ -20,11 +20,11 @@ pub(crate) struct StoredCertificate {
     pub(super) ordered_names: Vec<Arc<str>>,
 }
 
-type Parsed = Result<Arc<Certificate>, Arc<str>>;
+type ParseOutcome = Result<Arc<Certificate>, Arc<str>>;
 
 /// Parsed certificates, by their places. An unchanged one is not parsed again.
 #[derive(Default)]
-pub(super) struct StoredCache(BTreeMap<Arc<str>, (StoredCertificate, Parsed)>);
+pub(super) struct StoredCache(BTreeMap<Arc<str>, (StoredCertificate, ParseOutcome)>);
 
 impl StoredCache {
     /// Parses the certificates that are new or have changed, and removes all that are not wanted.
@@ -85,7 +85,7 @@ impl StoredCache {
 
 /// Parses a certificate. An authority may have added names to those that were ordered. They are
 /// left out, because the certificate would be used for other sites.
-fn parse(stored: &StoredCertificate) -> Parsed {
+fn parse(stored: &StoredCertificate) -> ParseOutcome {
     let (text, private_key) = (&stored.certificate, &stored.private_key.0);
     let mut certificate = Certificate::from_pem(text.as_bytes(), private_key.as_bytes())?;
     let ordered = &stored.ordered_names;

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub(crate) use processes::HandedLimits;
-use processes::{Processes, Role};
+use processes::{ProcessRole, Processes};
 use shortage::SlotShortage;
 use tokio::time::{Instant, sleep};
 use weir_balance::availability::BackendAvailability;
@@ -297,7 +297,7 @@ impl Shared {
 
     fn is_replaced(&self) -> bool {
         let processes = self.processes.as_ref();
-        processes.is_some_and(|processes| processes.role == Role::Replaced)
+        processes.is_some_and(|processes| processes.role == ProcessRole::Replaced)
     }
 
     /// Calls `does` with the quotas of this node, and with what all of its processes use. Does

@@ -22,7 +22,7 @@ use crate::connections::{HELD_MAX, SendQueue};
 
 /// Whether a body may grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Growth {
+pub(crate) enum BodyGrowth {
     Permitted,
     /// Not until a write to its file has finished.
     AfterWrite,
@@ -105,7 +105,7 @@ impl BodyBuffer {
     }
 
     /// Starts a write to the file if one is due, and returns whether the body may grow.
-    pub(crate) fn make_room(&mut self, store: &mut BufferStore, pool: &mut BufPool) -> Growth {
+    pub(crate) fn make_room(&mut self, store: &mut BufferStore, pool: &mut BufPool) -> BodyGrowth {
         self.count_memory(store);
         let (held, has_memory) = (self.tail.bytes(), store.has_memory(self.client));
         let write_above = match (has_memory, &self.file) {
@@ -119,18 +119,18 @@ impl BodyBuffer {
         }
         if self.is_writing() {
             return if has_memory && self.tail.bytes() <= BODY_MEMORY_MAX {
-                Growth::Permitted
+                BodyGrowth::Permitted
             } else {
-                Growth::AfterWrite
+                BodyGrowth::AfterWrite
             };
         }
         if has_memory || held <= HELD_MAX {
-            return Growth::Permitted;
+            return BodyGrowth::Permitted;
         }
         if !std::mem::replace(&mut self.was_denied, true) {
             store.count_full();
         }
-        Growth::Denied
+        BodyGrowth::Denied
     }
 
     fn is_writing(&self) -> bool {

@@ -19,7 +19,7 @@ use weir_base::ticks::ticks;
 use weir_http::{BodyFraming, with_length};
 use weir_runtime::driver::Driver;
 
-use super::body::{BodyBuffer, Growth};
+use super::body::{BodyBuffer, BodyGrowth};
 use crate::body_key::CONTINUE;
 use crate::client::{keep_rest, request_progress, resume_client, take_body};
 use crate::connections::backlog::send_now;
@@ -172,9 +172,9 @@ pub(super) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
         && request.body.len() < request.limit
     {
         match (request.body).make_room(&mut conns.store, conns.driver.buffers()) {
-            Growth::Permitted => return conns.resume_reading(client),
-            Growth::AfterWrite => return conns.pause_reading(client),
-            Growth::Denied => {}
+            BodyGrowth::Permitted => return conns.resume_reading(client),
+            BodyGrowth::AfterWrite => return conns.pause_reading(client),
+            BodyGrowth::Denied => {}
         }
     }
     end_buffering(parts, exchange);

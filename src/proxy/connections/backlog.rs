@@ -17,7 +17,7 @@ use super::conn::{Next, Role, SendingHalf, Transport};
 use super::quic::QuicRole;
 use super::streams::carrier_key;
 use super::transfer::Splice;
-use crate::buffering::body::{BodyBuffer, Growth};
+use crate::buffering::body::{BodyBuffer, BodyGrowth};
 
 /// Reports whether the queue of a connection has a backlog.
 #[inline]
@@ -60,7 +60,7 @@ pub(crate) fn make_room<D: Driver>(conns: &mut Connections<D>, key: Key, limit: 
     };
     body.count_memory(&conns.store);
     body.len() < limit
-        && body.make_room(&mut conns.store, conns.driver.buffers()) == Growth::Permitted
+        && body.make_room(&mut conns.store, conns.driver.buffers()) == BodyGrowth::Permitted
 }
 
 /// Sends the next block of a backlog, if it is in memory and the one before was sent.

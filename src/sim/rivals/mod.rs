@@ -54,12 +54,12 @@ impl Sight<'_> {
 
 /// A model and its state.
 pub(super) struct Rival {
-    rule: Rule,
+    rule: RivalRule,
     /// Index of the next backend in turn.
     cursor: usize,
 }
 
-enum Rule {
+enum RivalRule {
     Bandit(Bandit),
     EnvoyLeastRequest,
     HaproxyLeastconn(Vec<u64>),
@@ -103,16 +103,18 @@ impl Smooth {
 impl Rival {
     pub(super) fn new(kind: RivalKind, group: &Group, number: usize) -> Rival {
         let rule = match kind {
-            RivalKind::Bandit => Rule::Bandit(Bandit::new(group.backends.len())),
-            RivalKind::EnvoyLeastRequest => Rule::EnvoyLeastRequest,
-            RivalKind::HaproxyLeastconn => Rule::HaproxyLeastconn(vec![0; group.backends.len()]),
-            RivalKind::JoinShortest => Rule::JoinShortest,
+            RivalKind::Bandit => RivalRule::Bandit(Bandit::new(group.backends.len())),
+            RivalKind::EnvoyLeastRequest => RivalRule::EnvoyLeastRequest,
+            RivalKind::HaproxyLeastconn => {
+                RivalRule::HaproxyLeastconn(vec![0; group.backends.len()])
+            }
+            RivalKind::JoinShortest => RivalRule::JoinShortest,
             RivalKind::NginxLeastConn => {
                 let weights = group
                     .backends
                     .iter()
                     .map(|backend| f64::from(backend.weight));
-                Rule::NginxLeastConn(Smooth::new(weights.collect()))
+                RivalRule::NginxLeastConn(Smooth::new(weights.collect()))
             }
         };
         Rival {
@@ -125,15 +127,15 @@ impl Rival {
     pub(super) fn pick(&mut self, sight: &Sight<'_>, rng: &mut Rng) -> Option<u32> {
         let cursor = self.cursor;
         let found = match &mut self.rule {
-            Rule::Bandit(bandit) => bandit.pick(sight, rng),
-            Rule::EnvoyLeastRequest => two_with_replacement(sight, rng),
-            Rule::HaproxyLeastconn(turns) => leastconn(sight, turns),
-            Rule::JoinShortest => {
+            RivalRule::Bandit(bandit) => bandit.pick(sight, rng),
+            RivalRule::EnvoyLeastRequest => two_with_replacement(sight, rng),
+            RivalRule::HaproxyLeastconn(turns) => leastconn(sight, turns),
+            RivalRule::JoinShortest => {
                 let all = (cursor..sight.len()).chain(0..cursor);
                 let open = all.filter(|index| sight.is_open(*index));
                 open.min_by_key(|index| sight.present[*index])
             }
-            Rule::NginxLeastConn(smooth) => least_conn(sight, smooth),
+            RivalRule::NginxLeastConn(smooth) => least_conn(sight, smooth),
         }?;
         self.cursor = (found + 1) % sight.len();
         Some(found as u32)
@@ -142,7 +144,7 @@ impl Rival {
     /// Learns from the end of an attempt, if the model does: `took` is the response time in
     /// seconds, or `None` after a failure.
     pub(super) fn learn(&mut self, backend: BackendIndex, took: Option<f64>) {
-        if let Rule::Bandit(bandit) = &mut self.rule {
+        if let RivalRule::Bandit(bandit) = &mut self.rule {
             bandit.learn(backend.index(), took);
         }
     }

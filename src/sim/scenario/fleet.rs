@@ -8,7 +8,7 @@ use crate::server::Discipline;
 
 /// A number of identical backends.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Backends {
+pub struct BackendBatch {
     pub count: usize,
     pub weight: u16,
     /// Number of cores of each backend.
@@ -30,7 +30,7 @@ pub struct Backends {
     pub cold: Option<(f64, f64)>,
 }
 
-impl Backends {
+impl BackendBatch {
     /// Returns the work that each of these backends does per second if it is always busy and
     /// nothing else uses its cores.
     pub(super) fn throughput(&self) -> f64 {
@@ -102,14 +102,14 @@ pub enum Who {
     These(Vec<usize>),
 }
 
-pub(super) fn read_backends(mut section: Section<'_>, problems: &mut Reader<'_>) -> Backends {
+pub(super) fn read_backends(mut section: Section<'_>, problems: &mut Reader<'_>) -> BackendBatch {
     let words = [
         ("sharing", Discipline::Sharing),
         ("queue", Discipline::Queue),
     ];
     let cold_speed = number_if(&mut section, "cold_speed", 0.001..=1.0, problems);
     let cold_time = time(&mut section, "cold_time", 10.0, problems).max(0.001);
-    let backends = Backends {
+    let backends = BackendBatch {
         count: count(&mut section, "count", 1, 1..=10_000, problems),
         weight: count(&mut section, "weight", 1, 1..=1000, problems) as u16,
         capacity: number(&mut section, "capacity", 1.0, 0.001..=10_000.0, problems),
@@ -154,7 +154,7 @@ pub(super) fn read_failure(
     problems: &mut Reader<'_>,
 ) -> Outage {
     #[derive(Clone, Copy, PartialEq)]
-    enum Word {
+    enum OutageWord {
         Crash,
         Errors,
         Hang,
@@ -162,22 +162,22 @@ pub(super) fn read_failure(
         Slow,
     }
     let words = [
-        ("crash", Word::Crash),
-        ("errors", Word::Errors),
-        ("hang", Word::Hang),
-        ("node", Word::Node),
-        ("slow", Word::Slow),
+        ("crash", OutageWord::Crash),
+        ("errors", OutageWord::Errors),
+        ("hang", OutageWord::Hang),
+        ("node", OutageWord::Node),
+        ("slow", OutageWord::Slow),
     ];
-    let kind = match word(&mut section, "kind", &words, problems).unwrap_or(Word::Crash) {
-        Word::Crash => OutageKind::Crash,
-        Word::Errors => OutageKind::Errors {
+    let kind = match word(&mut section, "kind", &words, problems).unwrap_or(OutageWord::Crash) {
+        OutageWord::Crash => OutageKind::Crash,
+        OutageWord::Errors => OutageKind::Errors {
             status: count(&mut section, "status", 503, 400..=599, problems) as u16,
             after: time(&mut section, "after", 0.001, problems),
             portion: number(&mut section, "portion", 1.0, 0.0..=1.0, problems),
         },
-        Word::Hang => OutageKind::Hang,
-        Word::Node => OutageKind::Node,
-        Word::Slow => OutageKind::Slow {
+        OutageWord::Hang => OutageKind::Hang,
+        OutageWord::Node => OutageKind::Node,
+        OutageWord::Slow => OutageKind::Slow {
             factor: number(&mut section, "factor", 0.1, 0.0001..=1.0, problems),
         },
     };

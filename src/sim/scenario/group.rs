@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 use weir_config::{Config, ConfigErrors};
 
-use super::{Backends, Entrant, Scenario};
+use super::{BackendBatch, Entrant, Scenario};
 
 /// The name of the group.
 const NAME: &str = "sim";
@@ -32,7 +32,7 @@ impl Scenario {
         let largest = self
             .backends
             .iter()
-            .map(Backends::throughput)
+            .map(BackendBatch::throughput)
             .fold(0.0, f64::max);
         let each = self.backends.iter().flat_map(|some| {
             let weight = if entrant.knows_capacity {
@@ -59,7 +59,7 @@ impl Scenario {
     }
 }
 
-fn backend((at, (like, weight)): (u32, (&Backends, i64))) -> toml::Value {
+fn backend((at, (like, weight)): (u32, (&BackendBatch, i64))) -> toml::Value {
     let mut backend = toml::Table::new();
     let address = Ipv4Addr::from(0x0a00_0001 + at);
     backend.insert("id".to_owned(), format!("b{at}").into());

@@ -8,7 +8,7 @@ mod section;
 mod traffic;
 mod values;
 
-pub use fleet::{Backends, Contention, Outage, OutageKind, Who};
+pub use fleet::{BackendBatch, Contention, Outage, OutageKind, Who};
 pub use group::Settings;
 pub use policies::{Chooser, Entrant, RivalKind};
 pub use read::load;
@@ -33,7 +33,7 @@ pub struct Scenario {
     pub traffic: Traffic,
     pub work: Work,
     /// Backends in order.
-    pub backends: Vec<Backends>,
+    pub backends: Vec<BackendBatch>,
     pub failures: Vec<Outage>,
     /// Settings of the group, as in `weir.toml`.
     pub settings: Settings,

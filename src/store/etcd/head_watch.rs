@@ -14,7 +14,7 @@ use tonic::Streaming;
 
 use super::Shared;
 use super::messages::WatchResponse;
-use super::rate_limit::RateLimit;
+use super::rate_limit::TokenBucket;
 use super::reading::ReadError;
 
 /// Interval between reads while the watch reports nothing.
@@ -31,7 +31,7 @@ const REJECTED_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn run(shared: Weak<Shared>) {
     let mut bell: Option<HeadWatch> = None;
     let mut rejected = AGAIN_AFTER;
-    let mut pace = RateLimit::new(Instant::now().into_std());
+    let mut pace = TokenBucket::new(Instant::now().into_std());
     loop {
         let Some(shared) = shared.upgrade() else {
             return;

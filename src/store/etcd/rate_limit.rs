@@ -11,15 +11,15 @@ const BURST: u32 = 50;
 const ONE: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(super) struct RateLimit {
+pub(super) struct TokenBucket {
     /// Time at which the bucket is full again.
     full: Instant,
 }
 
-impl RateLimit {
+impl TokenBucket {
     /// Creates a full bucket.
-    pub(super) fn new(now: Instant) -> RateLimit {
-        RateLimit { full: now }
+    pub(super) fn new(now: Instant) -> TokenBucket {
+        TokenBucket { full: now }
     }
 
     /// Returns the time until a token can be used, without taking it.
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn a_burst_is_free_and_then_each_write_waits_for_its_turn() {
         let start = Instant::now();
-        let mut pace = RateLimit::new(start);
+        let mut pace = TokenBucket::new(start);
         for _ in 0..BURST {
             assert_eq!(pace.wait_for_one(start), Duration::ZERO);
         }
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn waiting_as_told_never_exceeds_the_rate() {
         let start = Instant::now();
-        let (mut pace, mut now) = (RateLimit::new(start), start);
+        let (mut pace, mut now) = (TokenBucket::new(start), start);
         for _ in 0..500 {
             now += pace.wait_for_one(now);
         }

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::rate_limit::RateLimit;
+use super::rate_limit::TokenBucket;
 use crate::Revision;
 
 /// Maximum time for which a node lets others go first. They may have died, or have nothing left to
@@ -30,7 +30,7 @@ pub(super) struct WaitingKey {
 #[derive(Debug)]
 pub(super) struct CommitTurns {
     /// Limits the commits of this node, also when no other one waits.
-    pub(super) pace: RateLimit,
+    pub(super) pace: TokenBucket,
     /// etcd's revision of the newest `waiting` key for which this node has yielded.
     honoured: i64,
     /// The oldest `since` for which this node has last yielded, and how often it did so in vain.
@@ -42,7 +42,7 @@ pub(super) struct CommitTurns {
 impl CommitTurns {
     pub(super) fn new(now: Instant) -> CommitTurns {
         CommitTurns {
-            pace: RateLimit::new(now),
+            pace: TokenBucket::new(now),
             honoured: 0,
             longest: (0, 0),
             yields_until: None,

@@ -14,13 +14,13 @@ use super::{LimitSharing, Shared};
 /// The slots of the processes of this node.
 pub(super) struct Processes {
     pub(super) slots: ProcessSlots,
-    pub(super) role: Role,
+    pub(super) role: ProcessRole,
     begun: Instant,
 }
 
 /// The place of a process among those of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum ProcessRole {
     /// It serves new connections.
     Main,
     /// Another process has taken over, and determines the slots of this one.
@@ -39,7 +39,7 @@ pub struct HandedLimits {
 }
 
 impl Processes {
-    fn new(role: Role) -> Processes {
+    fn new(role: ProcessRole) -> Processes {
         Processes {
             slots: ProcessSlots::default(),
             role,
@@ -51,14 +51,14 @@ impl Processes {
 impl LimitSharing {
     /// Begins without slots, until the old process reports what it uses.
     pub(crate) fn begin_takeover(&self) {
-        self.lock().processes = Some(Processes::new(Role::Taking));
+        self.lock().processes = Some(Processes::new(ProcessRole::Taking));
     }
 
     /// Continues with the slots of the node, except those that the old process still uses.
     pub(crate) fn take_over(&self, handed: &HandedLimits) {
         let mut shared = self.lock();
         if let Some(processes) = &mut shared.processes {
-            processes.role = Role::Main;
+            processes.role = ProcessRole::Main;
             processes.slots.take_over(&handed.uses);
         }
         shared.with_quotas(|quotas, slots| quotas.take_over(&handed.slots, slots));
@@ -70,14 +70,14 @@ impl LimitSharing {
     pub(crate) fn hand_over(&self, table: &Arc<Table>) -> HandedLimits {
         let is_first = self.lock().processes.is_none();
         if is_first {
-            self.lock().processes = Some(Processes::new(Role::Main));
+            self.lock().processes = Some(Processes::new(ProcessRole::Main));
             self.adopt(table);
             self.lock().divide();
         }
         let mut shared = self.lock();
         let slots = shared.quotas.as_ref().map(|quotas| quotas.slots());
         if let Some(processes) = &mut shared.processes {
-            processes.role = Role::Replaced;
+            processes.role = ProcessRole::Replaced;
         }
         HandedLimits {
             slots: slots.unwrap_or_default(),
@@ -89,7 +89,7 @@ impl LimitSharing {
     pub(crate) fn keep(&self) {
         let mut shared = self.lock();
         if let Some(processes) = &mut shared.processes {
-            processes.role = Role::Main;
+            processes.role = ProcessRole::Main;
         }
         shared.divide();
     }
@@ -139,11 +139,13 @@ impl Shared {
         let of_node = self.quotas.as_ref().map(|quotas| quotas.slots());
         for (key, limit) in &self.maxima {
             let most = match (*role, &of_node) {
-                (Role::Main, Some(of_node)) => of_node.get(key).copied(),
-                (Role::Main, None) => Some(limit.max),
-                (Role::Replaced, _) if slots.knows(*key) => None,
+                (ProcessRole::Main, Some(of_node)) => of_node.get(key).copied(),
+                (ProcessRole::Main, None) => Some(limit.max),
+                (ProcessRole::Replaced, _) if slots.knows(*key) => None,
                 // The other process has not said yet what this one may use.
-                (Role::Replaced | Role::Taking, _) => Some(if limit.waits { 0 } else { limit.max }),
+                (ProcessRole::Replaced | ProcessRole::Taking, _) => {
+                    Some(if limit.waits { 0 } else { limit.max })
+                }
             };
             if let Some(most) = most {
                 slots.with(&mut self.limits).set(*key, most);
