@@ -31,7 +31,11 @@ pub fn check(args: &CheckMachine) -> Exit {
     let mut found = findings::all(&host, args);
     if args.root == Path::new("/") {
         found.extend(findings::io_uring(&probe::diagnose(&probe::facts())));
-        found.extend(reuseport::probe().err().map(|it| findings::steering(&it)));
+        found.extend(
+            reuseport::probe()
+                .err()
+                .map(|error| findings::steering(&error)),
+        );
     }
     found.sort_by_key(|finding| finding.level);
     text += &if args.json {

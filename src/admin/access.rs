@@ -162,12 +162,15 @@ impl Access {
     /// Rejects clients without the token or a session. On the unix socket they are accepted, unless
     /// the request comes from a page of another site.
     fn authorize(&self, headers: &HeaderMap) -> Result<(), AccessRefusal> {
-        match secret_in(headers) {
-            Some(secret) if self.is_known(secret) => Ok(()),
-            _ if self.is_socket => {
-                let is_own = !headers.contains_key(header::ORIGIN) || self.is_own_page(headers);
-                is_own.then_some(()).ok_or(OTHER_SITE)
-            }
+        let secret = secret_in(headers);
+        if secret.is_some_and(|secret| self.is_known(secret)) {
+            return Ok(());
+        }
+        if self.is_socket {
+            let is_own = !headers.contains_key(header::ORIGIN) || self.is_own_page(headers);
+            return is_own.then_some(()).ok_or(OTHER_SITE);
+        }
+        match secret {
             Some(_) => Err(WRONG_TOKEN),
             None => Err(NO_TOKEN),
         }

@@ -170,7 +170,9 @@ impl ServedConnection {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let router = TowerToHyperService::new(self.router);
-        let (places, open, waits) = (&self.places, &self.open, &self.waits);
+        let places = &self.places;
+        let open = &self.open;
+        let waits = &self.waits;
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
             waits.end();
             let extensions = request.extensions_mut();

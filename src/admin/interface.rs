@@ -112,8 +112,9 @@ impl Interface {
             ..access.clone()
         });
         let access = Arc::new(access);
-        let tcp = tcp.map(|it| (it, router(Arc::clone(&sources), &access)));
-        let health = health.map(|it| (it, health_router(Arc::clone(&sources), &access)));
+        let tcp = tcp.map(|listener| (listener, router(Arc::clone(&sources), &access)));
+        let health =
+            health.map(|listener| (listener, health_router(Arc::clone(&sources), &access)));
         interface.waiting = Some(UnservedListeners {
             unix: unix.map(|listener| (listener, router(Arc::clone(&sources), &of_socket))),
             tcp: tcp.into_iter().chain(health).collect(),
@@ -167,12 +168,14 @@ impl Interface {
     ) -> io::Result<Option<UnixListener>> {
         let path = admin_paths::socket_of(admin);
         let is_default = admin.unix.is_none();
-        let opened = match handed {
-            Some((at, fd)) if at == path => private_socket::adopt(fd),
-            _ if is_default => {
-                admin_paths::create_directory().and_then(|()| private_socket::open(&path, "admin"))
-            }
-            _ => private_socket::open(&path, "admin"),
+        let opened = if let Some((at, fd)) = handed
+            && at == path
+        {
+            private_socket::adopt(fd)
+        } else if is_default {
+            admin_paths::create_directory().and_then(|()| private_socket::open(&path, "admin"))
+        } else {
+            private_socket::open(&path, "admin")
         };
         let listener = match (opened, admin.address) {
             (Err(error), Some(address)) if is_default => {

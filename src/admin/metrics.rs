@@ -38,7 +38,11 @@ pub(super) fn render(sources: &ApiContext, parts: PageParts) {
         certificates: expiry_times(&snapshot.facts.resolved.tls.files),
         version: VERSION,
         epoch: progress.published,
-        adopted: progress.workers.iter().map(|it| it.adopted).collect(),
+        adopted: progress
+            .workers
+            .iter()
+            .map(|worker| worker.adopted)
+            .collect(),
         detail: sources.detail,
         listeners: view.map(listeners).unwrap_or_default(),
         routes: view.map(routes).unwrap_or_default(),
@@ -66,9 +70,15 @@ fn expiry_times(files: &TlsFiles) -> Vec<(&str, u64)> {
     let certificates = files.certificates.sources().iter();
     let revocations = files.revocations.iter();
     certificates
-        .filter_map(|it| Some((&*it.place, it.certificate.as_ref()?.not_after.as_secs())))
+        .filter_map(|source| {
+            Some((
+                &*source.place,
+                source.certificate.as_ref()?.not_after.as_secs(),
+            ))
+        })
         .chain(
-            revocations.filter_map(|(path, it)| Some((path.to_str()?, it.validity?[1].as_secs()))),
+            revocations
+                .filter_map(|(path, list)| Some((path.to_str()?, list.validity?[1].as_secs()))),
         )
         .collect()
 }

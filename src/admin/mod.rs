@@ -126,8 +126,11 @@ impl ClientAddress {
     /// Returns the address under which requests of this client are counted for limits. Clients that
     /// can choose among many addresses share one: those in an IPv6 /64, and all on the loopback.
     fn network(self) -> Option<IpAddr> {
-        self.0.map(|address| match address {
-            _ if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+        let address = self.0?;
+        if address.is_loopback() {
+            return Some(Ipv4Addr::LOCALHOST.into());
+        }
+        Some(match address {
             IpAddr::V4(_) => address,
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         })

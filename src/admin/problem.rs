@@ -100,7 +100,10 @@ pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response 
 pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response {
     let status = match refusal {
         ChangeError::Invalid(mistakes) if !removed.is_empty() => {
-            let mistakes: Vec<_> = mistakes.iter().map(|it| held(it, removed)).collect();
+            let mistakes: Vec<_> = mistakes
+                .iter()
+                .map(|mistake| held(mistake, removed))
+                .collect();
             return invalid(StatusCode::CONFLICT, &mistakes);
         }
         ChangeError::Invalid(mistakes) => {

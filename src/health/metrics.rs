@@ -50,17 +50,24 @@ pub struct MetricsPage {
 #[must_use]
 pub fn read(text: &str, names: &MetricNames<'_>) -> MetricsPage {
     let mut page = MetricsPage::default();
-    let (mut seconds, mut answers) = (None, None);
+    let mut seconds = None;
+    let mut answers = None;
     for (name, value) in text.lines().take(LINES_MAX).filter_map(sample) {
         let latency_part = names.latency.and_then(|latency| name.strip_prefix(latency));
-        let place = match name {
-            _ if names.active == Some(name) => &mut page.active,
-            _ if names.capacity == Some(name) => &mut page.capacity,
-            _ if names.cpu == Some(name) => &mut page.cpu,
-            _ if names.memory == Some(name) => &mut page.memory,
-            _ if latency_part == Some("_sum") => &mut seconds,
-            _ if latency_part == Some("_count") => &mut answers,
-            _ => continue,
+        let place = if names.active == Some(name) {
+            &mut page.active
+        } else if names.capacity == Some(name) {
+            &mut page.capacity
+        } else if names.cpu == Some(name) {
+            &mut page.cpu
+        } else if names.memory == Some(name) {
+            &mut page.memory
+        } else if latency_part == Some("_sum") {
+            &mut seconds
+        } else if latency_part == Some("_count") {
+            &mut answers
+        } else {
+            continue;
         };
         *place = Some(place.unwrap_or(0.0) + value);
     }
@@ -87,10 +94,14 @@ fn sample(line: &str) -> Option<(&str, f64)> {
 
 /// Returns the text after the labels: a brace inside a value does not end them.
 fn after_labels(labels: &str) -> Option<&str> {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     for (at, letter) in labels.char_indices() {
+        if escaped {
+            escaped = false;
+            continue;
+        }
         match letter {
-            _ if escaped => escaped = false,
             '\\' if quoted => escaped = true,
             '"' => quoted = !quoted,
             '}' if !quoted => return labels.get(at + 1..),

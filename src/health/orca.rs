@@ -34,11 +34,14 @@ pub enum Unreadable {
 pub fn parse(text: &str) -> Result<LoadReport, Unreadable> {
     let text = text.trim();
     let mut report = LoadReport::default();
-    match text.split_once(char::is_whitespace) {
-        Some(("JSON", json)) => read_json(json, &mut report)?,
-        Some(("TEXT", pairs)) => read_pairs(pairs, &mut report)?,
-        _ if text.starts_with('{') => read_json(text, &mut report)?,
-        _ => read_pairs(text, &mut report)?,
+    if text.starts_with('{') {
+        read_json(text, &mut report)?;
+    } else {
+        match text.split_once(char::is_whitespace) {
+            Some(("JSON", json)) => read_json(json, &mut report)?,
+            Some(("TEXT", pairs)) => read_pairs(pairs, &mut report)?,
+            _ => read_pairs(text, &mut report)?,
+        }
     }
     if report == LoadReport::default() {
         Err(Unreadable::Unknown)

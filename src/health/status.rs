@@ -157,7 +157,9 @@ impl OperatorState {
     /// Returns the state with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<OperatorState> {
-        OperatorState::ALL.into_iter().find(|it| it.name() == name)
+        OperatorState::ALL
+            .into_iter()
+            .find(|state| state.name() == name)
     }
 }
 

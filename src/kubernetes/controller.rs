@@ -127,7 +127,8 @@ impl Controller {
                 let is_served = origin.is_some();
                 let lost = self.known.put_list(kind, origin, listed, unix_time());
                 if lost > 0 {
-                    let (kind, time) = (kind.name(), duration_text(&self.settings.lost_timeout));
+                    let kind = kind.name();
+                    let time = duration_text(&self.settings.lost_timeout);
                     tracing::warn!(
                         "the API server has lost {lost} resources of the kind {kind}; they are \
                          served until they are created again, or for {time} (lost_timeout)"
@@ -203,8 +204,11 @@ impl Controller {
 
     async fn apply(&mut self, translation: ClusterPlan) {
         self.postponed = None;
-        let (snapshot, wanted) = (self.handle.snapshot(), &translation.objects);
-        let operations = (self.translator).operations(&snapshot.document, &self.applied, wanted);
+        let snapshot = self.handle.snapshot();
+        let wanted = &translation.objects;
+        let operations = self
+            .translator
+            .operations(&snapshot.document, &self.applied, wanted);
         match change(&self.handle, operations, &mut self.translator, wanted).await {
             ChangeVerdict::Made => {
                 self.applied = translation.objects;
@@ -258,7 +262,8 @@ impl Controller {
         {
             self.is_cache_outdated = false;
             let resources = self.translator.resources();
-            let text = (self.known)
+            let text = self
+                .known
                 .to_cache(|id| id.kind != ResourceKind::Secret || resources.is_used(id));
             self.saving = Some(spawn_blocking(move || {
                 if let Err(error) = replace_secret(&path, text) {

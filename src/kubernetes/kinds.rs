@@ -118,7 +118,9 @@ impl ResourceId {
 impl fmt::Display for ResourceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
-        let (kind, namespace, name) = (self.kind.name(), &self.namespace, &self.name);
+        let kind = self.kind.name();
+        let namespace = &self.namespace;
+        let name = &self.name;
         write!(f, "{kind} {namespace}{slash}{name}")
     }
 }

@@ -85,7 +85,9 @@ impl ResourceRecord {
             _ => None,
         };
         spec.retain(|key, value| !value.is_null() && (keys.is_empty() || keys.contains(&&**key)));
-        let has_endpoints = spec.get("endpoints").is_some_and(|it| it.get(0).is_some());
+        let has_endpoints = spec
+            .get("endpoints")
+            .is_some_and(|endpoints| endpoints.get(0).is_some());
         let labels = metadata.get("labels").filter(|_| has_endpoints);
         let service = labels.and_then(|labels| labels[SERVICE_LABEL].as_str());
         let record = ResourceRecord {
@@ -127,14 +129,20 @@ impl KnownResources {
         if record.service.is_some() {
             // Slices have generated names, so the lost ones of this Service will not come back.
             let first = id.kind.id(&id.namespace, "");
-            let replaced: Vec<ResourceId> = (self.lost.range(first..))
+            let replaced: Vec<ResourceId> = self
+                .lost
+                .range(first..)
                 .take_while(|lost| (lost.kind, &lost.namespace) == (id.kind, &id.namespace))
                 .filter(|lost| self.records[*lost].service == record.service)
                 .cloned()
                 .collect();
             replaced.iter().for_each(|lost| self.remove(lost));
         }
-        if (self.records.get(&id)).is_none_or(|known| known.text != record.text) {
+        if self
+            .records
+            .get(&id)
+            .is_none_or(|known| known.text != record.text)
+        {
             self.changed.insert(id.clone());
         }
         self.records.insert(id, record);
@@ -163,10 +171,13 @@ impl KnownResources {
         now: Duration,
     ) -> usize {
         let before = self.origins.entry(kind).or_default();
-        let is_continued = (origin.as_ref())
-            .is_some_and(|it| it.cluster == before.cluster && it.version >= before.version);
+        let is_continued = origin.as_ref().is_some_and(|origin| {
+            origin.cluster == before.cluster && origin.version >= before.version
+        });
         *before = origin.unwrap_or_default();
-        let missing: Vec<ResourceId> = (self.records.range(kind.id("", "")..))
+        let missing: Vec<ResourceId> = self
+            .records
+            .range(kind.id("", "")..)
             .map(|(id, _)| id)
             .take_while(|id| id.kind == kind)
             .filter(|id| !listed.contains_key(id) && !self.lost.contains(id))
@@ -188,7 +199,9 @@ impl KnownResources {
 
     /// Removes the resources that were lost at `before` or earlier; returns their number.
     pub(crate) fn forget_lost(&mut self, before: Duration) -> usize {
-        let expired: Vec<ResourceId> = (self.lost.iter())
+        let expired: Vec<ResourceId> = self
+            .lost
+            .iter()
             .filter(|id| self.records[*id].lost_since <= Some(before.as_secs()))
             .cloned()
             .collect();
@@ -199,10 +212,14 @@ impl KnownResources {
     /// Returns the content of the cache file: a line of JSON with the origins, and one for each
     /// resource that `is_kept`.
     pub(crate) fn to_cache(&self, is_kept: impl Fn(&ResourceId) -> bool) -> String {
-        let origins = self.origins.iter().map(|(kind, it)| (kind.name(), it));
+        let origins = self
+            .origins
+            .iter()
+            .map(|(kind, origin)| (kind.name(), origin));
         let mut text = json!(origins.collect::<BTreeMap<_, _>>()).to_string();
         for (id, record) in self.records.iter().filter(|(id, _)| is_kept(id)) {
-            let (kind, lost) = (id.kind.name(), json!(record.lost_since));
+            let kind = id.kind.name();
+            let lost = json!(record.lost_since);
             let service = json!(record.service);
             let _ = write!(text, "\n[\"{kind}\",{lost},{service},{}]", record.text);
         }

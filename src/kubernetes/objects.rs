@@ -125,11 +125,15 @@ impl NeededObject {
 /// and of `variant`. The hash is cryptographic, so that no tenant can aim at the name of another.
 pub(crate) fn object_name(parts: &[&str], variant: &str) -> Arc<str> {
     let digest = Sha256::digest(format!("{}/{variant}", parts.join("/")));
-    let readable: String = (parts.join(".").chars())
-        .filter(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '.'))
+    let readable: String = parts
+        .join(".")
+        .chars()
+        .filter(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '.'))
         .take(READABLE_BYTES_MAX)
         .collect();
-    let hash = digest.first_chunk().map_or(0, |it| u64::from_be_bytes(*it));
+    let hash = digest
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes));
     format!("{KUBERNETES_PREFIX}{readable}.{hash:016x}").into()
 }
 

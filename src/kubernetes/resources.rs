@@ -102,7 +102,9 @@ impl Resources {
 
     /// Reports whether something has referred to a Secret.
     pub(crate) fn is_used(&self, secret: &ResourceId) -> bool {
-        (self.secrets.get(secret)).is_some_and(|it| it.spec.parsed.get().is_some())
+        self.secrets
+            .get(secret)
+            .is_some_and(|secret| secret.spec.parsed.get().is_some())
     }
 
     /// Reports whether resources of `namespace` may attach to `parent`. `default` is the value of
@@ -120,7 +122,8 @@ impl Resources {
         ) {
             ("All", _) => true,
             ("Same", _) => *parent.namespace == *namespace,
-            ("Selector", Some(selector)) => (self.namespaces)
+            ("Selector", Some(selector)) => self
+                .namespaces
                 .get(&ResourceKind::Namespace.id("", namespace))
                 .is_some_and(|namespace| selector.matches(&namespace.metadata.labels)),
             _ => false,
@@ -151,13 +154,17 @@ impl Resources {
 
     fn is_granted(&self, from: &ResourceId, to: &ResourceId) -> bool {
         let first = ResourceKind::ReferenceGrant.id(&to.namespace, "");
-        let grants = self.grants.range(first..).map(|(_, grant)| grant);
-        let mut grants = grants.take_while(|grant| grant.id.namespace == to.namespace);
+        let mut grants = self
+            .grants
+            .range(first..)
+            .map(|(_, grant)| grant)
+            .take_while(|grant| grant.id.namespace == to.namespace);
         grants.any(|grant| {
-            (grant.spec.from.iter()).any(|it| {
-                has_kind(it, from.kind) && it.namespace.as_deref() == Some(&*from.namespace)
-            }) && (grant.spec.to.iter())
-                .any(|it| has_kind(it, to.kind) && (it.name.is_empty() || *it.name == *to.name))
+            grant.spec.from.iter().any(|source| {
+                has_kind(source, from.kind) && source.namespace.as_deref() == Some(&*from.namespace)
+            }) && grant.spec.to.iter().any(|target| {
+                has_kind(target, to.kind) && (target.name.is_empty() || *target.name == *to.name)
+            })
         })
     }
 
@@ -177,7 +184,9 @@ impl Resources {
             return Err(Objection::new(invalid, message));
         };
         let parsed = secret.spec.parsed.get_or_init(|| certificate_of(secret));
-        (parsed.as_ref()).map_err(|why| Objection::new(invalid, format!("{id}: {why}")))
+        parsed
+            .as_ref()
+            .map_err(|why| Objection::new(invalid, format!("{id}: {why}")))
     }
 
     /// Returns the authorities in the ConfigMaps that `from` refers to, as PEM.
@@ -193,7 +202,10 @@ impl Resources {
         let mut all = String::new();
         for reference in references {
             let id = self.follow(from, reference, ResourceKind::ConfigMap, wrong_kind)?;
-            let text = self.config_maps.get(&id).map(|it| &*it.spec.authorities);
+            let text = self
+                .config_maps
+                .get(&id)
+                .map(|config_map| &*config_map.spec.authorities);
             let checked = text.ok_or("does not exist".to_owned()).and_then(|text| {
                 let pem = certificates_in(text);
                 Authorities::from_pem(pem.as_bytes()).map_err(|why| format!("ca.crt: {why}"))?;
@@ -221,7 +233,10 @@ fn set<T: DeserializeOwned>(
 /// Reports whether a reference is to this kind. Without a group it has that of the kind.
 pub(crate) fn has_kind(reference: &ObjectReference, kind: ResourceKind) -> bool {
     reference.kind.as_deref() == Some(kind.name())
-        && (reference.group.as_deref()).is_none_or(|group| group == kind.group())
+        && reference
+            .group
+            .as_deref()
+            .is_none_or(|group| group == kind.group())
 }
 
 fn certificate_of(secret: &ApiResource<SecretSpec>) -> Result<NeededObject, String> {
@@ -242,10 +257,13 @@ fn certificate_of(secret: &ApiResource<SecretSpec>) -> Result<NeededObject, Stri
 /// Returns only the certificates of a PEM text, which may have a private key as well.
 fn certificates_in(text: &str) -> String {
     const END: &str = "-----END CERTIFICATE-----";
-    let blocks = text.split_inclusive(END).filter(|it| it.ends_with(END));
-    let blocks = blocks.filter_map(|it| Some(&it[it.rfind("-----BEGIN CERTIFICATE-----")?..]));
+    let blocks = text
+        .split_inclusive(END)
+        .filter(|block| block.ends_with(END))
+        .filter_map(|block| Some(&block[block.rfind("-----BEGIN CERTIFICATE-----")?..]));
     // The node refuses a key inside of a block, and would blame no resource for it.
-    (blocks.filter(|block| !block.contains("PRIVATE KEY-----")))
+    blocks
+        .filter(|block| !block.contains("PRIVATE KEY-----"))
         .flat_map(|block| [block, "\n"])
         .collect()
 }

@@ -62,7 +62,7 @@ pub(crate) fn patch(present: &Value, wanted: &Value, controller: &str, now: &str
         let (foreign, own): (Vec<&Value>, Vec<&Value>) =
             items(&present[key]).partition(|item| match &**key {
                 "ancestors" | "parents" => item["controllerName"] != controller,
-                "conditions" => item["type"].as_str().is_some_and(|it| it.contains('/')),
+                "conditions" => item["type"].as_str().is_some_and(|name| name.contains('/')),
                 _ => false,
             });
         let timed = wanted.iter().map(|item| with_times(item, &own, now));
@@ -85,14 +85,17 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 fn with_times(item: &Value, before: &[&Value], now: &str) -> Value {
     const IDENTITY: [&str; 5] = ["ancestorRef", "name", "parentRef", "status", "type"];
     let mut before = before.iter().copied();
-    let former = before.find(|it| IDENTITY.iter().all(|key| it[key] == item[key]));
-    let former = former.unwrap_or(&Value::Null);
+    let former = before
+        .find(|candidate| IDENTITY.iter().all(|key| candidate[key] == item[key]))
+        .unwrap_or(&Value::Null);
     let mut item = item.clone();
     if item.get("reason").is_some() {
         item["lastTransitionTime"] = former["lastTransitionTime"].as_str().unwrap_or(now).into();
     } else if let Some(conditions) = item.get_mut("conditions") {
         let former: Vec<&Value> = items(&former["conditions"]).collect();
-        *conditions = (items(conditions).map(|it| with_times(it, &former, now))).collect();
+        *conditions = items(conditions)
+            .map(|condition| with_times(condition, &former, now))
+            .collect();
     }
     item
 }

@@ -71,7 +71,8 @@ impl Level {
 
 /// Returns all findings from the files of a machine.
 pub(super) fn all(host: &HostFiles, args: &CheckMachine) -> Vec<MachineFinding> {
-    let (connections, backends) = (u64::from(args.connections), u64::from(args.backends));
+    let connections = u64::from(args.connections);
+    let backends = u64::from(args.backends);
     let single = [
         kernel(host),
         ports(host, connections, backends),
@@ -197,8 +198,10 @@ fn gibibytes(bytes: u64) -> f64 {
 
 fn socket_table(host: &HostFiles, connections: u64) -> Option<MachineFinding> {
     // Negative in a network namespace that shares the table of its parent.
-    let buckets = host.sysctl_number("net.ipv4.tcp_ehash_entries")?;
-    let (buckets, sockets) = (buckets.unsigned_abs(), 2 * connections);
+    let buckets = host
+        .sysctl_number("net.ipv4.tcp_ehash_entries")?
+        .unsigned_abs();
+    let sockets = 2 * connections;
     (sockets > 2 * buckets).then(|| {
         let wanted = sockets.next_power_of_two();
         Level::Advice.finding(

@@ -110,7 +110,8 @@ pub(super) fn network_card(host: &HostFiles, device: &str) -> Vec<MachineFinding
 
 fn receive_queues(host: &HostFiles, base: &str, device: &str) -> Option<MachineFinding> {
     let queues = host.list(&format!("{base}/queues"), "rx-");
-    let (count, cpus) = (queues.len(), host.cpus());
+    let count = queues.len();
+    let cpus = host.cpus();
     let is_spread = queues.iter().any(|queue| has_cpus(host, queue, "rps_cpus"));
     (count < cpus && !is_spread).then(|| {
         Level::Advice.finding(
@@ -129,8 +130,9 @@ fn transmit_queues(host: &HostFiles, base: &str, device: &str) -> Option<Machine
     let queues = host.list(&format!("{base}/queues"), "tx-");
     let assigned = queues
         .iter()
-        .filter(|queue| has_cpus(host, queue, "xps_cpus"));
-    let (assigned, possible) = (assigned.count(), queues.len().min(host.cpus()));
+        .filter(|queue| has_cpus(host, queue, "xps_cpus"))
+        .count();
+    let possible = queues.len().min(host.cpus());
     (possible > 1 && assigned < possible).then(|| {
         Level::Advice.finding(
             format!("{device}: CPUs have no transmit queue of their own (XPS)"),

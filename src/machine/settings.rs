@@ -86,7 +86,8 @@ fn wrong(host: &HostFiles) -> impl Iterator<Item = WrongSetting> {
 }
 
 fn is_as_good(key: &str, value: &str, wanted: &str) -> bool {
-    let (now, recommended) = (numbers(value), numbers(wanted));
+    let now = numbers(value);
+    let recommended = numbers(wanted);
     match (key, &now[..], &recommended[..]) {
         (
             "fs.file-max"

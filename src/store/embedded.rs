@@ -179,7 +179,7 @@ impl Embedded {
         served: Option<&Content>,
         written: Option<&Content>,
     ) -> Result<(), StoreError> {
-        let is_same_store = self.origin()?.is_some_and(|it| it.store == origin.store);
+        let is_same_store = self.origin()?.is_some_and(|own| own.store == origin.store);
         let copied = self.revision()?.filter(|_| is_same_store);
         if copied > Some(content.revision) {
             return Ok(());
@@ -229,7 +229,10 @@ impl Embedded {
         let Some(numbers) = StoreNumbers::read(&reading)? else {
             return Ok(None);
         };
-        let Some(revision) = numbers.get(SERVED_REVISION)?.filter(|it| *it > 0) else {
+        let Some(revision) = numbers
+            .get(SERVED_REVISION)?
+            .filter(|revision| *revision > 0)
+        else {
             return Ok(None);
         };
         let mut served = Content {

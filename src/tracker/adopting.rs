@@ -60,18 +60,19 @@ impl TrackedTable {
         now: Moment,
         pause: &mut dyn FnMut(),
     ) -> bool {
-        let (mut former, mut count) = (BTreeMap::new(), self.backends.len());
+        let mut former = BTreeMap::new();
+        let mut count = self.backends.len();
         for change in changes {
             former.extend(
                 change
                     .before
-                    .and_then(|it| self.groups.remove_entry(&it.slot)),
+                    .and_then(|before| self.groups.remove_entry(&before.slot)),
             );
             count += change.after.map_or(0, |group| group.backends.len());
         }
         count -= former
             .values()
-            .map(|it| it.compiled.backends.len())
+            .map(|group| group.compiled.backends.len())
             .sum::<usize>();
         let mut has_new_intervals = false;
         let count = count.next_multiple_of(BACKENDS_STEP);
@@ -82,7 +83,7 @@ impl TrackedTable {
         }
         // By slot: the backends of the former groups that are not in the new ones so far.
         let mut left = Vec::new();
-        for backend in former.values().flat_map(|it| &it.compiled.backends) {
+        for backend in former.values().flat_map(|group| &group.compiled.backends) {
             left.resize(left.len().max(backend.slot.index() + 1), None);
             left[backend.slot.index()] = Some(backend);
         }

@@ -42,8 +42,8 @@ pub(crate) fn open_failing_circuits(table: &mut TrackedTable, now: Moment) {
         let breaker = table
             .groups
             .get_mut(&group.slot)
-            .and_then(|it| it.breaker.as_mut());
-        let event = breaker.map_or(CircuitEvent::Nothing, |it| it.judge(&group, now));
+            .and_then(|tracked| tracked.breaker.as_mut());
+        let event = breaker.map_or(CircuitEvent::Nothing, |breaker| breaker.judge(&group, now));
         group_breaker::publish(event, &group, table.origin, &table.stats.health);
         // The failures that opened the circuit of the group no longer count.
         for compiled in group
@@ -69,7 +69,7 @@ pub(crate) fn eject_outliers(table: &mut TrackedTable, now: Moment) {
             let backend = table.backends.get_mut(&compiled.slot);
             samples.push(
                 backend
-                    .map(|it| it.passive.sample(&it.entry))
+                    .map(|backend| backend.passive.sample(&backend.entry))
                     .unwrap_or_default(),
             );
         }
@@ -134,7 +134,9 @@ pub(crate) fn end_needless(table: &mut TrackedTable, now: Moment) {
     }
     ejected.retain(|group, _| {
         let group = table.groups.get(group).map(|group| &group.compiled);
-        group.is_some_and(|it| !has_responsive_backend(it, &ConsecutiveLimits::from(&it.outlier)))
+        group.is_some_and(|group| {
+            !has_responsive_backend(group, &ConsecutiveLimits::from(&group.outlier))
+        })
     });
     for slot in ejected.into_values().flatten() {
         table.update(slot, now, |backend, context| {

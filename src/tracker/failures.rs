@@ -98,7 +98,7 @@ impl FailureLogs {
             return self.refused.add(failed, now);
         };
         let backend = slot.and_then(|slot| table.backends.get(&slot));
-        let is_down = backend.is_some_and(|it| it.status() == HealthStatus::Down);
+        let is_down = backend.is_some_and(|backend| backend.status() == HealthStatus::Down);
         if failed.reason.is_specific || !is_down {
             self.failures.add(failed, now);
         }
@@ -147,7 +147,8 @@ fn warning(failed: &FailedRequests, age: Duration, table: &TrackedTable) -> Opti
         Fault::UpstreamBadResponse => "response refused: ",
         _ => "",
     };
-    let (fault, reason) = (failed.fault.name(), failed.reason);
+    let fault = failed.fault.name();
+    let reason = failed.reason;
     let fix = match reason.fix {
         "" => String::new(),
         fix => format!("; {fix}"),

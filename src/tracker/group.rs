@@ -60,7 +60,8 @@ impl TrackedGroup {
         backends: usize,
         now: Moment,
     ) -> TrackedGroup {
-        let (check, outlier) = (&compiled.config.check, &compiled.outlier);
+        let check = &compiled.config.check;
+        let outlier = &compiled.outlier;
         let weight_interval = compiled.config.dynamic_weights;
         let mut group = TrackedGroup {
             compiled: Arc::clone(compiled),
@@ -186,7 +187,8 @@ impl TrackedGroup {
                 tracing::warn!("{}", self.panic_message(counts));
             }
         }
-        let (name, is_unavailable) = (&self.compiled.name, counts.healthy == 0 && !is_panicking);
+        let name = &self.compiled.name;
+        let is_unavailable = counts.healthy == 0 && !is_panicking;
         let queue = &self.compiled.queue.limits;
         // At the time 0 no wait has ended yet, so this tells whether all backends refuse.
         let pauses = || {
@@ -241,7 +243,8 @@ impl TrackedGroup {
             healthy,
             ejected,
         } = counts;
-        let (name, threshold) = (&self.compiled.name, self.compiled.outlier.panic_threshold);
+        let name = &self.compiled.name;
+        let threshold = self.compiled.outlier.panic_threshold;
         if !self.is_panicking {
             return format!("group {name}: panic mode ends, {healthy} of {total} backends healthy");
         }

@@ -43,7 +43,7 @@ impl GroupBreaker {
             .breaker
             .limits
             .as_ref()
-            .filter(|it| it.opens_on_errors());
+            .filter(|breaker| breaker.opens_on_errors());
         if limits.is_none() || old.is_none() {
             group.standing.set_breaker(BreakerState::Closed, 0);
         }
@@ -108,7 +108,8 @@ pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stat
         CircuitEvent::Try(count) => (BreakerState::HalfOpen, count, 0),
         CircuitEvent::Open(until) => (BreakerState::Open, 0, unix_millis(origin + until)),
     };
-    let (name, before) = (&*group.name, group.standing.breaker());
+    let name = &*group.name;
+    let before = group.standing.breaker();
     group.standing.set_returns(Return::Breaker, returns);
     group.standing.set_breaker(state, trials);
     if before == state {

@@ -244,17 +244,19 @@ impl HealthTracker {
         now: Moment,
         unix: Duration,
     ) -> Result<AcceptedReport, HeartbeatRejection> {
-        let (report, receiver) = (claim.report(), Receiver::Here);
+        let report = claim.report();
+        let receiver = Receiver::Here;
         let origin = HeartbeatOrigin {
             sender,
             receiver,
             unix,
         };
-        let (mut backends, mut discounted) = (0, false);
+        let mut backends = 0;
+        let mut discounted = false;
         let mut refused = HeartbeatRejection::Unknown;
         for slot in self.backends_of(claim)? {
-            match self.table.update(slot, now, |it, context| {
-                it.accept_heartbeat(&report, origin, context)
+            match self.table.update(slot, now, |backend, context| {
+                backend.accept_heartbeat(&report, origin, context)
             }) {
                 Some(Ok(accepted)) => {
                     self.relay
@@ -344,7 +346,12 @@ impl HealthTracker {
         match claim.address {
             Some(address) => entries.retain(|entry| entry.address == address),
             // They are sorted by group.
-            None if entries.windows(2).any(|it| it[0].group == it[1].group) => entries.clear(),
+            None if entries
+                .windows(2)
+                .any(|pair| pair[0].group == pair[1].group) =>
+            {
+                entries.clear()
+            }
             None => {}
         }
         if entries.is_empty() {

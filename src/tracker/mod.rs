@@ -86,7 +86,9 @@ impl HealthTracker {
     /// Returns the findings of all nodes, if this node has a cluster.
     #[must_use]
     pub fn exchange(&self) -> Option<Arc<dyn CheckExchange>> {
-        self.shared.as_ref().map(|it| Arc::clone(&it.exchange))
+        self.shared
+            .as_ref()
+            .map(|shared| Arc::clone(&shared.exchange))
     }
 
     /// Prepares for a table that is about to be published, by looking into the groups that differ
@@ -101,7 +103,10 @@ impl HealthTracker {
         let before = self.table.routing.replace(Arc::clone(routing));
         let changes = self.table.changes(before.as_deref(), routing);
         let former = slots_of(changes.iter().filter_map(|change| change.before));
-        let targets = self.shared.as_mut().map(|it| it.take(&self.table, former));
+        let targets = self
+            .shared
+            .as_mut()
+            .map(|shared| shared.take(&self.table, former));
         let salt = self.exchange().map_or(0, |exchange| exchange.salt());
         let has_new_intervals = self.table.adopt(&changes, configured, salt, now, pause);
         pause();
@@ -127,7 +132,10 @@ impl HealthTracker {
         let mut checks = Vec::new();
         while let Some((target, place)) = self.table.queue.take(now, |target| {
             let (CheckTarget::Agent(slot) | CheckTarget::Backend(slot)) = target;
-            self.table.backends.get(&slot).map(|it| it.entry.group)
+            self.table
+                .backends
+                .get(&slot)
+                .map(|backend| backend.entry.group)
         }) {
             checks.extend(self.begin(target, place, now));
         }
@@ -142,7 +150,8 @@ impl HealthTracker {
     }
 
     fn tick(&mut self, now: Moment) {
-        let (exchange, table) = (self.exchange(), &mut self.table);
+        let exchange = self.exchange();
+        let table = &mut self.table;
         let relays_silence = exchange.is_some() && !table.reception.is_lost(now);
         let mut expected = ExpectedHeartbeats::default();
         for slot in Vec::from_iter(table.changing.iter().copied()) {
@@ -186,7 +195,8 @@ impl HealthTracker {
         let (CheckTarget::Agent(slot) | CheckTarget::Backend(slot)) = target;
         let exchange = self.exchange();
         self.table.update(slot, now, |backend, context| {
-            let (check, agent) = (context.group.check(), context.group.agent());
+            let check = context.group.check();
+            let agent = context.group.agent();
             let (what, port, timeout) = if let CheckTarget::Agent(_) = target {
                 let polled = backend.agent.as_mut()?;
                 polled.begin_poll(exchange.as_deref());
@@ -203,8 +213,8 @@ impl HealthTracker {
                     check.timeout,
                 )
             };
-            let (address, mut asked) =
-                (backend.entry.address.clone(), backend.entry.address.clone());
+            let address = backend.entry.address.clone();
+            let mut asked = backend.entry.address.clone();
             if let Some(port) = port {
                 asked.set_port(port);
             }
@@ -228,7 +238,10 @@ impl HealthTracker {
         now: Moment,
     ) {
         self.table.update(slot, now, |backend, context| {
-            let is_awaited = backend.check.as_ref().is_some_and(|it| it.is_in_flight);
+            let is_awaited = backend
+                .check
+                .as_ref()
+                .is_some_and(|check| check.is_in_flight);
             if is_awaited && backend.entry.address == address {
                 backend.checked(result, context);
                 if let Some(shared) = &self.shared {
@@ -251,7 +264,7 @@ impl HealthTracker {
     ) {
         let exchange = self.exchange();
         self.table.update(slot, now, |backend, context| {
-            if let Some(agent) = backend.agent.as_mut().filter(|it| it.is_in_flight)
+            if let Some(agent) = backend.agent.as_mut().filter(|agent| agent.is_in_flight)
                 && agent.port == port
                 && backend.entry.address == address
                 && agent.record(reply, exchange.as_deref(), context)
@@ -271,7 +284,8 @@ impl HealthTracker {
         now: Moment,
     ) {
         self.table.update(slot, now, |backend, context| {
-            let (source, valid_for) = (ReportSource::Metrics, interval * SCRAPES_MISSED_MAX);
+            let source = ReportSource::Metrics;
+            let valid_for = interval * SCRAPES_MISSED_MAX;
             backend
                 .reports
                 .record(source, Some(report), valid_for, &backend.entry, now);
@@ -290,8 +304,9 @@ impl HealthTracker {
             }
             HealthReport::Failed(failed) => return self.failures.add(failed, &self.table, now),
             HealthReport::Probed { backend, passed } => {
-                self.table
-                    .update(backend, now, |it, context| it.probed(passed, context));
+                self.table.update(backend, now, |tracked, context| {
+                    tracked.probed(passed, context)
+                });
             }
         }
         self.table.judge_groups();
@@ -341,7 +356,7 @@ impl HealthTracker {
             OperatorState::Ready => *local = DeclaredState::default(),
             _ => local.state = state,
         });
-        configured.map(|it| it.state)
+        configured.map(|declared| declared.state)
     }
 
     /// Records the result of an external check on this node only. Returns whether it has an effect:
@@ -354,7 +369,7 @@ impl HealthTracker {
         now: Moment,
     ) -> bool {
         let configured = self.change_local(group, id, now, |local| local.verdict = verdict.clone());
-        configured.is_some_and(|it| verdict.is_down() || !it.verdict.is_down())
+        configured.is_some_and(|declared| verdict.is_down() || !declared.verdict.is_down())
     }
 
     /// Changes what applies on this node only. Returns what the configuration says.
@@ -372,7 +387,7 @@ impl HealthTracker {
         self.table
             .named(Some(group), id)
             .next()
-            .map(|it| it.configured.clone())
+            .map(|backend| backend.configured.clone())
     }
 
     /// Returns why this node should get no clients, if another one serves them better.
@@ -385,7 +400,11 @@ impl HealthTracker {
     #[must_use]
     pub fn capacities(&self, now: Moment) -> BTreeMap<BackendSlot, u32> {
         let capacities = self.table.backends.iter().filter_map(|(slot, backend)| {
-            let reported = backend.reports.joined(now).capacity.map(|it| it as u32);
+            let reported = backend
+                .reports
+                .joined(now)
+                .capacity
+                .map(|capacity| capacity as u32);
             Some((
                 *slot,
                 reported.into_iter().chain(backend.agent_capacity()).min()?,
@@ -397,9 +416,10 @@ impl HealthTracker {
     /// Returns the state of every backend that has any to hand over.
     #[must_use]
     pub fn known(&self) -> Vec<BackendSnapshot> {
-        let (exchange, backends) = (self.exchange(), self.table.backends.values());
+        let exchange = self.exchange();
+        let backends = self.table.backends.values();
         backends
-            .filter_map(|it| it.snapshot(exchange.as_deref()))
+            .filter_map(|backend| backend.snapshot(exchange.as_deref()))
             .collect()
     }
 
@@ -419,10 +439,15 @@ impl HealthTracker {
         let exchange = self.exchange();
         let by_name: BTreeMap<_, _> = known
             .iter()
-            .map(|it| ((&*it.group, &*it.id, &it.address), it))
+            .map(|snapshot| {
+                (
+                    (&*snapshot.group, &*snapshot.id, &snapshot.address),
+                    snapshot,
+                )
+            })
             .collect();
         let mut found = Vec::new();
-        for entry in self.table.backends.values().map(|it| &it.entry) {
+        for entry in self.table.backends.values().map(|backend| &backend.entry) {
             let snapshot = by_name.get(&(&*entry.group_name, &*entry.id, &entry.address));
             found.extend(snapshot.map(|snapshot| (entry.slot, *snapshot)));
         }
@@ -443,7 +468,9 @@ impl HealthTracker {
 }
 
 fn slots_of<'g>(groups: impl Iterator<Item = &'g Arc<Group>>) -> impl Iterator<Item = BackendSlot> {
-    groups.flat_map(|group| &group.backends).map(|it| it.slot)
+    groups
+        .flat_map(|group| &group.backends)
+        .map(|backend| backend.slot)
 }
 
 /// Converts a time since 1970 to the units that the workers use.

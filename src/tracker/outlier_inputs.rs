@@ -103,7 +103,7 @@ fn factor(thousandths: u32) -> Option<f64> {
 /// Reports whether a backend of the group is in rotation and has not reached these limits.
 pub(crate) fn has_responsive_backend(group: &Group, limits: &ConsecutiveLimits) -> bool {
     let mut backends = group.backends.iter();
-    backends.any(|it| it.is_in_rotation() && !it.standing.is_unresponsive(limits))
+    backends.any(|backend| backend.is_in_rotation() && !backend.standing.is_unresponsive(limits))
 }
 
 /// Totals of a backend since the start.

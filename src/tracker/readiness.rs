@@ -136,11 +136,15 @@ impl NodeReadiness {
     fn find_groups_out_of_reach(&mut self, table: &TrackedTable, now: Moment) -> usize {
         // For each group, whether this node may reach one of the backends that others reach.
         let mut groups = BTreeMap::<GroupSlot, bool>::new();
-        for backend in table.backends.values().filter(|it| it.is_in_service()) {
+        for backend in table
+            .backends
+            .values()
+            .filter(|backend| backend.is_in_service())
+        {
             if let Some(check) = backend
                 .check
                 .as_ref()
-                .filter(|it| *it.opinion() == Opinion::Up)
+                .filter(|check| *check.opinion() == Opinion::Up)
             {
                 *groups.entry(backend.entry.group).or_default() |= !check.fails_here();
             }
@@ -164,7 +168,7 @@ fn patience(group: &TrackedGroup) -> Duration {
 fn describe(slots: &[GroupSlot], table: &TrackedTable) -> String {
     let groups = slots.iter().filter_map(|slot| table.groups.get(slot));
     let names: Vec<&str> = groups
-        .map(|it| &*it.compiled.name)
+        .map(|group| &*group.compiled.name)
         .take(NAMES_MAX)
         .collect();
     let more = match slots.len() - names.len() {

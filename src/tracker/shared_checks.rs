@@ -99,8 +99,8 @@ impl CheckSubscriptions {
         slots
             .filter_map(|slot| table.backends.get(&slot))
             .flat_map(|backend| {
-                let check = backend.check.as_ref().and_then(|it| it.assignment);
-                let agent = backend.agent.as_ref().and_then(|it| it.assignment);
+                let check = backend.check.as_ref().and_then(|check| check.assignment);
+                let agent = backend.agent.as_ref().and_then(|agent| agent.assignment);
                 [check, agent, backend.passive.shared.assignment]
             })
             .filter_map(|assignment| self.targets.remove_entry(&assignment?.key))
@@ -132,7 +132,10 @@ impl CheckSubscriptions {
         changed.extend(former.into_keys().map(|key| (key, None)));
         self.exchange.adopt(&changed);
         for (key, slot, subject) in new {
-            let agent = table.backends.get(&slot).and_then(|it| it.agent.as_ref());
+            let agent = table
+                .backends
+                .get(&slot)
+                .and_then(|backend| backend.agent.as_ref());
             if let Some(agent) = agent.filter(|_| subject == Subject::Agent) {
                 agent.share_state(&*self.exchange);
             }
@@ -157,7 +160,7 @@ impl CheckSubscriptions {
     /// Publishes the result of a check made here to the other nodes.
     pub(crate) fn publish(&self, backend: &TrackedBackend) {
         if let Some(check) = &backend.check
-            && let Some(assignment) = check.assignment.filter(|it| it.mine)
+            && let Some(assignment) = check.assignment.filter(|assignment| assignment.mine)
             && let Some(finding) = check.finding(&self.exchange.own(assignment.key))
         {
             self.exchange.found(assignment.key, finding);
@@ -173,7 +176,7 @@ impl CheckSubscriptions {
                 if backend
                     .agent
                     .as_mut()
-                    .is_some_and(|it| it.apply_shared(shared, context))
+                    .is_some_and(|check| check.apply_shared(shared, context))
                 {
                     backend.update_status(HealthSource::Agent, "reported by its agent", context);
                 }
@@ -182,7 +185,7 @@ impl CheckSubscriptions {
                 if backend
                     .check
                     .as_mut()
-                    .is_some_and(|it| it.apply_shared(shared, context))
+                    .is_some_and(|agent| agent.apply_shared(shared, context))
                 {
                     backend.update_status(HealthSource::Check, "checks passed", context);
                 }
@@ -204,14 +207,21 @@ impl CheckSubscriptions {
 /// Gives the check, the agent and the ejections of a backend their keys. Returns each key with its
 /// subject, and whether it is new.
 fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, Subject, bool)> {
-    let (entry, group) = (&backend.entry, context.group);
+    let entry = &backend.entry;
+    let group = context.group;
     let check = backend.check.as_mut().zip(group.check_hash);
     let parts = [
-        check.map(|(it, hash)| (&mut it.assignment, hash, Subject::Backend(group.patience()))),
-        (backend.agent.as_mut()).map(|it| {
+        check.map(|(check, hash)| {
             (
-                &mut it.assignment,
-                group.agent_hash(it.port),
+                &mut check.assignment,
+                hash,
+                Subject::Backend(group.patience()),
+            )
+        }),
+        backend.agent.as_mut().map(|agent| {
+            (
+                &mut agent.assignment,
+                group.agent_hash(agent.port),
                 Subject::Agent,
             )
         }),
@@ -219,10 +229,11 @@ fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, S
     ];
     let mut keys = Vec::new();
     for (assignment, definition, subject) in parts.into_iter().flatten() {
-        assignment.take_if(|it| it.definition != definition);
+        assignment.take_if(|assignment| assignment.definition != definition);
         let is_new = assignment.is_none();
         let assigned = assignment.get_or_insert_with(|| {
-            let (address, number) = (entry.address.to_string(), format!("{definition:016x}"));
+            let address = entry.address.to_string();
+            let number = format!("{definition:016x}");
             let key = key_of(&[&entry.group_name, &entry.id, &address, &number]);
             CheckAssignment {
                 key,

@@ -71,10 +71,8 @@ impl TrackedTable {
             stats: &self.stats.health,
             group,
         };
-        let (before, checks) = (
-            (backend.health_counts(), backend.returns_at()),
-            backend.next_checks(),
-        );
+        let before = (backend.health_counts(), backend.returns_at());
+        let checks = backend.next_checks();
         let result = change(backend, context);
         if before != (backend.health_counts(), backend.returns_at()) {
             self.unjudged.insert(backend.entry.group);
@@ -99,7 +97,7 @@ impl TrackedTable {
     ) {
         let slots: Vec<_> = self
             .named(Some(group), id)
-            .map(|it| it.entry.slot)
+            .map(|backend| backend.entry.slot)
             .collect();
         for slot in slots {
             self.update(slot, now, &change);
@@ -129,20 +127,26 @@ impl TrackedTable {
         );
         self.names
             .range(first..)
-            .take_while(move |it| *it.0 == *id && group.is_none_or(|group| *it.1 == *group))
+            .take_while(move |(other_id, other_group, _)| {
+                **other_id == *id && group.is_none_or(|group| **other_group == *group)
+            })
             .filter_map(|(_, _, slot)| self.backends.get(slot))
     }
 
     pub(crate) fn slot_of(&self, group: &str, id: &str, address: &Address) -> Option<BackendSlot> {
-        let mut entries = self.with_id(Some(group), id).map(|it| &it.entry);
-        entries.find(|it| it.address == *address).map(|it| it.slot)
+        let mut entries = self.with_id(Some(group), id).map(|backend| &backend.entry);
+        entries
+            .find(|entry| entry.address == *address)
+            .map(|entry| entry.slot)
     }
 
     /// Returns what applies to a backend on this node only.
     #[must_use]
     pub fn local_state(&self, group: &str, id: &str) -> DeclaredState {
         let first = self.named(Some(group), id).next();
-        first.map(|it| it.local.clone()).unwrap_or_default()
+        first
+            .map(|backend| backend.local.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the groups for which `select` returns a value, each with that value.
@@ -178,11 +182,12 @@ impl TrackedTable {
                 continue;
             };
             let compiled = Arc::clone(&group.compiled);
-            let (mut counts, mut first) = (HealthCounts::default(), None);
+            let mut counts = HealthCounts::default();
+            let mut first = None;
             for backend in compiled
                 .backends
                 .iter()
-                .filter_map(|it| self.backends.get(&it.slot))
+                .filter_map(|backend| self.backends.get(&backend.slot))
             {
                 counts = counts.and(backend.health_counts());
                 first = backend.returns_at().into_iter().chain(first).min();
@@ -205,7 +210,8 @@ impl TrackedTable {
 
     /// Adds a backend in place of the previous one in its slot.
     pub(crate) fn insert(&mut self, backend: TrackedBackend) {
-        let (slot, group) = (backend.entry.slot, backend.entry.group);
+        let slot = backend.entry.slot;
+        let group = backend.entry.group;
         self.remove(slot);
         self.names.insert((
             Arc::clone(&backend.entry.id),
@@ -217,7 +223,7 @@ impl TrackedTable {
         if self
             .groups
             .get(&group)
-            .is_some_and(|it| backend.changes_with_time(it))
+            .is_some_and(|group| backend.changes_with_time(group))
         {
             self.changing.insert(slot);
         }
@@ -227,7 +233,8 @@ impl TrackedTable {
 
     pub(crate) fn remove(&mut self, slot: BackendSlot) {
         if let Some(backend) = self.backends.remove(&slot) {
-            let (checks, entry) = (backend.next_checks(), backend.entry);
+            let checks = backend.next_checks();
+            let entry = backend.entry;
             self.queue
                 .reschedule(entry.group, checks, NextChecks::default());
             self.changing.remove(&slot);

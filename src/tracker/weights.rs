@@ -50,12 +50,14 @@ pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
         group.next_weighing = now + interval;
         Some(interval)
     }) {
-        let (mut slots, mut portions) = (Vec::new(), Vec::new());
+        let mut slots = Vec::new();
+        let mut portions = Vec::new();
         for compiled in &group.backends {
             let Some(backend) = table.backends.get_mut(&compiled.slot) else {
                 continue;
             };
-            let (weight, entry) = (&mut backend.dynamic_weight, &backend.entry);
+            let weight = &mut backend.dynamic_weight;
+            let entry = &backend.entry;
             let before = weight.counted;
             let own = weight.counted.advance(&entry.stats).latency_micros;
             let (responses, _) = weight.counted.answered_since(before);
@@ -87,7 +89,7 @@ pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) 
     if table
         .groups
         .values()
-        .all(|it| it.compiled.adaptive().is_none())
+        .all(|group| group.compiled.adaptive().is_none())
     {
         return;
     }
@@ -102,7 +104,7 @@ pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) 
             .reports
             .joined(now)
             .latency_ms
-            .filter(|it| *it > 0.0)
+            .filter(|latency| *latency > 0.0)
         {
             let (sum, count) = sums.entry(backend.entry.group).or_default();
             (*sum, *count) = (*sum + latency, *count + 1);

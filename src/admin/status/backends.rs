@@ -27,8 +27,8 @@ pub(crate) struct BackendFilter {
 
 impl BackendFilter {
     fn has_name(&self, group: &str, id: &str) -> bool {
-        self.group.as_deref().is_none_or(|it| it == group)
-            && self.id.as_deref().is_none_or(|it| it == id)
+        self.group.as_deref().is_none_or(|wanted| wanted == group)
+            && self.id.as_deref().is_none_or(|wanted| wanted == id)
     }
 }
 
@@ -43,7 +43,11 @@ pub(crate) fn backends(
     let entries = view.backends();
     let mut shown = Vec::new();
     for group in view.table.whole_groups() {
-        if filter.group.as_deref().is_some_and(|it| it != &*group.name) {
+        if filter
+            .group
+            .as_deref()
+            .is_some_and(|wanted| wanted != &*group.name)
+        {
             continue;
         }
         let family = Family::Backends(group.name.clone());

@@ -95,7 +95,10 @@ pub(super) async fn status(
         backends_refused: view
             .map(|view| view.refused.iter().map(refused_backend).collect())
             .unwrap_or_default(),
-        trial: (snapshot.document.last_trial()).map(|last| trial(sources, last)),
+        trial: snapshot
+            .document
+            .last_trial()
+            .map(|last| trial(sources, last)),
         policies: PolicyKind::ALL
             .iter()
             .map(|policy| policy.name().into())

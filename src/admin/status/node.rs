@@ -42,7 +42,7 @@ pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::N
         backends_file_failures: control.file_failures.read(),
         certificate_troubles: certificate_troubles(files, now),
         certificate_days_left: days
-            .filter_map(|it| Some(days_left(it.certificate.as_ref()?, now)))
+            .filter_map(|source| Some(days_left(source.certificate.as_ref()?, now)))
             .min(),
         cpu_seconds: process.cpu_micros as f64 / 1e6,
         resident_bytes: process.resident_bytes,
@@ -53,7 +53,8 @@ pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::N
 
 fn certificate_troubles(files: &TlsFiles, now: Duration) -> Vec<String> {
     let sources = files.certificates.sources().iter();
-    let broken = sources.filter_map(|it| Some(format!("{}: {}", it.place, it.error.as_ref()?)));
+    let broken =
+        sources.filter_map(|source| Some(format!("{}: {}", source.place, source.error.as_ref()?)));
     broken
         .take(TROUBLES_MAX)
         .chain(expiry_warnings(files, now))

@@ -14,7 +14,8 @@ const COMPARISONS_MAX: usize = 20;
 
 /// Returns the state of a trial that is running or has ended.
 pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
-    let (end, terms) = (trial.end.as_ref(), trial.terms);
+    let end = trial.end.as_ref();
+    let terms = trial.terms;
     let in_table = sources.node.handle.live_trial(trial.id);
     let live = in_table.as_deref().filter(|_| end.is_none());
     let stopped_because = live.and_then(LiveTrial::stopped_because);
@@ -36,7 +37,10 @@ pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
         }
         .into(),
         changes: trial.changes.clone(),
-        reason: (end.map(|end| &*end.reason).or(stopped_because)).map(str::to_owned),
+        reason: end
+            .map(|end| &*end.reason)
+            .or(stopped_because)
+            .map(str::to_owned),
         example: end.and_then(|end| end.example.clone()),
         ended_by: end.map(|end| end.node.clone()),
         comparisons: live.map(comparisons).unwrap_or_default(),
@@ -55,7 +59,9 @@ fn comparisons(live: &LiveTrial) -> Vec<state::TrialComparison> {
         }
     });
     let mut all: Vec<_> = each.collect();
-    all.sort_by_key(|it| Reverse(it.on_trial.requests + it.others.requests));
+    all.sort_by_key(|comparison| {
+        Reverse(comparison.on_trial.requests + comparison.others.requests)
+    });
     all.truncate(COMPARISONS_MAX);
     all
 }

@@ -18,7 +18,10 @@ pub(super) async fn list(State(sources): State<Arc<ApiContext>>) -> Response {
     let snapshot = sources.node.handle.snapshot();
     let certificates = snapshot.facts.resolved.tls.files.certificates.sources();
     let now = unix_time();
-    let items = certificates.iter().map(|it| described(it, now)).collect();
+    let items = certificates
+        .iter()
+        .map(|certificate| described(certificate, now))
+        .collect();
     pages::json(&Certificates { items })
 }
 

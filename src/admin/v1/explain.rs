@@ -118,21 +118,21 @@ fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, Change
     let Some(name) = asks.listener.as_deref() else {
         let criteria: [&dyn Fn(&Listener) -> bool; 3] = [
             &|_| true,
-            &|it| asks.port() == Some(it.address.port()),
-            &|it| asks.scheme == Some(RequestScheme::of(it)),
+            &|listener| asks.port() == Some(listener.address.port()),
+            &|listener| asks.scheme == Some(RequestScheme::of(listener)),
         ];
         for criterion in criteria {
             // A listener has an entry for each of its addresses.
             let fitting: BTreeMap<&str, _> = listeners
                 .clone()
-                .filter(|it| criterion(it))
-                .map(|it| (&*it.config.name, it))
+                .filter(|listener| criterion(listener))
+                .map(|listener| (&*listener.config.name, listener))
                 .collect();
             if let (1, Some((_, only))) = (fitting.len(), fitting.first_key_value()) {
                 return Ok(only);
             }
         }
-        let names: BTreeSet<&str> = listeners.map(|it| &*it.config.name).collect();
+        let names: BTreeSet<&str> = listeners.map(|listener| &*listener.config.name).collect();
         return Err(ChangeError::Invalid(vec![ObjectError {
             object: None,
             field: "listener".to_owned(),
@@ -147,7 +147,8 @@ fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, Change
 }
 
 fn sketch_of(asks: Asks, is_secure: bool, now_micros: u64) -> HypotheticalRequest {
-    let (mut fields, mut host) = (Vec::new(), asks.host);
+    let mut fields = Vec::new();
+    let mut host = asks.host;
     for (name, values) in asks.headers {
         match values {
             // As with curl, a Host header replaces the host of the URL.

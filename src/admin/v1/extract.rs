@@ -181,7 +181,8 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
             (None, Some(name)) => Some(SiblingPosition::After(name.into())),
             (None, None) => None,
         };
-        let (duration, if_unsure) = (parameters.trial.as_deref(), parameters.if_unsure.as_deref());
+        let duration = parameters.trial.as_deref();
+        let if_unsure = parameters.if_unsure.as_deref();
         let trial = trial::terms(duration, parameters.share, if_unsure)
             .map_err(|detail| bad_request(&format!("query: {detail}")))?;
         let matching = matching(&parts.headers).map_err(|detail| bad_request(&detail))?;
@@ -306,7 +307,9 @@ impl ChangeParams {
             None => Vec::new(),
         };
         Ok(Made {
-            trial: (self.trial.and(done.after.document.running_trial()))
+            trial: self
+                .trial
+                .and(done.after.document.running_trial())
                 .map(|trial| crate::status::trial(sources, trial)),
             saved: done.after.process.contains_key("store"),
             done,
@@ -336,7 +339,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T>
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
         let query = Query::try_from_uri(&parts.uri);
         let Query(params) =
-            query.map_err(|it| problem(StatusCode::BAD_REQUEST, &it.body_text()))?;
+            query.map_err(|rejection| problem(StatusCode::BAD_REQUEST, &rejection.body_text()))?;
         Ok(QueryParams(params))
     }
 }

@@ -39,7 +39,8 @@ pub(super) async fn show(
     else {
         return problem(StatusCode::NOT_FOUND, &format!("{path} has no handover"));
     };
-    let (table, rule) = (Arc::clone(&view.table), Arc::clone(name));
+    let table = Arc::clone(&view.table);
+    let rule = Arc::clone(name);
     let progress = spawn_blocking(move || progress(&table, &rule, unix_time()));
     match progress.await {
         Ok(Some(progress)) => {

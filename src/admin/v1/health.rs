@@ -71,7 +71,9 @@ impl<S: Send + Sync> FromRequestParts<S> for BackendParams {
                 down,
                 latency,
             },
-            sites: (params.site.map(SiteFilter::Named))
+            sites: params
+                .site
+                .map(SiteFilter::Named)
                 .or_else(|| params.sites.map(SiteFilter::Containing)),
         })
     }
@@ -100,7 +102,7 @@ pub(super) async fn list(
     let path = filter
         .group
         .as_deref()
-        .map(|it| ObjectPath::Group(it.into()));
+        .map(|name| ObjectPath::Group(name.into()));
     if let Some(path) = path.filter(|path| !snapshot.document.contains(path)) {
         return refused(&ChangeError::Absent(path), &[]);
     }
@@ -138,7 +140,8 @@ pub(super) async fn show(
 }
 
 fn selected(sources: &ApiContext, filter: &BackendFilter) -> Vec<Backend> {
-    let (view, snapshot) = (sources.node.view.load(), sources.node.handle.snapshot());
+    let view = sources.node.view.load();
+    let snapshot = sources.node.handle.snapshot();
     let health = sources.node.handle.health();
     let view = view.as_ref();
     view.map_or_else(Vec::new, |view| backends(view, &snapshot, health, filter))

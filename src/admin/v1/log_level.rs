@@ -27,7 +27,10 @@ pub(super) async fn set(_: NoTrial, JsonObject(body): JsonObject) -> Response {
         Ok(wanted) => wanted,
         Err(response) => return *response,
     };
-    let Some(level) = LogLevel::ALL.iter().find(|it| it.name() == wanted.level) else {
+    let Some(level) = LogLevel::ALL
+        .iter()
+        .find(|level| level.name() == wanted.level)
+    else {
         let detail = "level: write error, warn, info, debug or trace";
         return problem(StatusCode::UNPROCESSABLE_ENTITY, detail);
     };

@@ -245,7 +245,7 @@ fn texts(names: &[Arc<str>]) -> Vec<String> {
 
 fn shard(change: &RuleChange, after: &Document) -> ShardPlan {
     let path = ObjectPath::Shard(Arc::clone(&change.name));
-    let handover = after.value(&path).and_then(|it| it.get(HANDOVER_KEY));
+    let handover = after.value(&path).and_then(|rule| rule.get(HANDOVER_KEY));
     ShardPlan {
         name: change.name.to_string(),
         function: sides(change.function_before, change.function_after),
@@ -258,7 +258,9 @@ fn shard(change: &RuleChange, after: &Document) -> ShardPlan {
         moved: change.moved.map(rounded),
         groups: change.groups.iter().map(share).collect(),
         moves: change.moves.iter().map(moved_keys).collect(),
-        handover: handover.filter(|it| it.is_object()).map(handover_window),
+        handover: handover
+            .filter(|handover| handover.is_object())
+            .map(handover_window),
     }
 }
 

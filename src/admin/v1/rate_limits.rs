@@ -119,14 +119,17 @@ impl<'t> ClientCounters<'t> {
         }
         let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(0);
         let mut known: Vec<(RateCounter, Option<IpAddr>, u64)> = Vec::new();
-        for (it, count) in refused_clients(limited) {
-            let (limit, hash) = (it.limit, it.counter);
-            known.push((RateCounter { limit, hash }, Some(it.client), count));
+        for (refused, count) in refused_clients(limited) {
+            let counter = RateCounter {
+                limit: refused.limit,
+                hash: refused.counter,
+            };
+            known.push((counter, Some(refused.client), count));
         }
         let own = table
             .client_limits
             .iter()
-            .flat_map(|it| it.own_rates().current(now_micros));
+            .flat_map(|limits| limits.own_rates().current(now_micros));
         known.extend(own.map(|(counter, rate)| (counter, rate.client, 0)));
         match (client, &params.key) {
             (Some(_), Some(_)) => return Err("name either the client or its key".to_owned()),
@@ -168,20 +171,22 @@ impl<'t> ClientCounters<'t> {
     /// Returns the state of the counters: first those that have refused most, then those that are
     /// used up most.
     fn show(&self) -> Response {
-        let own = self.table.client_limits.as_ref();
-        let own = own
-            .map(|it| it.own_rates().current(self.now_micros))
+        let own = self
+            .table
+            .client_limits
+            .as_ref()
+            .map(|limits| limits.own_rates().current(self.now_micros))
             .unwrap_or_default();
-        let states = self.found.iter().map(|it| {
-            let (remaining, wait) = it.rate.allowance(it.counter, self.now_micros);
-            let own = own.get(&it.counter);
+        let states = self.found.iter().map(|found| {
+            let (remaining, wait) = found.rate.allowance(found.counter, self.now_micros);
+            let own = own.get(&found.counter);
             ClientRateState {
-                client: it.client.map(client_name),
-                key_hash: it
+                client: found.client.map(client_name),
+                key_hash: found
                     .is_keyed()
-                    .then(|| format!("{:08x}", it.counter.hash >> 32)),
-                limit: it.rate.name.to_string(),
-                rule: it.rate.rule.to_string(),
+                    .then(|| format!("{:08x}", found.counter.hash >> 32)),
+                limit: found.rate.name.to_string(),
+                rule: found.rate.rule.to_string(),
                 own_rule: own.map(|OwnRate { rule, .. }| {
                     let per = duration_text(&rule.per);
                     format!("{} requests per {per}, burst {}", rule.requests, rule.burst)
@@ -189,18 +194,24 @@ impl<'t> ClientCounters<'t> {
                 own_until_ms: own.map(|own| own.until_micros / 1000),
                 remaining,
                 wait_ms: u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX),
-                refused: it.refused,
+                refused: found.refused,
             }
         });
         let mut items: Vec<ClientRateState> = states.collect();
-        items.sort_by_key(|it| (it.own_rule.is_none(), Reverse(it.refused), it.remaining));
+        items.sort_by_key(|state| {
+            (
+                state.own_rule.is_none(),
+                Reverse(state.refused),
+                state.remaining,
+            )
+        });
         items.truncate(ROWS_MAX);
         json(&ClientRates { items })
     }
 
     /// Gives the client a rate of its own at one limit.
     fn set(&mut self, rule: &RateLimit, lasts: Duration) -> Result<(), String> {
-        let mut names: Vec<&str> = self.found.iter().map(|it| &*it.rate.name).collect();
+        let mut names: Vec<&str> = self.found.iter().map(|found| &*found.rate.name).collect();
         names.dedup();
         match names[..] {
             [] => return Err("no rate limit applies to this client".to_owned()),
@@ -217,29 +228,29 @@ impl<'t> ClientCounters<'t> {
         if self.found.len() > 1 {
             return Err("this address uses several keys: name the key instead".to_owned());
         }
-        for (it, limits) in self.found.iter().zip(&self.table.client_limits) {
+        for (found, limits) in self.found.iter().zip(&self.table.client_limits) {
             let own = OwnRate {
-                client: it.client,
+                client: found.client,
                 rule: rule.clone(),
                 until_micros: self.now_micros + lasts.as_secs() * 1_000_000,
             };
-            let set = limits.own_rates().set(it.counter, own, self.now_micros);
+            let set = limits.own_rates().set(found.counter, own, self.now_micros);
             set.map_err(|_| format!("{OWN_RATES_MAX} clients have a rate of their own already"))?;
-            it.rate.clear(it.counter);
+            found.rate.clear(found.counter);
             tracing::info!(
                 "rate limit {}: an operator has set the rate of a client",
-                it.rate.name
+                found.rate.name
             );
         }
         Ok(())
     }
 
     fn clear(&self) {
-        for it in &self.found {
-            it.rate.clear(it.counter);
+        for found in &self.found {
+            found.rate.clear(found.counter);
         }
         if let Some(limits) = &self.table.client_limits {
-            let counters = self.found.iter().map(|it| it.counter);
+            let counters = self.found.iter().map(|found| found.counter);
             limits.own_rates().remove(counters, self.now_micros);
         }
     }
@@ -266,7 +277,7 @@ impl OwnRateBody {
         };
         if [rule.requests, rule.burst]
             .iter()
-            .any(|it| !(1..=1_000_000).contains(it))
+            .any(|number| !(1..=1_000_000).contains(number))
         {
             return Err("requests and burst: from 1 to 1000000".to_owned());
         }
@@ -338,7 +349,9 @@ pub(super) async fn set(
         return bad_request(NO_CLIENT);
     }
     match read::<OwnRateBody>(body).map(|body| body.checked()) {
-        Ok(Ok((rule, lasts))) => respond(&sources, &params, |it| it.set(&rule, lasts)).await,
+        Ok(Ok((rule, lasts))) => {
+            respond(&sources, &params, |counters| counters.set(&rule, lasts)).await
+        }
         Ok(Err(error)) => problem(StatusCode::UNPROCESSABLE_ENTITY, &error),
         Err(response) => *response,
     }

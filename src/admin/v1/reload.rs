@@ -51,7 +51,9 @@ fn mistakes(errors: &ConfigErrors) -> Response {
         .errors
         .iter()
         .map(|problem| {
-            let (file, line, column) = (&problem.file, problem.line, problem.column);
+            let file = &problem.file;
+            let line = problem.line;
+            let column = problem.column;
             json!({
                 "object": null,
                 "field": format!("{file}:{line}:{column}: {}", problem.key),
@@ -90,7 +92,7 @@ fn warnings_of(path: &Path, certificates: CertificateReader) -> Result<Vec<Strin
         others.unwrap_or_else(|error| (vec![error.to_string()], Vec::new()));
     mistakes.extend(others);
     let mistakes = mistakes.iter();
-    warnings.extend(mistakes.map(|it| format!("{it}; weir could not start with it")));
+    warnings.extend(mistakes.map(|mistake| format!("{mistake}; weir could not start with it")));
     warnings.extend(in_directory);
     Ok(warnings)
 }

@@ -53,8 +53,12 @@ impl RequestParams {
             return Err("host and path must not be empty".to_owned());
         }
         let id = self.id.as_deref().map(str::parse).transpose();
-        let client = self.client.as_deref().map(weir_config::network).transpose();
-        let client = client.map_err(|error| format!("client: {error}"))?;
+        let client = self
+            .client
+            .as_deref()
+            .map(weir_config::network)
+            .transpose()
+            .map_err(|error| format!("client: {error}"))?;
         Ok(Arc::new(RequestFilter {
             id: id.map_err(|fix: &str| format!("id: {fix}"))?,
             client: client.map(|network| NetworkSet::new(&[network])),
@@ -79,8 +83,10 @@ pub(super) async fn list(
         Ok(_) => return bad_request(&format!("limit: at most {ROWS_MAX}; use filters")),
         Err(error) => return bad_request(&error),
     };
-    let inquiry = |reply| Inquiry::Requests(Arc::clone(&filter), rows, reply);
-    let replies = WorkerReplies::to(&sources, inquiry).await;
+    let replies = WorkerReplies::to(&sources, |reply| {
+        Inquiry::Requests(Arc::clone(&filter), rows, reply)
+    })
+    .await;
     let mut list = RequestList {
         silent_workers: replies.silent(),
         ..RequestList::default()
@@ -124,11 +130,13 @@ fn hanging_text(
     let Some(id) = backend else {
         return Some(format!("group {group}: {count} in its queue"));
     };
-    let backends = view.table.group_named(group).into_iter();
-    let backends = backends
-        .flat_map(|it| &it.backends)
-        .filter(|it| *it.id == *id);
-    let latencies = backends.flat_map(|it| it.stats.iter().map(|worker| &worker.latency));
+    let backends = view
+        .table
+        .group_named(group)
+        .into_iter()
+        .flat_map(|group| &group.backends)
+        .filter(|backend| *backend.id == *id);
+    let latencies = backends.flat_map(|backend| backend.stats.iter().map(|worker| &worker.latency));
     let is_usual = requests.longest_micros <= quantiles(latencies).p99.saturating_mul(11) / 10;
     (!is_usual).then(|| format!("backend {group}/{id} hangs: {count}"))
 }
@@ -152,8 +160,8 @@ pub(super) async fn close(
         Ok(filter) => filter,
         Err(error) => return bad_request(&error),
     };
-    let inquiry = |reply| Inquiry::Close(Arc::clone(&filter), reply);
-    let replies = WorkerReplies::to(&sources, inquiry).await;
+    let replies =
+        WorkerReplies::to(&sources, |reply| Inquiry::Close(Arc::clone(&filter), reply)).await;
     let silent_workers = replies.silent();
     let closed: u64 = replies.received().sum();
     tracing::info!(closed, "connections closed by an operator");
@@ -177,17 +185,18 @@ pub(super) async fn refusals(
     let replies = WorkerReplies::to(&sources, Inquiry::Refused).await;
     let silent_workers = replies.silent();
     let mut all: Vec<RefusedMessage> = replies.received().flatten().collect();
-    all.retain(|it| {
+    all.retain(|message| {
         params
             .listener
             .as_ref()
-            .is_none_or(|name| *name == it.listener)
+            .is_none_or(|name| *name == message.listener)
     });
-    all.retain(|it| params.group.is_none() || params.group == it.group);
+    all.retain(|message| params.group.is_none() || params.group == message.group);
     all.sort_by_key(|message| Reverse(message.at_ms));
     let mut items: Vec<RefusedMessage> = Vec::new();
     for message in all {
-        if items.iter().filter(|it| it.has_origin_of(&message)).count() < REFUSED_KEPT_MAX {
+        let same_origin = items.iter().filter(|kept| kept.has_origin_of(&message));
+        if same_origin.count() < REFUSED_KEPT_MAX {
             items.push(message);
         }
     }

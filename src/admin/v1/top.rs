@@ -54,8 +54,9 @@ pub(super) async fn show(
         rows.truncate(params.limit.unwrap_or(usize::MAX));
         rows
     };
-    let text = |key: &[u8]| Some(String::from_utf8_lossy(key).into_owned());
-    let (clients, backends) = (summary(TopKind::Client), backends_by_key(&table));
+
+    let clients = summary(TopKind::Client);
+    let backends = backends_by_key(&table);
     let seconds = sources.recent.span(minutes).as_secs().max(1);
     let mut attention = Vec::from_iter(dominant_client(&clients, seconds));
     attention.extend(limited_clients(&table, &summary(TopKind::Limited), seconds));
@@ -64,14 +65,18 @@ pub(super) async fn show(
         by: params.by,
         total: clients.total(),
         clients: ranked(&clients, &name_of_client),
-        paths: ranked(&summary(TopKind::Path), &text),
-        hosts: ranked(&summary(TopKind::Host), &text),
+        paths: ranked(&summary(TopKind::Path), &|key| Some(text_of(key))),
+        hosts: ranked(&summary(TopKind::Host), &|key| Some(text_of(key))),
         backends: ranked(&summary(TopKind::Backend), &|key| {
             let (group, backend) = backends.get(key)?;
             Some(format!("{group}/{}", backend.id))
         }),
         attention,
     })
+}
+
+fn text_of(key: &[u8]) -> String {
+    String::from_utf8_lossy(key).into_owned()
 }
 
 fn name_of_client(key: &[u8]) -> Option<String> {
@@ -82,7 +87,12 @@ fn name_of_client(key: &[u8]) -> Option<String> {
 fn backends_by_key(table: &Table) -> HashMap<[u8; 16], (&str, &Backend)> {
     let each = table.whole_groups().flat_map(|group| {
         let backends = group.backends.iter();
-        backends.map(|it| (backend_key(it.slot, it.identity), (&*group.name, it)))
+        backends.map(|backend| {
+            (
+                backend_key(backend.slot, backend.identity),
+                (&*group.name, backend),
+            )
+        })
     });
     each.collect()
 }
@@ -90,7 +100,8 @@ fn backends_by_key(table: &Table) -> HashMap<[u8; 16], (&str, &Backend)> {
 fn dominant_client(clients: &SketchSummary, seconds: u64) -> Option<String> {
     let ranked = clients.ranked(RankBy::Requests, 1, name_of_client);
     let RankedName { name, counted, .. } = ranked.first()?;
-    let (own, all) = (counted.requests, clients.total().requests);
+    let own = counted.requests;
+    let all = clients.total().requests;
     let is_dominant = own >= DOMINANT_REQUESTS_MIN && 2 * own > all;
     (is_dominant && clients.keys().len() >= CLIENTS_MIN).then(|| {
         let percent = 100 * own / all;
@@ -106,8 +117,9 @@ fn limited_clients(table: &Table, limited: &SketchSummary, seconds: u64) -> Vec<
         return Vec::new();
     }
     let limits = limits_of(table);
-    let texts = refused.iter().filter_map(|(it, count)| {
-        let (client, limit) = (client_name(it.client), &limits.get(&it.limit)?.name);
+    let texts = refused.iter().filter_map(|(refused, count)| {
+        let client = client_name(refused.client);
+        let limit = &limits.get(&refused.limit)?.name;
         Some(format!(
             "client {client} got 429 from rate limit {limit}: {count} times in {seconds} s"
         ))

@@ -52,9 +52,11 @@ pub(super) fn terms(
         return Ok(None);
     };
     let duration = weir_config::duration(duration).map_err(|error| format!("trial: {error}"))?;
-    let (min, max) = (TrialTerms::DURATION_MIN, TrialTerms::DURATION_MAX);
+    let min = TrialTerms::DURATION_MIN;
+    let max = TrialTerms::DURATION_MAX;
     if !(min..=max).contains(&duration) {
-        let (min, max) = (duration_text(&min), duration_text(&max));
+        let min = duration_text(&min);
+        let max = duration_text(&max);
         return Err(format!("trial: must be {min} to {max}"));
     }
     let percent = percent.unwrap_or(PERCENT_DEFAULT);
@@ -128,7 +130,8 @@ pub(super) async fn revert(
 
 /// Ends the running trial, and responds with it.
 async fn end(sources: &Arc<ApiContext>, params: &ChangeParams, result: TrialResult) -> Response {
-    let (handle, reason) = (&sources.node.handle, "an operator has decided so");
+    let handle = &sources.node.handle;
+    let reason = "an operator has decided so";
     let Some(trial) = handle.snapshot().document.running_trial().cloned() else {
         return problem(StatusCode::CONFLICT, "no change is on trial");
     };

@@ -58,7 +58,9 @@ impl Made {
         let file_differs = if self.saved {
             Vec::new()
         } else {
-            (after.file).lines_that_differ(&after.document, &self.set_keys)
+            after
+                .file
+                .lines_that_differ(&after.document, &self.set_keys)
         };
         let body = Waited {
             body,

@@ -87,12 +87,15 @@ impl ApiServer {
         let uri: Uri = url.parse().map_err(|_| wrong())?;
         let authority = uri
             .authority()
-            .filter(|_| uri.scheme_str() == Some("https"));
-        let authority = authority.ok_or_else(wrong)?;
+            .filter(|_| uri.scheme_str() == Some("https"))
+            .ok_or_else(wrong)?;
         let host = authority.host().trim_matches(['[', ']']);
         let name = tls.server_name.as_deref().unwrap_or(host).to_owned();
         if !tls.insecure_skip_verify {
-            let ca = (tls.ca.as_ref()).ok_or("the cluster has no certificate-authority")?;
+            let ca = tls
+                .ca
+                .as_ref()
+                .ok_or("the cluster has no certificate-authority")?;
             Authorities::from_pem(ca.as_bytes())?;
         }
         if let Some(chain) = &tls.certificate {
@@ -114,7 +117,8 @@ impl ApiServer {
         let text = match &self.token {
             None => return Ok(None),
             Some(BearerToken::Text(text)) => text.clone(),
-            Some(BearerToken::File(path)) => (tokio::fs::read_to_string(path).await)
+            Some(BearerToken::File(path)) => tokio::fs::read_to_string(path)
+                .await
                 .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?,
         };
         Ok(Some(text.trim().to_owned()))
@@ -125,16 +129,22 @@ impl ApiServer {
 fn entry<'f>(file: &'f Value, kind: &str, name: &Value) -> Result<&'f Value, String> {
     let mut entries = file[format!("{kind}s")].as_array().into_iter().flatten();
     let found = entries.find(|entry| entry["name"] == *name);
-    (found.map(|entry| &entry[kind])).ok_or_else(|| format!("has no {kind} named {name}"))
+    found
+        .map(|entry| &entry[kind])
+        .ok_or_else(|| format!("has no {kind} named {name}"))
 }
 
 /// Returns the text that a kubeconfig has in base64 under `KEY-data`, or in the file at `KEY`.
 fn pem(section: &Value, key: &str, directory: &Path) -> Result<Option<Arc<str>>, String> {
     if let Some(encoded) = section[format!("{key}-data")].as_str() {
-        let bytes = (STANDARD.decode(encoded)).map_err(|_| format!("{key}-data is not base64"))?;
+        let bytes = STANDARD
+            .decode(encoded)
+            .map_err(|_| format!("{key}-data is not base64"))?;
         return Ok(Some(String::from_utf8_lossy(&bytes).into()));
     }
-    let text = section[key].as_str().map(|it| read(&directory.join(it)));
+    let text = section[key]
+        .as_str()
+        .map(|file| read(&directory.join(file)));
     Ok(text.transpose()?.map(Arc::from))
 }
 

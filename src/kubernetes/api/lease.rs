@@ -48,7 +48,9 @@ impl LeaseCandidate {
 
     /// Reports to `events` whenever this node gains or loses the lease, as long as that is open.
     pub(crate) async fn run(mut self, events: mpsc::Sender<ClusterEvent>) {
-        let (mut renewed, mut leads, mut has_warned) = (None, false, false);
+        let mut renewed = None;
+        let mut leads = false;
+        let mut has_warned = false;
         while !events.is_closed() {
             match timeout(RENEW_WITHIN / 2, self.renew()).await {
                 Ok(Ok(holds)) => (renewed, has_warned) = (holds.then(Instant::now), false),
@@ -85,7 +87,9 @@ impl LeaseCandidate {
         });
         let present = match self.connection.call(Method::GET, &path, None).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => {
-                let created = (self.connection).call(Method::POST, &self.collection, Some(&lease));
+                let created = self
+                    .connection
+                    .call(Method::POST, &self.collection, Some(&lease));
                 return created.await.map(|_| true);
             }
             other => other?,

@@ -112,7 +112,8 @@ impl ApiConnection {
         let mut sender = self.take_sender().await?;
         let response = within(RESPONSE_WITHIN, sender.send_request(request)).await?;
         self.sender = Some(sender);
-        let (status, body) = (response.status(), Body::new(response.into_body()));
+        let status = response.status();
+        let body = Body::new(response.into_body());
         if status.is_success() {
             return Ok(body);
         }

@@ -55,7 +55,9 @@ impl StatusWriter {
 
     pub(crate) fn set_wanted(&mut self, wanted: WantedStatuses) {
         if self.leads {
-            let changed = (wanted.iter()).filter(|(id, it)| self.wanted.get(id) != Some(it));
+            let changed = wanted
+                .iter()
+                .filter(|(id, status)| self.wanted.get(id) != Some(status));
             self.due.extend(changed.map(|(id, _)| id.clone()));
         }
         self.wanted = wanted;
@@ -69,7 +71,7 @@ impl StatusWriter {
     }
 
     pub(crate) fn check_all(&mut self) {
-        self.due = (self.wanted.keys().filter(|_| self.leads).cloned()).collect();
+        self.due = self.wanted.keys().filter(|_| self.leads).cloned().collect();
     }
 
     /// Ends a pause. Writes that have failed are tried again after all others, because a few that
@@ -112,9 +114,10 @@ impl StatusWriter {
         let (connection, id, error) = self.writes.join_next().await?.ok()?;
         self.idle.push(connection);
         // After these two, the watch brings the newer version or the deletion.
-        let is_overtaken =
-            |it: &ApiError| it.is(StatusCode::CONFLICT) || it.is(StatusCode::NOT_FOUND);
-        if let Some(error) = error.filter(|error| !is_overtaken(error)) {
+        if let Some(error) = error
+            && !error.is(StatusCode::CONFLICT)
+            && !error.is(StatusCode::NOT_FOUND)
+        {
             if !self.is_paused {
                 tracing::warn!("cannot write the status of {id}: {error}");
             }

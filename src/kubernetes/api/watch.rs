@@ -76,7 +76,9 @@ pub(crate) async fn follow(
             pause = PAUSE_MIN;
         }
         if error.is(StatusCode::NOT_FOUND) {
-            (watch.send(ClusterEvent::Listed(kind, None, BTreeMap::new()))).await;
+            watch
+                .send(ClusterEvent::Listed(kind, None, BTreeMap::new()))
+                .await;
         } else if !error.is(StatusCode::GONE) {
             watch.send(ClusterEvent::Interrupted(kind, error)).await;
         }
@@ -123,7 +125,8 @@ impl KindWatch {
         }
         let version = self.version.parse().unwrap_or(0);
         let origin = Some(ListOrigin { cluster, version });
-        (self.send(ClusterEvent::Listed(self.kind, origin, listed))).await;
+        self.send(ClusterEvent::Listed(self.kind, origin, listed))
+            .await;
         Ok(())
     }
 
@@ -145,17 +148,22 @@ impl KindWatch {
             encoded(&self.version),
         );
         let body = self.connection.open(Method::GET, &path, None).await?;
-        let (mut chunks, mut pending) = (body.into_data_stream(), Vec::new());
+        let mut chunks = body.into_data_stream();
+        let mut pending = Vec::new();
         let deadline = Instant::now() + WATCH_FOR + PAUSE_MAX;
-        while let Some(chunk) = (timeout_at(deadline, chunks.next()).await).map_err(ApiError::of)? {
+        while let Some(chunk) = timeout_at(deadline, chunks.next())
+            .await
+            .map_err(ApiError::of)?
+        {
             for part in chunk
                 .map_err(ApiError::of)?
-                .split_inclusive(|it| *it == b'\n')
+                .split_inclusive(|byte| *byte == b'\n')
             {
                 pending.extend_from_slice(part);
                 if part.ends_with(b"\n") {
                     let line = std::mem::take(&mut pending);
-                    (self.handle(serde_json::from_slice(&line).map_err(ApiError::of)?)).await?;
+                    self.handle(serde_json::from_slice(&line).map_err(ApiError::of)?)
+                        .await?;
                 } else if pending.len() > EVENT_BYTES_MAX {
                     return Err(ApiError::of("an event is too long"));
                 }
@@ -197,9 +205,12 @@ fn text_of(value: &Value) -> String {
 
 /// Returns a text as the value of a parameter.
 fn encoded(text: &str) -> String {
-    let bytes = text.bytes().map(|byte| match byte {
-        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
+    let bytes = text.bytes().map(|byte| {
+        if byte.is_ascii_alphanumeric() {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     });
     bytes.collect()
 }

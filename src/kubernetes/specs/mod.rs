@@ -100,7 +100,10 @@ impl<T> ApiResource<T> {
 impl ObjectReference {
     /// Returns the resource that `from` refers to; `None` if weir does not know its kind.
     pub(crate) fn target(&self, from: &ResourceId, default: ResourceKind) -> Option<ResourceId> {
-        let kind = (self.kind.as_deref()).map_or(Some(default), ResourceKind::named)?;
+        let kind = self
+            .kind
+            .as_deref()
+            .map_or(Some(default), ResourceKind::named)?;
         let namespace = self.namespace.as_deref().unwrap_or(&from.namespace);
         let group = self.group.as_deref().unwrap_or(default.group());
         (group == kind.group()).then(|| kind.id(namespace, &self.name))
@@ -109,7 +112,9 @@ impl ObjectReference {
 
 impl LabelSelector {
     pub(crate) fn matches(&self, labels: &LabelMap) -> bool {
-        (self.match_labels.iter()).all(|(key, value)| labels.get(key) == Some(value))
+        self.match_labels
+            .iter()
+            .all(|(key, value)| labels.get(key) == Some(value))
             && self.match_expressions.iter().all(|requirement| {
                 let value = labels.get(&requirement.key);
                 let is_listed = value.is_some_and(|value| requirement.values.contains(value));

@@ -114,6 +114,8 @@ specs! {
 
 impl PortSpec {
     pub(crate) fn is_tcp(&self) -> bool {
-        self.protocol.as_deref().is_none_or(|it| it == "TCP")
+        self.protocol
+            .as_deref()
+            .is_none_or(|protocol| protocol == "TCP")
     }
 }

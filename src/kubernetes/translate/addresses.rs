@@ -37,13 +37,16 @@ pub(super) struct AddressBook {
 impl AddressBook {
     pub(super) fn new(inputs: TranslationInputs<'_>) -> AddressBook {
         let settings = inputs.settings;
-        let specific = settings.bind.iter().filter(|it| !it.is_unspecified());
+        let specific = settings.bind.iter().filter(|ip| !ip.is_unspecified());
         let choices = [
             settings.addresses.iter().map(IpAddr::to_string).collect(),
             service_addresses(settings, inputs.resources).unwrap_or_default(),
             specific.map(IpAddr::to_string).collect(),
         ];
-        let mut shown = (choices.into_iter().find(|it| !it.is_empty())).unwrap_or_default();
+        let mut shown = choices
+            .into_iter()
+            .find(|choice| !choice.is_empty())
+            .unwrap_or_default();
         shown.sort_unstable();
         shown.dedup();
         shown.truncate(SHOWN_MAX);
@@ -74,37 +77,46 @@ impl AddressBook {
         holder: &ResourceId,
         wanted: &[GatewayAddress],
     ) -> Result<GatewayAddresses, Objection> {
-        let wanted: Vec<_> = wanted.iter().filter(|it| !it.value.is_empty()).collect();
+        let wanted: Vec<_> = wanted
+            .iter()
+            .filter(|address| !address.value.is_empty())
+            .collect();
         let Some(pool) = self.pool else {
             let mut addresses = self.shared.clone();
-            if !(wanted.iter()).all(|it| addresses.shown.contains(&it.value)) {
+            if !wanted
+                .iter()
+                .all(|address| addresses.shown.contains(&address.value))
+            {
                 addresses.shown.clear();
             } else if !wanted.is_empty() {
-                addresses.shown = wanted.iter().map(|it| it.value.clone()).collect();
+                addresses.shown = wanted.iter().map(|address| address.value.clone()).collect();
             }
             return Ok(addresses);
         };
         let bound: Option<Vec<IpAddr>> = if wanted.is_empty() {
             self.choose(pool, holder).map(|address| vec![address])
         } else {
-            (wanted.iter())
-                .map(|wanted| ip_of(wanted).filter(|it| self.is_free(*it, holder)))
+            wanted
+                .iter()
+                .map(|wanted| ip_of(wanted).filter(|ip| self.is_free(*ip, holder)))
                 .collect()
         };
         let bound = bound.ok_or_else(|| lack_of_address(!wanted.is_empty()))?;
-        (self.holders).extend(bound.iter().map(|address| (*address, holder.clone())));
+        self.holders
+            .extend(bound.iter().map(|address| (*address, holder.clone())));
         let shown = bound.iter().map(IpAddr::to_string).collect();
         Ok(GatewayAddresses { bound, shown })
     }
 
     fn choose(&self, pool: Network, holder: &ResourceId) -> Option<IpAddr> {
-        if let Some((reserved, _)) = self.holders.iter().find(|(_, it)| *it == holder) {
+        if let Some((reserved, _)) = self.holders.iter().find(|(_, owner)| *owner == holder) {
             return Some(*reserved);
         }
         let (first, count) = range_of(pool);
         let digest = Sha256::digest(holder.to_string());
         let start = u128::from(u64::from_be_bytes(*digest.first_chunk()?));
-        let numbers = (start..=start + self.holders.len() as u128).map(|it| first + it % count);
+        let numbers =
+            (start..=start + self.holders.len() as u128).map(|offset| first + offset % count);
         let mut addresses = numbers.map(|number| match pool.address {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::from(number as u32)),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::from(number)),
@@ -114,10 +126,15 @@ impl AddressBook {
 
     /// Reports whether an address is in the pool, and has no other holder.
     fn is_free(&self, address: IpAddr, holder: &ResourceId) -> bool {
-        let pool = (self.pool).filter(|pool| pool.address.is_ipv4() == address.is_ipv4());
-        (pool.map(range_of))
+        let pool = self
+            .pool
+            .filter(|pool| pool.address.is_ipv4() == address.is_ipv4());
+        pool.map(range_of)
             .is_some_and(|(first, count)| number_of(address).wrapping_sub(first) < count)
-            && self.holders.get(&address).is_none_or(|it| it == holder)
+            && self
+                .holders
+                .get(&address)
+                .is_none_or(|owner| owner == holder)
     }
 }
 
@@ -165,12 +182,16 @@ pub(super) fn own_service(settings: &KubernetesConfig) -> Option<ResourceId> {
 fn service_addresses(settings: &KubernetesConfig, resources: &Resources) -> Option<Vec<String>> {
     let id = own_service(settings)?;
     let service = &resources.services.get(&id)?.spec;
-    let assigned = (service.assigned.iter()).filter_map(|it| it.ip.clone().or(it.hostname.clone()));
+    let assigned = service
+        .assigned
+        .iter()
+        .filter_map(|address| address.ip.clone().or(address.hostname.clone()));
     let outer: Vec<String> = assigned.chain(service.external_ips.clone()).collect();
     Some(if !outer.is_empty() || service.r#type == "LoadBalancer" {
         outer
     } else if service.cluster_ip == "None" {
-        (resources.slices_of(&id))
+        resources
+            .slices_of(&id)
             .flat_map(|slice| &slice.endpoints)
             .filter(|endpoint| endpoint.conditions.ready != Some(false))
             .filter_map(|endpoint| endpoint.addresses.first().cloned())
@@ -187,6 +208,11 @@ pub(super) fn zone_of(
     resources: &Resources,
 ) -> Option<String> {
     let service = own_service(settings)?;
-    let mut endpoints = resources.slices_of(&service).flat_map(|it| &it.endpoints);
-    endpoints.find(|it| it.target_ref.name == pod)?.zone.clone()
+    let mut endpoints = resources
+        .slices_of(&service)
+        .flat_map(|slice| &slice.endpoints);
+    endpoints
+        .find(|endpoint| endpoint.target_ref.name == pod)?
+        .zone
+        .clone()
 }

@@ -55,10 +55,8 @@ impl IngressAnnotations {
         let cookie = unread
             .take("session-cookie-name")
             .unwrap_or("INGRESSCOOKIE");
-        let (forced, wanted) = (
-            unread.take("force-ssl-redirect"),
-            unread.take("ssl-redirect"),
-        );
+        let forced = unread.take("force-ssl-redirect");
+        let wanted = unread.take("ssl-redirect");
         IngressAnnotations {
             route: unread.route_keys(ingress),
             group: unread.group_keys(),
@@ -67,7 +65,9 @@ impl IngressAnnotations {
             rewrite_target,
             redirects_to_https: forced == Some("true") || wanted != Some("false"),
             cookie: (unread.take("affinity") == Some("cookie")).then(|| cookie.to_owned()),
-            unknown: (unread.0.into_iter())
+            unknown: unread
+                .0
+                .into_iter()
                 .filter(|(_, value)| *value != "false")
                 .map(|(name, _)| name.to_owned())
                 .collect(),
@@ -76,7 +76,9 @@ impl IngressAnnotations {
 
     /// Reports whether weir lacks an annotation that may protect the application.
     pub(super) fn lack_protection(&self) -> bool {
-        (self.unknown.iter()).any(|name| PROTECTIVE.iter().any(|part| name.contains(part)))
+        self.unknown
+            .iter()
+            .any(|name| PROTECTIVE.iter().any(|part| name.contains(part)))
     }
 
     /// Reports whether the Ingress is a canary, which must not get all requests for its paths.
@@ -99,8 +101,9 @@ impl<'a> UnreadAnnotations<'a> {
 
     fn route_keys(&mut self, ingress: &ApiResource<IngressSpec>) -> Section {
         let older = self.take("whitelist-source-range").unwrap_or("");
-        let pause = self.take("proxy-read-timeout");
-        let pause = pause.map(|seconds| format!("{}s", seconds.trim_end_matches('s')));
+        let pause = self
+            .take("proxy-read-timeout")
+            .map(|seconds| format!("{}s", seconds.trim_end_matches('s')));
         let body = self.take("proxy-body-size").map(body_bytes);
         section(json!({
             "allow": self.take_list("allowlist-source-range", older),
@@ -113,12 +116,15 @@ impl<'a> UnreadAnnotations<'a> {
     }
 
     fn group_keys(&mut self) -> Section {
-        let protocol = self.take("backend-protocol").unwrap_or("");
-        let protocol = protocol.to_ascii_uppercase();
+        let protocol = self
+            .take("backend-protocol")
+            .unwrap_or("")
+            .to_ascii_uppercase();
         // ingress-nginx does not verify backends either. A BackendTLSPolicy does.
         let tls = json!({"insecure_skip_verify": true});
-        let connect = self.take("proxy-connect-timeout");
-        let connect = connect.map(|seconds| format!("{}s", seconds.trim_end_matches('s')));
+        let connect = self
+            .take("proxy-connect-timeout")
+            .map(|seconds| format!("{}s", seconds.trim_end_matches('s')));
         section(json!({
             "protocol": protocol.starts_with("GRPC").then_some("h2"),
             "tls": matches!(&*protocol, "HTTPS" | "GRPCS").then_some(tls),
@@ -132,7 +138,9 @@ impl<'a> UnreadAnnotations<'a> {
                                Cache-Control,Content-Type,Range,Authorization";
         self.take("enable-cors").filter(|value| *value == "true")?;
         let allow_origins = self.take_list("cors-allow-origin", "*");
-        let max_age = self.take("cors-max-age").and_then(|it| it.parse().ok());
+        let max_age = self
+            .take("cors-max-age")
+            .and_then(|seconds| seconds.parse().ok());
         filters::cors(&CorsFilter {
             // For "*", ingress-nginx sends headers with which browsers refuse credentials.
             allow_credentials: self.take("cors-allow-credentials") != Some("false")
@@ -147,10 +155,14 @@ impl<'a> UnreadAnnotations<'a> {
 
     fn rate_limits(&mut self, ingress: &ApiResource<IngressSpec>) -> Value {
         let factor = self.take("limit-burst-multiplier");
-        let factor: u32 = factor.and_then(|it| it.parse().ok()).unwrap_or(5);
+        let factor: u32 = factor.and_then(|factor| factor.parse().ok()).unwrap_or(5);
         let exempt = self.take_list("limit-whitelist", "");
         let limits = [("limit-rps", "1s"), ("limit-rpm", "1m")].map(|(name, per)| {
-            let requests: u32 = self.take(name)?.parse().ok().filter(|it| *it > 0)?;
+            let requests: u32 = self
+                .take(name)?
+                .parse()
+                .ok()
+                .filter(|requests| *requests > 0)?;
             let zone = object_name(&[&ingress.id.namespace, &ingress.id.name], name);
             Some(Value::Object(section(json!({
                 "requests": requests,
@@ -167,9 +179,11 @@ impl<'a> UnreadAnnotations<'a> {
 /// Translates a size of nginx, such as "8m".
 fn body_bytes(size: &str) -> String {
     let size = size.to_ascii_uppercase();
-    match size.chars().next_back() {
-        _ if size == "0" => "none".to_owned(),
-        Some('K' | 'M' | 'G') => format!("{size}iB"),
-        _ => format!("{size}B"),
+    if size == "0" {
+        "none".to_owned()
+    } else if size.ends_with(['K', 'M', 'G']) {
+        format!("{size}iB")
+    } else {
+        format!("{size}B")
     }
 }

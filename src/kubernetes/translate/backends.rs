@@ -50,17 +50,23 @@ impl<'t> ServicePort<'t> {
         is_meant: impl Fn(&PortSpec) -> bool,
     ) -> Result<ServicePort<'t>, Objection> {
         let missing = |what| Objection::new("BackendNotFound", format!("{id} {what}"));
-        let service = inputs.resources.services.get(id);
-        let service = service.ok_or_else(|| missing("does not exist"))?;
+        let service = inputs
+            .resources
+            .services
+            .get(id)
+            .ok_or_else(|| missing("does not exist"))?;
         if service.spec.r#type == "ExternalName" {
             // Its name could lead to any namespace, or to weir itself (CVE-2021-25740).
             return Err(missing(
                 "is an ExternalName; give it an EndpointSlice instead",
             ));
         }
-        let mut ports = service.spec.ports.iter();
-        let port = ports.find(|port| port.is_tcp() && is_meant(port));
-        let port = port.ok_or_else(|| missing("has no such TCP port"))?;
+        let port = service
+            .spec
+            .ports
+            .iter()
+            .find(|port| port.is_tcp() && is_meant(port))
+            .ok_or_else(|| missing("has no such TCP port"))?;
         Ok(ServicePort { service, port })
     }
 
@@ -72,7 +78,8 @@ impl<'t> ServicePort<'t> {
         source: TrafficSource<'_>,
         mut own: Section,
     ) -> NeededObject {
-        let (id, port) = (&self.service.id, self.port);
+        let id = &self.service.id;
+        let port = self.port;
         if source.mode.is_http() && port.app_protocol.as_deref() == Some("kubernetes.io/h2c") {
             own.insert("protocol".into(), "h2".into());
         }
@@ -144,7 +151,10 @@ pub(super) fn destination(
             }
         }
         // The groups of a rule may differ by its match and its Gateway.
-        let groups: String = backends.iter().map(|it| it.group.name()).collect();
+        let groups: String = backends
+            .iter()
+            .map(|backend| backend.group.name())
+            .collect();
         let variant = format!("{} {rule} {purpose} {groups}", route.kind.name());
         let name = object_name(&[&route.namespace, &route.name], &variant);
         PlannedObject::new(settings, Some(route)).at(ObjectPath::Shard(name))
@@ -153,8 +163,9 @@ pub(super) fn destination(
         let divisor = weights
             .values()
             .max()
-            .map_or(1, |it| it.div_ceil(WEIGHT_MAX));
-        let groups = (weights.iter())
+            .map_or(1, |heaviest| heaviest.div_ceil(WEIGHT_MAX));
+        let groups = weights
+            .iter()
             .map(|(group, weight)| json!({"group": group, "weight": weight.div_ceil(divisor)}));
         let hash = json!({"groups": groups.collect::<Value>()});
         needs.insert(
@@ -165,7 +176,10 @@ pub(super) fn destination(
     let mut map = Vec::new();
     for entry in sharding.iter().flat_map(|sharding| &sharding.map) {
         // Only backends of the rule: the policy must not reach what the route may not.
-        if let Some(backend) = backends.iter().find(|it| it.service == entry.service) {
+        if let Some(backend) = backends
+            .iter()
+            .find(|backend| backend.service == entry.service)
+        {
             map.push(json!({"key": entry.keys, "group": backend.group.name()}));
             needs.push(backend.group.clone());
         }

@@ -22,18 +22,27 @@ pub(super) fn backends(
     zone: Option<&str>,
     refused: &BTreeSet<Arc<str>>,
 ) -> Vec<Value> {
-    let (mut ready, mut terminating) = (BTreeMap::new(), BTreeMap::new());
+    let mut ready = BTreeMap::new();
+    let mut terminating = BTreeMap::new();
     for slice in resources.slices_of(&source.service) {
-        let mut ports = slice.ports.iter().filter(|it| it.is_tcp() && it.port > 0);
+        let mut ports = slice
+            .ports
+            .iter()
+            .filter(|port| port.is_tcp() && port.port > 0);
         let Some(port) = ports.find(|port| port.name == source.port) else {
             continue;
         };
         for endpoint in &slice.endpoints {
             // Further addresses are those of the same pod.
-            let Some(ip) = endpoint.addresses.first().and_then(|it| it.parse().ok()) else {
+            let Some(ip) = endpoint
+                .addresses
+                .first()
+                .and_then(|address| address.parse().ok())
+            else {
                 continue;
             };
-            let (address, conditions) = (SocketAddr::new(ip, port.port), &endpoint.conditions);
+            let address = SocketAddr::new(ip, port.port);
+            let conditions = &endpoint.conditions;
             if !conditions.terminating && conditions.ready != Some(false) {
                 ready.insert(address, endpoint);
             } else if conditions.terminating && conditions.serving != Some(false) {
@@ -44,8 +53,12 @@ pub(super) fn backends(
     let mut usable = if ready.is_empty() { terminating } else { ready };
     // With two families, each pod is listed twice.
     let has_ipv4 = usable.keys().any(SocketAddr::is_ipv4);
-    usable.retain(|it, _| it.is_ipv4() == has_ipv4 && !refused.contains(&*it.to_string()));
-    let has_hints = usable.values().all(|it| !it.hints.for_zones.is_empty())
+    usable.retain(|address, _| {
+        address.is_ipv4() == has_ipv4 && !refused.contains(&*address.to_string())
+    });
+    let has_hints = usable
+        .values()
+        .all(|endpoint| !endpoint.hints.for_zones.is_empty())
         && usable.values().any(|endpoint| is_for(endpoint, zone));
     let backends = usable.into_iter().map(|(address, endpoint)| {
         Value::Object(section(json!({
@@ -59,5 +72,9 @@ pub(super) fn backends(
 }
 
 fn is_for(endpoint: &EndpointSpec, zone: Option<&str>) -> bool {
-    (endpoint.hints.for_zones.iter()).any(|hint| Some(&*hint.name) == zone)
+    endpoint
+        .hints
+        .for_zones
+        .iter()
+        .any(|hint| Some(&*hint.name) == zone)
 }

@@ -25,7 +25,7 @@ pub(super) const OF_RULES: [&str; 3] = ["CORS", "RequestMirror", "RequestRedirec
 /// Checks that weir has all of these filters. One that is skipped might be an authentication.
 pub(super) fn check(filters: &[FilterSpec], further: &[&str]) -> Result<(), Objection> {
     let mut types = filters.iter().map(|filter| &*filter.r#type);
-    match types.find(|it| !OF_BACKENDS.contains(it) && !further.contains(it)) {
+    match types.find(|kind| !OF_BACKENDS.contains(kind) && !further.contains(kind)) {
         Some(unknown) => {
             let message = format!("weir has no filter {unknown} here; its requests get 500");
             Err(Objection::new("InvalidKind", message))
@@ -36,18 +36,22 @@ pub(super) fn check(filters: &[FilterSpec], further: &[&str]) -> Result<(), Obje
 
 /// Returns the sections `request` and `response` for requests that have matched `path`.
 pub(super) fn message_rules(filters: &[FilterSpec], path: &PathCondition) -> Section {
-    let (mut request, mut response) = (Section::new(), Section::new());
+    let mut request = Section::new();
+    let mut response = Section::new();
     for filter in filters {
         if let Some(modifier) = &filter.request_header_modifier {
             request.extend(header_rules(modifier));
-            let host = modifier.set.iter().find(|it| is_host(it));
-            request.extend(host.map(|it| ("host".to_owned(), it.value.clone().into())));
+            let host = modifier.set.iter().find(|header| is_host(header));
+            request.extend(host.map(|header| ("host".to_owned(), header.value.clone().into())));
         }
         if let Some(modifier) = &filter.response_header_modifier {
             response.extend(header_rules(modifier));
         }
         if let Some(rewrite) = &filter.url_rewrite {
-            let replaced = rewrite.path.as_ref().map(|it| replace_path(it, path));
+            let replaced = rewrite
+                .path
+                .as_ref()
+                .map(|modifier| replace_path(modifier, path));
             let keys = json!({"host": rewrite.hostname, "replace_path": replaced});
             request.extend(section(keys));
         }
@@ -65,7 +69,9 @@ pub(super) fn unchanged_addresses() -> Section {
         "replace_cookie_path",
         "replace_cookie_domain",
     ];
-    (keys.into_iter().map(|key| (key.to_owned(), false.into()))).collect()
+    keys.into_iter()
+        .map(|key| (key.to_owned(), false.into()))
+        .collect()
 }
 
 fn is_host(header: &HeaderValueSpec) -> bool {
@@ -74,11 +80,13 @@ fn is_host(header: &HeaderValueSpec) -> bool {
 
 fn header_rules(modifier: &HeaderModifier) -> Section {
     let [set, add] = [&modifier.set, &modifier.add].map(|headers| {
-        (headers.iter().filter(|header| !is_host(header)))
+        headers
+            .iter()
+            .filter(|header| !is_host(header))
             .map(|header| format!("{}: {}", header.name, header.value.replace('{', "{{")))
             .collect::<Value>()
     });
-    let remove = modifier.remove.iter().map(|it| it.to_ascii_lowercase());
+    let remove = modifier.remove.iter().map(|name| name.to_ascii_lowercase());
     let remove: BTreeSet<String> = remove.collect();
     section(json!({"remove_header": remove, "set_header": set, "add_header": add}))
 }
@@ -109,7 +117,10 @@ pub(super) fn redirect(
     mode: ListenerMode,
     listener_port: u16,
 ) -> Value {
-    let is_https = (spec.scheme.as_deref()).map_or(mode == ListenerMode::Https, |it| it == "https");
+    let is_https = spec
+        .scheme
+        .as_deref()
+        .map_or(mode == ListenerMode::Https, |scheme| scheme == "https");
     let usual_port = if is_https { 443 } else { 80 };
     let port = match (spec.port, &spec.scheme) {
         (Some(port), _) => port,
@@ -124,7 +135,7 @@ pub(super) fn redirect(
         "status": spec.status_code,
         "scheme": spec.scheme,
         "host": host,
-        "replace_path": spec.path.as_ref().map(|it| replace_path(it, path)),
+        "replace_path": spec.path.as_ref().map(|modifier| replace_path(modifier, path)),
         "always": true,
     })))
 }
@@ -135,7 +146,10 @@ pub(super) fn cors(spec: &CorsFilter) -> Option<Value> {
 
     let credentials = spec.allow_credentials;
     // With credentials, browsers take "*" for the name of a header.
-    let exposed = (spec.expose_headers.iter()).filter(|name| !credentials || *name != "*");
+    let exposed = spec
+        .expose_headers
+        .iter()
+        .filter(|name| !credentials || *name != "*");
     let cors = json!({
         "origins": spec.allow_origins,
         "methods": list_or(&spec.allow_methods, &["GET", "HEAD", "POST"]),

@@ -82,7 +82,7 @@ impl<'t> ListenerParents<'t> {
             };
             parent.open(inputs, &gateway.spec.listeners, sockets);
             for set in &sets {
-                let target = (set.spec.parent_ref).target(&set.id, ResourceKind::Gateway);
+                let target = set.spec.parent_ref.target(&set.id, ResourceKind::Gateway);
                 if target.as_ref() == Some(&gateway.id) {
                     let child = parent.child(inputs, set, sockets);
                     parents.all.insert(&set.id, child);
@@ -109,8 +109,8 @@ impl<'t> ListenerParents<'t> {
         for parent in self.all.values() {
             let mut status = parent.status();
             if parent.id.kind == ResourceKind::Gateway {
-                let sets = self.all.values().filter(|it| {
-                    it.id != parent.id && it.gateway.id == *parent.id && it.objection().is_none()
+                let sets = self.all.values().filter(|set| {
+                    set.id != parent.id && set.gateway.id == *parent.id && set.objection().is_none()
                 });
                 status["attachedListenerSets"] = sets.count().into();
                 parent.add_gateway_status(inputs, &mut status);
@@ -128,7 +128,9 @@ impl<'t> ListenerParent<'t> {
         sockets: &mut PlannedSockets<'t>,
     ) -> ListenerParent<'t> {
         let allowed = &self.gateway.spec.allowed_listeners.namespaces;
-        let is_allowed = (inputs.resources).admits(self.id, allowed, "None", &set.id.namespace);
+        let is_allowed = inputs
+            .resources
+            .admits(self.id, allowed, "None", &set.id.namespace);
         let refusal = if !is_allowed {
             let message = "allowedListeners of the Gateway does not admit this namespace";
             Some(Objection::new("NotAllowed", message))
@@ -184,7 +186,11 @@ impl<'t> ListenerParent<'t> {
             .client_certificate_ref
             .as_ref()?;
         let invalid = "InvalidClientCertificateRef";
-        Some((inputs.resources).certificate(&self.gateway.id, reference, invalid))
+        Some(
+            inputs
+                .resources
+                .certificate(&self.gateway.id, reference, invalid),
+        )
     }
 
     /// Returns the reason why the resource is not accepted.
@@ -199,25 +205,32 @@ impl<'t> ListenerParent<'t> {
     }
 
     fn status(&self) -> Value {
-        let (objection, generation) = (self.objection(), self.generation);
-        let accepted = if objection.is_none() && !self.listeners.iter().all(|it| it.is_valid()) {
-            let partly = Objection::new("ListenersNotValid", "some listeners are not valid");
-            partly.as_condition("Accepted", true, generation)
-        } else {
-            condition("Accepted", objection.as_ref(), generation)
-        };
+        let objection = self.objection();
+        let generation = self.generation;
+        let accepted =
+            if objection.is_none() && !self.listeners.iter().all(|listener| listener.is_valid()) {
+                let partly = Objection::new("ListenersNotValid", "some listeners are not valid");
+                partly.as_condition("Accepted", true, generation)
+            } else {
+                condition("Accepted", objection.as_ref(), generation)
+            };
         let idle = match (self.id.kind, objection) {
             (ResourceKind::Gateway, Some(it)) => Some(Objection::new("Invalid", it.message)),
             (_, Some(objection)) => Some(objection),
             (_, None) => match &self.addresses {
                 Ok(addresses) if addresses.shown.is_empty() => {
                     let mut wanted = self.gateway.spec.addresses.iter();
-                    Some(lack_of_address(wanted.any(|it| !it.value.is_empty())))
+                    Some(lack_of_address(
+                        wanted.any(|address| !address.value.is_empty()),
+                    ))
                 }
                 other => other.clone().err(),
             },
         };
-        let listeners = self.listeners.iter().map(|it| it.status(generation));
+        let listeners = self
+            .listeners
+            .iter()
+            .map(|listener| listener.status(generation));
         json!({
             "conditions": [accepted, condition("Programmed", idle.as_ref(), generation)],
             "listeners": listeners.collect::<Value>(),
@@ -226,7 +239,7 @@ impl<'t> ListenerParent<'t> {
 
     /// Adds what the status of a Gateway has beyond that of a ListenerSet.
     fn add_gateway_status(&self, inputs: TranslationInputs<'t>, status: &mut Value) {
-        let shown = self.addresses.iter().flat_map(|it| &it.shown);
+        let shown = self.addresses.iter().flat_map(|addresses| &addresses.shown);
         let addresses = shown.map(|value| match value.parse::<IpAddr>() {
             Ok(_) => json!({"type": "IPAddress", "value": value}),
             Err(_) => json!({"type": "Hostname", "value": value}),
@@ -273,8 +286,12 @@ fn refusal_of(
     gateway: &ApiResource<GatewaySpec>,
     class: &ClassSpec,
 ) -> Option<Objection> {
-    let mut types = (gateway.spec.addresses.iter()).filter_map(|it| it.r#type.as_deref());
-    if let Some(unknown) = types.find(|it| !matches!(*it, "IPAddress" | "Hostname")) {
+    let mut types = gateway
+        .spec
+        .addresses
+        .iter()
+        .filter_map(|address| address.r#type.as_deref());
+    if let Some(unknown) = types.find(|kind| !matches!(*kind, "IPAddress" | "Hostname")) {
         let message = format!("weir has no addresses of the type {unknown}");
         return Some(Objection::new("UnsupportedAddress", message));
     }

@@ -60,7 +60,9 @@ impl IngressPlan {
     ) -> IngressPlan {
         let id = &ingress.id;
         let rejection = inputs.rejections.resources.get(id);
-        if !has_own_class(inputs, ingress) || rejection.is_some_and(|it| it.is_repeated) {
+        if !has_own_class(inputs, ingress)
+            || rejection.is_some_and(|rejection| rejection.is_repeated)
+        {
             return IngressPlan::default();
         }
         let mut annotations = IngressAnnotations::of(ingress);
@@ -115,17 +117,18 @@ impl IngressPlan {
 impl PathTranslator<'_> {
     fn condition(&self, spec: &IngressPath) -> PathCondition {
         let is_root = matches!(&*spec.path, "" | "/");
-        match &*spec.path_type {
-            "Exact" => PathCondition::exact(&spec.path),
-            _ if self.annotations.has_regex && !is_root => {
-                PathCondition::Regex(format!("(?i)^(?:{})", spec.path))
-            }
-            _ => PathCondition::prefix(&spec.path),
+        if spec.path_type == "Exact" {
+            PathCondition::exact(&spec.path)
+        } else if self.annotations.has_regex && !is_root {
+            PathCondition::Regex(format!("(?i)^(?:{})", spec.path))
+        } else {
+            PathCondition::prefix(&spec.path)
         }
     }
 
     fn add(&mut self, host: &str, path: PathCondition, backend: &IngressBackend) {
-        let (id, group) = (&self.ingress.id, self.group(backend));
+        let id = &self.ingress.id;
+        let group = self.group(backend);
         let mut keys = self.annotations.route.clone();
         keys.extend(self.message_rules(&path));
         keys.extend(group.as_destination());
@@ -164,9 +167,12 @@ impl PathTranslator<'_> {
             PathCondition::Regex(pattern) => pattern,
             _ => "^",
         };
-        let target = self.annotations.rewrite_target.as_ref();
         // ingress-nginx rewrites nothing if the target is the path itself.
-        let target = target.filter(|it| *path != PathCondition::prefix(it));
+        let target = self
+            .annotations
+            .rewrite_target
+            .as_ref()
+            .filter(|target| *path != PathCondition::prefix(target));
         let request = section(json!({
             "host": self.annotations.host,
             "replace_path": target.map(|with| json!({"regex": regex, "with": with})),
@@ -176,7 +182,8 @@ impl PathTranslator<'_> {
     }
 
     fn group(&mut self, backend: &IngressBackend) -> NeededObject {
-        let (id, wanted) = (&self.ingress.id, &backend.service.port);
+        let id = &self.ingress.id;
+        let wanted = &backend.service.port;
         let service = ResourceKind::Service.id(&id.namespace, &backend.service.name);
         let port = ServicePort::find(self.inputs, &service, |port| match wanted.number {
             0 => port.name == wanted.name,
@@ -207,13 +214,23 @@ impl PathTranslator<'_> {
 
 fn has_own_class(inputs: TranslationInputs<'_>, ingress: &ApiResource<IngressSpec>) -> bool {
     const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
-    let older = (ingress.metadata.annotations).get("kubernetes.io/ingress.class");
+    let older = ingress
+        .metadata
+        .annotations
+        .get("kubernetes.io/ingress.class");
     let name = ingress.spec.ingress_class_name.as_ref().or(older);
-    (inputs.resources.classes.values())
+    inputs
+        .resources
+        .classes
+        .values()
         .filter(|class| class.id.kind == ResourceKind::IngressClass && is_own(inputs, class))
         .any(|class| match name {
             Some(name) => **name == *class.id.name,
-            None => (class.metadata.annotations.get(DEFAULT)).is_some_and(|it| it == "true"),
+            None => class
+                .metadata
+                .annotations
+                .get(DEFAULT)
+                .is_some_and(|is_default| is_default == "true"),
         })
 }
 
@@ -227,7 +244,9 @@ pub(super) fn attach<'t>(
     statuses: &mut WantedStatuses,
 ) -> BTreeSet<ResourceId> {
     let mut excluded = BTreeSet::new();
-    let mut served: Vec<_> = (plans.iter().filter(|(_, plan)| !plan.paths.is_empty()))
+    let mut served: Vec<_> = plans
+        .iter()
+        .filter(|(_, plan)| !plan.paths.is_empty())
         .filter_map(|(id, plan)| Some((inputs.resources.ingresses.get(id)?, plan)))
         .collect();
     if served.is_empty() {
@@ -237,19 +256,24 @@ pub(super) fn attach<'t>(
     let Ok(addresses) = book.assign(&ResourceKind::Ingress.id("", ""), &[]) else {
         return excluded;
     };
-    let shown = (addresses.shown.iter()).map(|address| match address.parse::<IpAddr>() {
-        Ok(_) => json!({"ip": address}),
-        Err(_) => json!({"hostname": address}),
-    });
+    let shown = addresses
+        .shown
+        .iter()
+        .map(|address| match address.parse::<IpAddr>() {
+            Ok(_) => json!({"ip": address}),
+            Err(_) => json!({"hostname": address}),
+        });
     let balancer = section(json!({"ingress": shown.collect::<Value>()}));
     let status = Arc::new(json!({"loadBalancer": balancer}));
     let certificates = certificates_of(inputs, served.iter().map(|(ingress, _)| *ingress));
-    let (bound, settings) = (&addresses.bound, inputs.settings);
+    let bound = &addresses.bound;
+    let settings = inputs.settings;
     for (ingress, plan) in served {
         statuses.insert(ingress.id.clone(), Arc::clone(&status));
         for path in &plan.paths {
             // The wildcard of a certificate stands for one label.
-            let certificate = (wider_hosts(&path.host).take(2))
+            let certificate = wider_hosts(&path.host)
+                .take(2)
                 .filter(|name| name.is_empty() == path.host.is_empty())
                 .find_map(|name| certificates.get(&*name));
             let mut plain = &path.entry;
@@ -287,8 +311,10 @@ fn join<'t>(
     host: &'t str,
     entry: &'t Arc<MatchEntry>,
 ) -> bool {
+    if socket.verifies_clients() {
+        return false;
+    }
     let hostname = match socket.scopes.listener_for(host) {
-        _ if socket.verifies_clients() => return false,
         Some((hostname, other)) if other == mode => hostname,
         Some(_) => return false,
         None => {
@@ -296,7 +322,10 @@ fn join<'t>(
             ""
         }
     };
-    if !(socket.scopes).admits(inputs.resources, hostname, &entry.owner.namespace) {
+    if !socket
+        .scopes
+        .admits(inputs.resources, hostname, &entry.owner.namespace)
+    {
         return false;
     }
     socket.scopes.attach(hostname, host, slice::from_ref(entry));
@@ -318,7 +347,7 @@ fn certificates_of<'t>(
             let Ok(found) = inputs.resources.certificate(&ingress.id, &reference, "") else {
                 continue;
             };
-            let of_rules = (ingress.spec.rules.iter()).filter(|_| tls.hosts.is_empty());
+            let of_rules = ingress.spec.rules.iter().filter(|_| tls.hosts.is_empty());
             for host in tls.hosts.iter().chain(of_rules.map(|rule| &rule.host)) {
                 certificates.entry(&**host).or_insert(found);
             }

@@ -120,7 +120,10 @@ impl<'t> GatewayListener<'t> {
             .iter()
             .filter(|_| *parent == gateway.id);
         let same_port = siblings.filter(|other| other.port == spec.port);
-        if (same_port.filter_map(ListenerMode::of)).any(|other| !mode.shares_port_with(other)) {
+        if same_port
+            .filter_map(ListenerMode::of)
+            .any(|other| !mode.shares_port_with(other))
+        {
             let message = "another listener has the same port and another protocol";
             listener.refusal = Some(Objection::new("ProtocolConflict", message));
         }
@@ -146,9 +149,12 @@ impl<'t> GatewayListener<'t> {
         gateway: &ResourceId,
         validation: &FrontendValidation,
     ) {
-        let (references, wrong_kind) =
-            (&validation.ca_certificate_refs, "InvalidCACertificateKind");
-        match (inputs.resources).authorities(gateway, references, wrong_kind) {
+        let references = &validation.ca_certificate_refs;
+        let wrong_kind = "InvalidCACertificateKind";
+        match inputs
+            .resources
+            .authorities(gateway, references, wrong_kind)
+        {
             Ok(ca) if validation.mode == INSECURE_FALLBACK => {
                 self.client_auth = Some(json!({"mode": "requested", "ca": ca}));
             }
@@ -161,11 +167,16 @@ impl<'t> GatewayListener<'t> {
     }
 
     fn read_kinds(&mut self, mode: ListenerMode) {
-        let (wanted, possible) = (&self.spec.allowed_routes.kinds, mode.route_kinds());
+        let wanted = &self.spec.allowed_routes.kinds;
+        let possible = mode.route_kinds();
         self.kinds = possible.to_vec();
-        (self.kinds)
-            .retain(|kind| wanted.is_empty() || wanted.iter().any(|it| has_kind(it, *kind)));
-        if (wanted.iter()).any(|it| !possible.iter().any(|kind| has_kind(it, *kind))) {
+        self.kinds.retain(|kind| {
+            wanted.is_empty() || wanted.iter().any(|allowed| has_kind(allowed, *kind))
+        });
+        if wanted
+            .iter()
+            .any(|allowed| !possible.iter().any(|kind| has_kind(allowed, *kind)))
+        {
             let message = "allowedRoutes has a kind that this protocol cannot serve";
             self.note_unresolved(Objection::new("InvalidRouteKinds", message));
         }
@@ -182,18 +193,26 @@ impl<'t> GatewayListener<'t> {
     }
 
     pub(super) fn status(&self, generation: u64) -> Value {
-        let conflict = (self.refusal.as_ref()).filter(|it| it.reason.ends_with("Conflict"));
+        let conflict = self
+            .refusal
+            .as_ref()
+            .filter(|refusal| refusal.reason.ends_with("Conflict"));
         let idle = self.socket.is_none().then(|| {
             let cause = self.refusal.as_ref().or(self.unresolved.as_ref());
-            let message = cause.map_or("the Gateway is not programmed", |it| &it.message);
-            Objection::new(conflict.map_or("Invalid", |it| it.reason), message)
+            let message = cause.map_or("the Gateway is not programmed", |cause| &cause.message);
+            Objection::new(
+                conflict.map_or("Invalid", |conflict| conflict.reason),
+                message,
+            )
         });
         let conflicted = match conflict {
             Some(conflict) => conflict.as_condition("Conflicted", true, generation),
             None => Objection::new("NoConflicts", "").as_condition("Conflicted", false, generation),
         };
-        let kinds =
-            (self.kinds.iter()).map(|it| json!({"group": GATEWAY_GROUP, "kind": it.name()}));
+        let kinds = self
+            .kinds
+            .iter()
+            .map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.name()}));
         json!({
             "name": self.spec.name,
             "attachedRoutes": self.attached,
@@ -211,7 +230,7 @@ impl<'t> GatewayListener<'t> {
 /// Returns how a Gateway verifies the certificates of its clients on a port.
 pub(super) fn validation_at(gateway: &GatewaySpec, port: u16) -> Option<&FrontendValidation> {
     let frontend = &gateway.tls.frontend;
-    let own = frontend.per_port.iter().find(|it| it.port == port);
-    let tls = own.map_or(&frontend.default, |it| &it.tls);
+    let own = frontend.per_port.iter().find(|entry| entry.port == port);
+    let tls = own.map_or(&frontend.default, |entry| &entry.tls);
     tls.validation.as_ref()
 }

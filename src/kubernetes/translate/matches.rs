@@ -16,7 +16,7 @@ impl RequestConditions {
             (_, Some(MethodMatch::Grpc(method))) => grpc_path(method),
             (Some(path), _) if path.r#type == "Exact" => PathCondition::exact(&path.value),
             (Some(path), _) if path.r#type == REGEX => PathCondition::Regex(whole(&path.value)),
-            (path, _) => PathCondition::prefix(path.as_ref().map_or("", |it| &it.value)),
+            (path, _) => PathCondition::prefix(path.as_ref().map_or("", |path| &path.value)),
         };
         RequestConditions {
             path,
@@ -61,7 +61,8 @@ fn grpc_path(spec: &GrpcMethodMatch) -> PathCondition {
     const ANY: &str = "[^/]+";
     match (spec.service.as_deref(), spec.method.as_deref()) {
         (service, method) if spec.r#type == REGEX => {
-            let (service, method) = (service.unwrap_or(ANY), method.unwrap_or(ANY));
+            let service = service.unwrap_or(ANY);
+            let method = method.unwrap_or(ANY);
             PathCondition::Regex(format!("^/(?:{service})/(?:{method})$"))
         }
         (Some(service), Some(method)) => PathCondition::Exact(format!("/{service}/{method}")),
@@ -74,8 +75,11 @@ fn grpc_path(spec: &GrpcMethodMatch) -> PathCondition {
 
 /// Returns the tests of headers or parameters, sorted. Of several for one name, the first counts.
 fn tests_of(specs: &[ValueMatch], normalise: fn(&str) -> String) -> Vec<Value> {
-    let by_name: BTreeMap<String, &ValueMatch> =
-        (specs.iter().rev().map(|it| (normalise(&it.name), it))).collect();
+    let by_name: BTreeMap<String, &ValueMatch> = specs
+        .iter()
+        .rev()
+        .map(|spec| (normalise(&spec.name), spec))
+        .collect();
     let tests = by_name.into_iter().map(|(name, spec)| match &*spec.r#type {
         REGEX => json!({"name": name, "regex": whole(&spec.value)}),
         _ => json!({"name": name, "value": spec.value}),
@@ -93,7 +97,9 @@ fn decoded(path: &str) -> String {
     let mut parts = path.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        let digits = (part.get(..2)).filter(|it| it.bytes().all(|it| it.is_ascii_hexdigit()));
+        let digits = part
+            .get(..2)
+            .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
         bytes.push(byte.unwrap_or(b'%'));
         bytes.extend(part.bytes().skip(if byte.is_some() { 2 } else { 0 }));

@@ -162,12 +162,21 @@ impl Translator {
             ResourceKind::Namespace => {
                 // Its labels decide only whether its own routes and ListenerSets are admitted.
                 self.routes.retain(|route, _| route.namespace != id.name);
-                (self.resources.listener_sets.keys()).any(|set| set.namespace == id.name)
+                self.resources
+                    .listener_sets
+                    .keys()
+                    .any(|set| set.namespace == id.name)
             }
-            ResourceKind::ConfigMap => (self.resources.tls_policies.values())
+            ResourceKind::ConfigMap => self
+                .resources
+                .tls_policies
+                .values()
                 .flat_map(|policy| &policy.spec.validation.ca_certificate_refs)
                 .any(|reference| *reference.name == *id.name),
-            ResourceKind::Secret => (self.resources.gateways.values())
+            ResourceKind::Secret => self
+                .resources
+                .gateways
+                .values()
                 .filter_map(|gateway| gateway.spec.tls.backend.client_certificate_ref.as_ref())
                 .any(|reference| *reference.name == *id.name),
             ResourceKind::BackendTlsPolicy | ResourceKind::TrafficPolicy => {
@@ -223,7 +232,9 @@ impl Translator {
         }
         self.excluded = excluded;
         parents.add_statuses(inputs, statuses);
-        (inputs.policies).add_statuses(inputs.settings, &self.routes, statuses);
+        inputs
+            .policies
+            .add_statuses(inputs.settings, &self.routes, statuses);
         translation.objects = sockets.into_objects(&mut self.sites);
         translation
     }
@@ -245,12 +256,16 @@ impl Translator {
         applied: &PlannedObjects,
         wanted: &PlannedObjects,
     ) -> Vec<Operation> {
-        let gone = (applied.keys())
+        let gone = applied
+            .keys()
             .filter(|path| !wanted.contains_key(path) && document.contains(path))
             .map(|path| Operation::Delete { path: path.clone() });
-        let new = (wanted.iter())
+        let new = wanted
+            .iter()
             .filter(|(path, object)| {
-                let is_same = applied.get(path).is_some_and(|it| it.is_like(object));
+                let is_same = applied
+                    .get(path)
+                    .is_some_and(|before| before.is_like(object));
                 !is_same || !document.contains(path)
             })
             .map(|(path, object)| self.put(path, object));
@@ -263,10 +278,14 @@ impl Translator {
         if self.moved.is_empty() {
             return Vec::new();
         }
-        (applied.range(ObjectPath::Group("".into())..))
+        applied
+            .range(ObjectPath::Group("".into())..)
             .take_while(|(path, _)| matches!(path, ObjectPath::Group(_)))
             .filter(|(_, group)| {
-                (group.endpoints.as_ref()).is_some_and(|it| self.moved.contains(&it.service))
+                group
+                    .endpoints
+                    .as_ref()
+                    .is_some_and(|endpoints| self.moved.contains(&endpoints.service))
             })
             .map(|(path, group)| self.put(path, group))
             .collect()
@@ -279,11 +298,12 @@ impl Translator {
     fn put(&self, path: &ObjectPath, object: &PlannedObject) -> Operation {
         let mut value: Section = object.settings.clone();
         if !object.routes.is_empty() {
-            let routes = object.routes.iter().map(|it| it.settings.clone());
+            let routes = object.routes.iter().map(|route| route.settings.clone());
             value.insert("route".into(), routes.map(Value::Object).collect());
         }
         if let Some(source) = &object.endpoints {
-            let (zone, refused) = (self.zone.as_deref(), &self.rejections.backends);
+            let zone = self.zone.as_deref();
+            let refused = &self.rejections.backends;
             let backends = endpoints::backends(&self.resources, source, zone, refused);
             value.insert("backend".into(), backends.into());
         }
@@ -301,7 +321,8 @@ impl Translator {
         mistakes: &[ObjectError],
         objects: &PlannedObjects,
     ) -> Vec<String> {
-        let (mut lines, mut owners) = (Vec::new(), BTreeSet::new());
+        let mut lines = Vec::new();
+        let mut owners = BTreeSet::new();
         for mistake in mistakes {
             let colon = if mistake.field.is_empty() { "" } else { ": " };
             let why = format!("{}{colon}{}", mistake.field, mistake.problem);
@@ -314,7 +335,9 @@ impl Translator {
                     let is_new = self.reject_listener(name, why.clone());
                     is_new.then(|| format!("listener {name}"))
                 }
-                path => (path.as_ref().and_then(|path| owner_of(path, objects)))
+                path => path
+                    .as_ref()
+                    .and_then(|path| owner_of(path, objects))
                     .filter(|owner| owners.insert(*owner) && self.reject_resource(owner, &why))
                     .map(ResourceId::to_string),
             };
@@ -327,11 +350,14 @@ impl Translator {
     /// Returns false if nothing was left of the resource.
     fn reject_resource(&mut self, id: &ResourceId, why: &str) -> bool {
         let before = self.rejections.resources.get(id);
-        if before.is_some_and(|it| it.is_repeated) {
+        if before.is_some_and(|rejection| rejection.is_repeated) {
             return false;
         }
-        let (why, is_repeated) = (why.to_owned(), before.is_some());
-        (self.rejections.resources).insert(id.clone(), Rejection { why, is_repeated });
+        let why = why.to_owned();
+        let is_repeated = before.is_some();
+        self.rejections
+            .resources
+            .insert(id.clone(), Rejection { why, is_repeated });
         self.outdate(id);
         true
     }
@@ -365,6 +391,9 @@ fn owner_of<'o>(path: &ObjectPath, objects: &'o PlannedObjects) -> Option<&'o Re
         return objects.get(path)?.owner.as_ref();
     };
     let site = objects.get(&ObjectPath::Site(Arc::clone(site)))?;
-    let route = site.routes.iter().find(|it| it.settings["name"] == **name);
+    let route = site
+        .routes
+        .iter()
+        .find(|route| route.settings["name"] == **name);
     route.map(|route| &route.owner)
 }

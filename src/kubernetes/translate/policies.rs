@@ -54,12 +54,14 @@ impl Policies {
     pub(super) fn of(resources: &Resources) -> Policies {
         let mut all = Policies::default();
         for policy in oldest_first(&resources.tls_policies) {
-            let (references, generation) = (&policy.spec.target_refs, policy.metadata.generation);
+            let references = &policy.spec.target_refs;
+            let generation = policy.metadata.generation;
             let tls = backend_tls(resources, policy);
             let unresolved = tls.as_ref().err().cloned();
             let conflict = claim(&mut all.tls, &policy.id, references, tls);
-            let invalid = unresolved.as_ref();
-            let invalid = invalid.map(|it| Objection::new("NoValidCACertificate", &*it.message));
+            let invalid = unresolved
+                .as_ref()
+                .map(|objection| Objection::new("NoValidCACertificate", &*objection.message));
             let conditions = vec![
                 condition("Accepted", conflict.or(invalid).as_ref(), generation),
                 condition("ResolvedRefs", unresolved.as_ref(), generation),
@@ -67,7 +69,8 @@ impl Policies {
             all.add_verdict(&policy.id, references, conditions);
         }
         for policy in oldest_first(&resources.traffic_policies) {
-            let (references, tuning) = (&policy.spec.target_refs, TrafficTuning::of(policy));
+            let references = &policy.spec.target_refs;
+            let tuning = TrafficTuning::of(policy);
             let refusal = match tuning.check() {
                 Ok(()) => claim(&mut all.tuning, &policy.id, references, tuning),
                 Err(why) => Some(Objection::new("Invalid", why)),
@@ -81,7 +84,10 @@ impl Policies {
     fn add_verdict(&mut self, id: &ResourceId, to: &[ObjectReference], conditions: Vec<Value>) {
         self.verdicts.push(PolicyVerdict {
             policy: id.clone(),
-            targets: to.iter().filter_map(|it| target_of(id, it)).collect(),
+            targets: to
+                .iter()
+                .filter_map(|reference| target_of(id, reference))
+                .collect(),
             conditions,
         });
     }
@@ -116,7 +122,11 @@ impl Policies {
             }
         }
         for verdict in &self.verdicts {
-            let gateways: BTreeSet<_> = verdict.targets.iter().flat_map(|it| &users[it]).collect();
+            let gateways: BTreeSet<_> = verdict
+                .targets
+                .iter()
+                .flat_map(|target| &users[target])
+                .collect();
             let ancestors = gateways.into_iter().take(ANCESTORS_MAX).map(|gateway| {
                 json!({
                     "ancestorRef": {
@@ -137,8 +147,10 @@ impl Policies {
 
 impl TrafficTuning {
     fn of(policy: &ApiResource<TrafficPolicySpec>) -> TrafficTuning {
-        let (id, spec) = (&policy.id, &policy.spec);
-        let (balancing, limits) = (&spec.balancing, &spec.limits);
+        let id = &policy.id;
+        let spec = &policy.spec;
+        let balancing = &spec.balancing;
+        let limits = &spec.limits;
         let rate_limits = spec.rate_limits.iter().enumerate().map(|(number, limit)| {
             let mut limit = snake_keys(limit);
             // All routes and hosts of the policy count together.
@@ -146,7 +158,8 @@ impl TrafficTuning {
             limit.insert("zone".into(), (*zone).into());
             limit
         });
-        let breaker = (limits.requests_max)
+        let breaker = limits
+            .requests_max
             .map(|max| json!({"requests_max": max, "connections_max": "none"}));
         TrafficTuning {
             group: section(json!({
@@ -155,7 +168,7 @@ impl TrafficTuning {
                 "bounded_load": balancing.bounded_load,
                 "hedge": balancing.hedge,
                 "breaker": breaker,
-                "queue": limits.queue_timeout.as_ref().map(|it| json!({"timeout": it})),
+                "queue": limits.queue_timeout.as_ref().map(|timeout| json!({"timeout": timeout})),
             })),
             requests_max_per_pod: limits.requests_max_per_pod,
             rate_limits: rate_limits.collect(),
@@ -174,7 +187,10 @@ impl TrafficTuning {
             json!({"name": "policy", "backend": [section(backend)]}),
         ));
         let shards = self.sharding.iter().map(|sharding| {
-            let map = (sharding.map.iter()).map(|it| json!({"key": it.keys, "group": "policy"}));
+            let map = sharding
+                .map
+                .iter()
+                .map(|entry| json!({"key": entry.keys, "group": "policy"}));
             let mut shard = json!({"name": "policy", "key": sharding.key});
             match &sharding.map[..] {
                 [] => shard["hash"] = json!({"groups": [{"group": "policy"}]}),
@@ -207,7 +223,9 @@ fn backend_tls(
         let message = "weir knows only the wellKnownCACertificates \"System\"";
         return Err(Objection::new("InvalidCACertificateRef", message));
     }
-    let names = (validation.subject_alt_names.iter())
+    let names = validation
+        .subject_alt_names
+        .iter()
         .filter_map(|name| name.hostname.as_ref().or(name.uri.as_ref()));
     Ok(section(json!({
         "server_name": validation.hostname,
@@ -236,7 +254,8 @@ fn claim<T>(
     references: &[ObjectReference],
     settings: T,
 ) -> Option<Objection> {
-    let (settings, mut conflict) = (Arc::new(settings), None);
+    let settings = Arc::new(settings);
+    let mut conflict = None;
     for reference in references {
         let Some(target) = target_of(policy, reference) else {
             continue;

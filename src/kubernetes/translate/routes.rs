@@ -84,10 +84,11 @@ impl RoutePlan {
             let mirrors = rule
                 .filters
                 .iter()
-                .filter_map(|it| it.request_mirror.as_ref());
+                .filter_map(|filter| filter.request_mirror.as_ref());
             let backends = rule.backend_refs.iter().map(|backend| &backend.target);
             for reference in backends.chain(mirrors.map(|mirror| &mirror.backend_ref)) {
-                (self.services).extend(reference.target(&route.id, ResourceKind::Service));
+                self.services
+                    .extend(reference.target(&route.id, ResourceKind::Service));
                 first = first.or(service_port(inputs, &route.id, reference).err());
             }
         }
@@ -105,7 +106,10 @@ impl RoutePlan {
         reference: &ObjectReference,
         parent: &ListenerParent<'t>,
     ) -> Result<(), Objection> {
-        let mut allowed = (parent.listeners.iter().enumerate())
+        let mut allowed = parent
+            .listeners
+            .iter()
+            .enumerate()
             .filter(|(_, listener)| is_selected(reference, listener))
             .collect::<Vec<_>>();
         if allowed.is_empty() {
@@ -115,7 +119,9 @@ impl RoutePlan {
         allowed.retain(|(_, listener)| {
             let namespaces = &listener.spec.allowed_routes.namespaces;
             listener.kinds.contains(&route.id.kind)
-                && (inputs.resources).admits(parent.id, namespaces, "Same", &route.id.namespace)
+                && inputs
+                    .resources
+                    .admits(parent.id, namespaces, "Same", &route.id.namespace)
         });
         if allowed.is_empty() {
             let message = "no listener admits this kind of route from this namespace";
@@ -130,9 +136,9 @@ impl RoutePlan {
                 continue;
             };
             result = Ok(());
-            if (self.attachments.iter())
-                .any(|it| it.parent == *parent.id && it.listener == position)
-            {
+            if self.attachments.iter().any(|attachment| {
+                attachment.parent == *parent.id && attachment.listener == position
+            }) {
                 continue;
             }
             let rules = RuleTranslator {
@@ -165,7 +171,8 @@ impl RoutePlan {
     ) {
         for attachment in &self.attachments {
             let parent = parents.all.get_mut(&attachment.parent);
-            let Some(listener) = parent.and_then(|it| it.listeners.get_mut(attachment.listener))
+            let Some(listener) =
+                parent.and_then(|parent| parent.listeners.get_mut(attachment.listener))
             else {
                 continue;
             };
@@ -180,7 +187,10 @@ impl RoutePlan {
 }
 
 fn is_selected(reference: &ObjectReference, listener: &GatewayListener<'_>) -> bool {
-    (reference.section_name.as_ref()).is_none_or(|name| *name == listener.spec.name)
+    reference
+        .section_name
+        .as_ref()
+        .is_none_or(|name| *name == listener.spec.name)
         && reference.port.is_none_or(|port| port == listener.spec.port)
 }
 

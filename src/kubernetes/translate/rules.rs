@@ -77,16 +77,19 @@ impl<'t> RuleTranslator<'t> {
             let unresolved = NeededObject::unresolved();
             return (unresolved.as_destination(), vec![unresolved]);
         }
-        let tuning = (self.inputs.policies).tuning_for(&self.route.id, rule.name.as_deref());
+        let tuning = self
+            .inputs
+            .policies
+            .tuning_for(&self.route.id, rule.name.as_deref());
         let mut keys = filters::message_rules(&rule.filters, path);
         keys.extend(section(json!({
-            "cors": rule.filters.iter().find_map(|it| filters::cors(it.cors.as_ref()?)),
+            "cors": rule.filters.iter().find_map(|filter| filters::cors(filter.cors.as_ref()?)),
             "rate_limit": tuning.map(|tuning| &tuning.rate_limits),
         })));
         if let Some(spec) = rule
             .filters
             .iter()
-            .find_map(|it| it.request_redirect.as_ref())
+            .find_map(|filter| filter.request_redirect.as_ref())
         {
             let redirect = filters::redirect(spec, path, self.source.mode, self.port);
             keys.remove("request");
@@ -95,7 +98,9 @@ impl<'t> RuleTranslator<'t> {
         }
         let groups = rule.backend_refs.iter().map(|backend| WeightedGroup {
             service: &backend.target.name,
-            group: (self.group(rule, backend, path)).unwrap_or_else(|_| NeededObject::unresolved()),
+            group: self
+                .group(rule, backend, path)
+                .unwrap_or_else(|_| NeededObject::unresolved()),
             weight: backend.weight.unwrap_or(1).into(),
         });
         let groups: Vec<_> = groups.collect();
@@ -105,8 +110,10 @@ impl<'t> RuleTranslator<'t> {
         let mirrors = rule
             .filters
             .iter()
-            .filter_map(|it| it.request_mirror.as_ref());
-        let mirrors: Value = (mirrors.filter_map(|it| self.mirror(it, &mut needs))).collect();
+            .filter_map(|filter| filter.request_mirror.as_ref());
+        let mirrors: Value = mirrors
+            .filter_map(|mirror| self.mirror(mirror, &mut needs))
+            .collect();
         let retries = rule.retry.as_ref().and_then(|retry| retry.attempts);
         keys.extend(section(json!({
             "mirror": mirrors,
@@ -134,7 +141,9 @@ impl<'t> RuleTranslator<'t> {
                 "per_try_timeout": per_try,
             });
             own.insert("retry".into(), section(settings).into());
-            own.extend(per_try.map(|it| ("timeouts".to_owned(), json!({"response": it}))));
+            own.extend(
+                per_try.map(|timeout| ("timeouts".to_owned(), json!({"response": timeout}))),
+            );
         }
         Ok(port.group(self.inputs, self.source, own))
     }
@@ -168,7 +177,7 @@ impl<'t> RuleTranslator<'t> {
         match written
             .into_iter()
             .flatten()
-            .filter_map(|it| timeout(it))
+            .filter_map(|text| timeout(text))
             .min()
         {
             // A timeout of the route would end the request without a retry.
@@ -191,14 +200,16 @@ pub(super) fn service_port<'t>(
     route: &ResourceId,
     reference: &ObjectReference,
 ) -> Result<ServicePort<'t>, Objection> {
-    let id = (inputs.resources).follow(route, reference, ResourceKind::Service, "InvalidKind")?;
+    let id = inputs
+        .resources
+        .follow(route, reference, ResourceKind::Service, "InvalidKind")?;
     ServicePort::find(inputs, &id, |port| Some(port.port) == reference.port)
 }
 
 /// Returns the time after which an attempt is given up for a retry.
 fn per_try_timeout(rule: &RuleSpec) -> Option<Duration> {
     rule.retry.as_ref()?;
-    timeout(rule.timeouts.backend_request.as_deref()?).filter(|it| *it < TIMEOUT_MAX)
+    timeout(rule.timeouts.backend_request.as_deref()?).filter(|duration| *duration < TIMEOUT_MAX)
 }
 
 /// Reads a duration of the Gateway API, in which zero stands for no timeout.
@@ -206,7 +217,7 @@ fn timeout(text: &str) -> Option<Duration> {
     let mut sum = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
-        let (digits, after) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit())?);
+        let (digits, after) = rest.split_at(rest.find(|letter: char| !letter.is_ascii_digit())?);
         let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
         let (unit, millis) = units
             .into_iter()

@@ -76,12 +76,14 @@ impl<'t> HostScope<'t> {
         let mut entries = self.hosts.get(host).cloned().unwrap_or_default();
         // All hosts and wildcards sort first. Mostly there are none.
         let first = self.hosts.keys().next();
-        if first.is_some_and(|it| !it.is_empty() && !it.starts_with('*')) {
+        if first.is_some_and(|host| !host.is_empty() && !host.starts_with('*')) {
             return entries;
         }
         let wider = wider_hosts(host).filter(|wider| wider != host);
         for more in wider.filter_map(|wider| self.hosts.get(&*wider)) {
-            let takes_all = entries.last().is_some_and(|it| it.conditions.match_all());
+            let takes_all = entries
+                .last()
+                .is_some_and(|entry| entry.conditions.match_all());
             if takes_all || *copied + more.len() > COPIED_MAX {
                 break;
             }
@@ -143,9 +145,15 @@ impl<'t> HostScopes<'t> {
 
     /// Returns where a tcp listener without sites sends its connections.
     pub(super) fn tcp_destination(&self, objects: &mut PlannedObjects) -> Section {
-        let scope = self.0.get("").filter(|it| it.mode == ListenerMode::Tcp);
-        let entries = scope.and_then(|it| it.hosts.get("")).into_iter().flatten();
-        destination(entries.copied().min_by_key(|it| rank(it)), objects)
+        let scope = self
+            .0
+            .get("")
+            .filter(|scope| scope.mode == ListenerMode::Tcp);
+        let entries = scope
+            .and_then(|scope| scope.hosts.get(""))
+            .into_iter()
+            .flatten();
+        destination(entries.copied().min_by_key(|entry| rank(entry)), objects)
     }
 
     /// Adds the sites of a listener to `objects`; returns false if it has none.
@@ -156,18 +164,23 @@ impl<'t> HostScopes<'t> {
         terminates_tls: bool,
         cache: &mut SiteCache,
     ) -> bool {
-        for entries in self.0.values_mut().flat_map(|it| it.hosts.values_mut()) {
+        for entries in self
+            .0
+            .values_mut()
+            .flat_map(|scope| scope.hosts.values_mut())
+        {
             // The sort is stable, so the rules of a route stay in their order.
             entries.sort_by_key(|entry| rank(entry));
         }
         let next = HashMap::with_capacity(cache.0.len());
-        let (mut before, mut copied) = (std::mem::replace(&mut cache.0, next), 0);
+        let mut before = std::mem::replace(&mut cache.0, next);
+        let mut copied = 0;
         for (hostname, scope) in &self.0 {
             for host in scope.hosts.keys() {
                 let is_own = self.0.len() == 1
                     || self
                         .listener_for(host)
-                        .is_some_and(|(it, _)| it == *hostname);
+                        .is_some_and(|(listener, _)| listener == *hostname);
                 if !is_own || host.is_empty() && !scope.mode.is_http() {
                     continue;
                 }
@@ -178,7 +191,7 @@ impl<'t> HostScopes<'t> {
                 }
                 let known = before
                     .remove_entry(*host)
-                    .filter(|(_, it)| scope.mode.is_http() && it.is_made_of(&entries));
+                    .filter(|(_, cached)| scope.mode.is_http() && cached.is_made_of(&entries));
                 let (key, cached) = known.unwrap_or_else(|| {
                     let mut site = scope.site(&entries, objects);
                     if terminates_tls && scope.mode == ListenerMode::TlsPassthrough {
@@ -188,7 +201,12 @@ impl<'t> HostScopes<'t> {
                     let site = place_site(site, listener, host);
                     (Box::from(*host), CachedSite { entries, site })
                 });
-                let needs = cached.site.object.routes.iter().flat_map(|it| &it.needs);
+                let needs = cached
+                    .site
+                    .object
+                    .routes
+                    .iter()
+                    .flat_map(|route| &route.needs);
                 needs.for_each(|needed| needed.add_to(objects));
                 objects.insert(cached.site.path.clone(), Arc::clone(&cached.site.object));
                 cache.0.insert(key, cached);
@@ -224,7 +242,9 @@ fn destination(entry: Option<&Arc<MatchEntry>>, objects: &mut PlannedObjects) ->
 /// Returns a host and all patterns that match it, the most specific first. The last is empty.
 pub(super) fn wider_hosts(host: &str) -> impl Iterator<Item = String> {
     let name = host.strip_prefix("*.").unwrap_or(host);
-    let wildcards = (name.match_indices('.')).map(move |(at, _)| format!("*{}", &name[at..]));
+    let wildcards = name
+        .match_indices('.')
+        .map(move |(at, _)| format!("*{}", &name[at..]));
     let all = (!host.is_empty()).then(String::new);
     iter::once(host.to_owned()).chain(wildcards).chain(all)
 }
@@ -240,7 +260,8 @@ fn rank(entry: &MatchEntry) -> impl Ord {
         PathCondition::Prefix(_) => (4, 0),
         PathCondition::Rest => (5, 0),
     };
-    let (headers, query) = (conditions.headers.len(), conditions.query.len());
+    let headers = conditions.headers.len();
+    let query = conditions.query.len();
     let specific = (length, conditions.method.is_some(), headers, query);
     let owner = &entry.owner;
     let seniority = (&entry.created, &owner.namespace, &owner.name);
@@ -257,7 +278,8 @@ fn reachable(entries: &[&Arc<MatchEntry>]) -> Vec<Arc<MatchEntry>> {
     let mut kept = Vec::new();
     for &entry in entries {
         let conditions = &entry.conditions;
-        let (method, others) = (conditions.method.as_deref(), conditions.others());
+        let method = conditions.method.as_deref();
+        let others = conditions.others();
         let mut paths = wider_paths(&conditions.path);
         let is_taken = paths.clone().any(|path| {
             [None, method].into_iter().any(|method| {

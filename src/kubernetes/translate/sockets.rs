@@ -85,14 +85,23 @@ impl<'t> PlannedSockets<'t> {
         if let Some(why) = self.inputs.rejections.listeners.get(&name) {
             return Err(Objection::new("PortUnavailable", &**why));
         }
-        let socket = self.all.entry(Arc::clone(&name));
-        let socket = socket.or_insert_with(|| PlannedSocket {
-            addresses: (addresses.iter().map(|ip| SocketAddr::new(*ip, port))).collect(),
-            client_auth: None,
-            certificates: BTreeMap::new(),
-            scopes: HostScopes::default(),
-        });
-        if !socket.scopes.modes().all(|it| it.shares_port_with(mode)) {
+        let socket = self
+            .all
+            .entry(Arc::clone(&name))
+            .or_insert_with(|| PlannedSocket {
+                addresses: addresses
+                    .iter()
+                    .map(|ip| SocketAddr::new(*ip, port))
+                    .collect(),
+                client_auth: None,
+                certificates: BTreeMap::new(),
+                scopes: HostScopes::default(),
+            });
+        if !socket
+            .scopes
+            .modes()
+            .all(|other| other.shares_port_with(mode))
+        {
             let message = "an earlier listener has the same port and another protocol";
             return Err(Objection::new("ProtocolConflict", message));
         }
@@ -151,7 +160,9 @@ impl<'t> PlannedSocket<'t> {
             "proxy_protocol_from": texts(&all.proxy_protocol_from),
             "tls": self.tls(objects),
         }));
-        let has_sites = (self.scopes).add_sites(objects, name, settings.contains_key("tls"), cache);
+        let has_sites = self
+            .scopes
+            .add_sites(objects, name, settings.contains_key("tls"), cache);
         if self.scopes.modes().any(ListenerMode::is_http) {
             settings.extend(section(
                 json!({"trusted_proxies": texts(&all.trusted_proxies)}),

@@ -102,7 +102,8 @@ impl EtcdClient {
         value: Vec<u8>,
         lease: Option<i64>,
     ) -> Result<(), Error> {
-        let (key, lease) = (key.into_bytes(), lease.unwrap_or_default());
+        let key = key.into_bytes();
+        let lease = lease.unwrap_or_default();
         let request = PutRequest { key, value, lease };
         self.call("/etcdserverpb.KV/Put", request).await
     }

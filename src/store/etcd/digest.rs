@@ -62,7 +62,8 @@ impl ContentDigest {
     /// # Errors
     /// If the state is larger than any node reads or writes.
     pub(super) async fn follow(&self, content: &Arc<Content>) -> Result<Self, StoreError> {
-        let (before, content) = (self.clone(), Arc::clone(content));
+        let before = self.clone();
+        let content = Arc::clone(content);
         let hashing = tokio::task::spawn_blocking(move || before.after(&content)).await;
         let digest = hashing.map_err(|error| StoreError::Failed(error.to_string()))?;
         check_size(digest.bytes, digest.records.len())?;

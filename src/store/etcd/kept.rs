@@ -62,7 +62,8 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
     if is_kept || store == 0 {
         return (content, true);
     }
-    let (path, copied) = (shared.settings.path.clone(), Arc::clone(&content));
+    let path = shared.settings.path.clone();
+    let copied = Arc::clone(&content);
     let written = Arc::clone(&kept.content);
     let writing = tokio::task::spawn_blocking(move || {
         let origin = CopyOrigin {

@@ -413,7 +413,9 @@ impl Shared {
     async fn ask_for_turn(&self) {
         self.turns().pace.wait_for_one(Instant::now());
         let key = self.waiting_key.clone();
-        let put = (self.members).ask(async |mut client| client.put(key, Vec::new(), None).await);
+        let put = self
+            .members
+            .ask(async |mut client| client.put(key, Vec::new(), None).await);
         // The key is only advice.
         let _ = put.await;
     }
@@ -574,7 +576,8 @@ impl Shared {
         for (number, piece) in encoded.chunks(PART_BYTES).enumerate() {
             let key = self.keys.part(&id, number);
             let put = self.members.ask_all(|mut kv| {
-                let (key, piece) = (key.clone(), piece.to_vec());
+                let key = key.clone();
+                let piece = piece.to_vec();
                 async move { kv.put(key, piece, None).await }
             });
             put.await

@@ -164,12 +164,13 @@ pub(super) fn trusted(
     known: &SeenState,
     now: Duration,
 ) -> Result<(), ReadError> {
-    let (have, revision) = (known.content.revision.0, head.revision);
+    let have = known.content.revision.0;
+    let revision = head.revision;
     let is_new = known.store == 0;
     let marks = evidence
         .marks
         .iter()
-        .filter(|it| it.store == head.store && it.revision <= reachable(now));
+        .filter(|mark| mark.store == head.store && mark.revision <= reachable(now));
     let newest = marks.map(|mark| mark.revision).fold(have, u64::max);
     let hash = if revision == have {
         Some(&head.hash)

@@ -84,7 +84,8 @@ impl Shared {
         let read = self
             .members
             .ask_all(|mut kv| {
-                let (from, to) = (from.clone(), to.clone());
+                let from = from.clone();
+                let to = to.clone();
                 async move { kv.get(from, Some(to)).await }
             })
             .await?;

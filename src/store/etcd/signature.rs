@@ -55,7 +55,7 @@ impl SigningKeys {
                 let mac = signing(mac, kind, text);
                 signature
                     .as_ref()
-                    .is_some_and(|it| mac.verify_slice(it).is_ok())
+                    .is_some_and(|signature| mac.verify_slice(signature).is_ok())
             }))
         .then_some(text)
     }

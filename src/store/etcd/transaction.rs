@@ -27,8 +27,10 @@ pub(super) struct PreparedCommit {
 impl PreparedCommit {
     /// Returns the transaction, which succeeds if etcd's revision of the head still is `head_at`.
     pub(super) fn txn(&self, etcd: &Shared, head_at: i64) -> Result<Txn, StoreError> {
-        let (keys, revision) = (&etcd.keys, self.change.revision);
-        let (change, hash) = (keys.change(revision), keys.hash(revision));
+        let keys = &etcd.keys;
+        let revision = self.change.revision;
+        let change = keys.change(revision);
+        let hash = keys.hash(revision);
         let (first_waiting, waiting_end) = keys.all_waiting();
         let mut puts = vec![
             TxnOp::put(keys.head(), self.head.write(&etcd.signing)?),

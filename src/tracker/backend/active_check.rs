@@ -75,7 +75,8 @@ impl ActiveCheck {
     /// Reports whether this node checks the backend.
     #[must_use]
     pub fn runs_here(&self) -> bool {
-        self.assignment.is_none_or(|it| it.mine || self.doubts)
+        self.assignment
+            .is_none_or(|assignment| assignment.mine || self.doubts)
     }
 
     /// Reports whether the backend fails the checks of this node, whatever other nodes find.
@@ -103,8 +104,10 @@ impl ActiveCheck {
         self.probe.record(took, &context.group.pace, context.now);
         self.doubts &= result.is_err() || self.probe.opinion() != CheckState::Up;
         self.failure = result.as_ref().err().cloned();
+        if self.assignment.is_some() {
+            return false;
+        }
         self.opinion = match (self.probe.opinion(), &self.failure) {
-            _ if self.assignment.is_some() => return false,
             (CheckState::Down, Some(reason)) => Opinion::Down(reason.clone()),
             (CheckState::Up, _) => Opinion::Up,
             // Not enough checks have passed.
@@ -115,8 +118,10 @@ impl ActiveCheck {
 
     /// Publishes whether the backend refuses connections, as far as the last check shows it.
     pub(super) fn publish_refusals(&self, entry: &TableBackend, context: StepContext<'_>) {
+        if context.group.check().port.is_some() {
+            return;
+        }
         match &self.failure {
-            _ if context.group.check().port.is_some() => {}
             Some(reason) if reason == CONNECTION_REFUSED => {
                 entry.standing.begin_refusing(unix_micros(context.unix));
             }
@@ -168,7 +173,8 @@ impl ActiveCheck {
         shared: &SharedCheckState,
         context: StepContext<'_>,
     ) -> bool {
-        let (pace, now) = (&context.group.pace, context.now);
+        let pace = &context.group.pace;
+        let now = context.now;
         let (state, opinion) = match &shared.verdict {
             Finding::Down(reason) => (CheckState::Down, Opinion::Down(reason.to_string().into())),
             Finding::Said(_) | Finding::Unknown => (CheckState::Unknown, Opinion::Unknown),
@@ -177,7 +183,7 @@ impl ActiveCheck {
         if self
             .assignment
             .as_mut()
-            .is_some_and(|it| it.takes_over(shared))
+            .is_some_and(|assignment| assignment.takes_over(shared))
         {
             self.probe = Probe::taken_over(self.seed, state, pace, now);
             self.failure = None;
@@ -198,7 +204,13 @@ impl ActiveCheck {
 
 /// Sums two counters of the workers. That is cheap enough for ten thousand backends in every tick.
 fn traffic_of(entry: &TableBackend) -> (u64, u64) {
-    let received = entry.stats.iter().map(|it| it.bytes_received.read());
-    let failures = entry.stats.iter().map(|it| it.connect_failures.read());
+    let received = entry
+        .stats
+        .iter()
+        .map(|worker| worker.bytes_received.read());
+    let failures = entry
+        .stats
+        .iter()
+        .map(|worker| worker.connect_failures.read());
     (received.sum(), failures.sum())
 }

@@ -54,10 +54,8 @@ impl PolledAgent {
         before: &TrackedGroup,
         context: StepContext<'_>,
     ) -> Option<PolledAgent> {
-        let (new, interval) = (
-            PolledAgent::new(backend, context)?,
-            context.group.agent().interval,
-        );
+        let new = PolledAgent::new(backend, context)?;
+        let interval = context.group.agent().interval;
         let Some(mut agent) = old.filter(|old| old.port == new.port) else {
             return Some(new);
         };
@@ -70,7 +68,7 @@ impl PolledAgent {
     /// Reports whether this node polls the agent.
     #[must_use]
     pub fn is_polled_here(&self) -> bool {
-        self.assignment.is_none_or(|it| it.mine)
+        self.assignment.is_none_or(|assignment| assignment.mine)
     }
 
     /// Returns when this node polls the agent next; `None` while a poll is in flight.
@@ -141,12 +139,15 @@ impl PolledAgent {
         if self
             .assignment
             .as_mut()
-            .is_some_and(|it| it.takes_over(shared))
+            .is_some_and(|assignment| assignment.takes_over(shared))
         {
             self.machine
                 .take_over(context.group.agent().interval, context.now);
         }
-        let state = shared.verdict.word().map(|it| AgentState::by(it.texts()));
+        let state = shared
+            .verdict
+            .word()
+            .map(|word| AgentState::by(word.texts()));
         let changed = state.filter(|state| state != self.machine.state());
         changed.map(|state| self.machine.set_state(state)).is_some()
     }

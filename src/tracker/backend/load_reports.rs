@@ -103,7 +103,8 @@ impl LoadReports {
             // If other nodes have not reported their requests, none count as direct.
             .saturating_add(self.remote.in_flight.unwrap_or(u32::MAX));
         self.is_new |= report.is_some();
-        self.last[source as usize] = report.map(|it| LastReport::new(it, own, now, valid_for));
+        self.last[source as usize] =
+            report.map(|report| LastReport::new(report, own, now, valid_for));
     }
 
     /// Restores the load from the last heartbeat that the previous process of this node received.
@@ -122,7 +123,8 @@ impl RemoteStats {
             return own;
         };
         let others = f64::from(rate) * interval.as_secs_f64();
-        let (own, mine) = (own.unwrap_or(0.0), answers as f64);
+        let own = own.unwrap_or(0.0);
+        let mine = answers as f64;
         Some((own * mine + elsewhere * others) / (mine + others))
     }
 }

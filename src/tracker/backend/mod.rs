@@ -168,7 +168,7 @@ impl TrackedBackend {
             node_state: self.local.state,
             node: self.local.verdict.clone(),
             heartbeat: self.heartbeats.opinion().clone(),
-            agent: agent.map(|it| it.opinion.clone()).unwrap_or_default(),
+            agent: agent.map(|agent| agent.opinion.clone()).unwrap_or_default(),
             agent_request: agent.map(AgentState::admin_state).unwrap_or_default(),
             check: self.check_opinion().clone(),
             ejection: self.passive.opinion().clone(),
@@ -184,7 +184,8 @@ impl TrackedBackend {
         context: StepContext<'_>,
     ) {
         let StepContext { now, group, .. } = context;
-        let (opinions, entry) = (self.opinions(), &self.entry);
+        let opinions = self.opinions();
+        let entry = &self.entry;
         if let Some(change) = self.record.update(&opinions, source, &why_up.into(), now) {
             let source = change.source.name();
             context.stats.transitions.inc(source);
@@ -195,12 +196,15 @@ impl TrackedBackend {
                 HealthStatus::Down => "down: ",
                 HealthStatus::Up => "up: ",
             };
-            let (name, id, reason) = (&entry.group_name, &entry.id, &change.reason);
+            let name = &entry.group_name;
+            let id = &entry.id;
+            let reason = &change.reason;
             let text = format!("backend {name}/{id} is {status}{reason} ({source})");
-            match change.to {
-                _ if !group.transitions.admits(now) => {}
-                HealthStatus::Down => tracing::warn!(address = %entry.address, "{text}"),
-                _ => tracing::info!(address = %entry.address, "{text}"),
+            if group.transitions.admits(now) {
+                match change.to {
+                    HealthStatus::Down => tracing::warn!(address = %entry.address, "{text}"),
+                    _ => tracing::info!(address = %entry.address, "{text}"),
+                }
             }
             let has_returned = change.to == HealthStatus::Up;
             // After a failure or maintenance, earlier behaviour does not count.
@@ -219,26 +223,31 @@ impl TrackedBackend {
     /// Publishes the availability to the workers. Ejections are not part of it: they have their own
     /// bit.
     pub(crate) fn publish_availability(&mut self, context: StepContext<'_>) {
-        let (opinions, group) = (self.opinions(), context.group);
+        let opinions = self.opinions();
+        let group = context.group;
         self.drains.follow(&opinions, context);
         let mut sources = HealthSource::RANK.into_iter();
-        let is_down = sources.any(|it| it != HealthSource::Ejection && opinions.of(it).is_down());
+        let is_down =
+            sources.any(|source| source != HealthSource::Ejection && opinions.of(source).is_down());
         let states = self.requested_states();
         let load = self.reports.load(context.now);
         let percents = [self.agent_percent(), self.dynamic_weight.percent()];
         let ramp = u32::from(self.slow_start_percent(group, context.now));
         let share = percents
             .iter()
-            .fold(ramp, |share, it| share * u32::from(*it) / 100);
+            .fold(ramp, |share, percent| share * u32::from(*percent) / 100);
         let before = self.entry.standing.get();
+        let state = if states.contains(&OperatorState::Maint) {
+            BackendState::Maint
+        } else if states.contains(&OperatorState::Drain) {
+            BackendState::Drain
+        } else {
+            BackendState::Ready
+        };
         let availability = Availability {
             available: !is_down,
             refused: group.traffic_is_a_check() && self.refuses_connections(),
-            state: match states {
-                _ if states.contains(&OperatorState::Maint) => BackendState::Maint,
-                _ if states.contains(&OperatorState::Drain) => BackendState::Drain,
-                _ => BackendState::Ready,
-            },
+            state,
             released: self.drains.are_over(context.unix),
             ramp: u8::try_from(share).unwrap_or(RAMP_FULL),
             capacity: load.room.into_iter().chain(self.agent_capacity()).min(),
@@ -305,7 +314,7 @@ impl TrackedBackend {
         if self
             .check
             .as_mut()
-            .is_some_and(|it| it.record(result, context))
+            .is_some_and(|check| check.record(result, context))
         {
             self.update_status(HealthSource::Check, "checks passed", context);
         }
@@ -474,7 +483,8 @@ impl TrackedBackend {
     /// Returns how the backend counts for panic mode.
     #[must_use]
     pub fn health_counts(&self) -> HealthCounts {
-        let (counts, is_up) = (self.is_in_service(), self.status() == HealthStatus::Up);
+        let counts = self.is_in_service();
+        let is_up = self.status() == HealthStatus::Up;
         let is_ejected = !is_up && self.entry.standing.word().is_usable_in_panic();
         HealthCounts {
             total: usize::from(counts),
@@ -486,8 +496,10 @@ impl TrackedBackend {
     /// Returns when the backend may be up again, if that is known: at the end of its ejection, or
     /// at its next check.
     pub(crate) fn returns_at(&self) -> Option<Moment> {
+        if self.status() == HealthStatus::Up || !self.is_in_service() {
+            return None;
+        }
         match self.passive.circuit.state() {
-            _ if self.status() == HealthStatus::Up || !self.is_in_service() => None,
             CircuitState::Open => self.passive.circuit.ejection().until(),
             _ => self.check.as_ref().map(|check| check.probe.due()),
         }
@@ -505,7 +517,7 @@ impl TrackedBackend {
     #[must_use]
     pub fn agent_percent(&self) -> u8 {
         self.agent_state()
-            .map_or(100, |it| it.percent(self.entry.weight))
+            .map_or(100, |agent| agent.percent(self.entry.weight))
     }
 
     /// Returns the agent's limit on the backend's concurrent requests.

@@ -124,7 +124,7 @@ impl SharedEjection {
         let elsewhere = self
             .elsewhere
             .as_mut()
-            .filter(|it| now >= it.since + COMPARED_FOR)?;
+            .filter(|elsewhere| now >= elsewhere.since + COMPARED_FOR)?;
         let sample = elsewhere.totals.advance(&entry.stats);
         let responds = match sample.requests {
             0 => elsewhere.responds,

@@ -103,7 +103,7 @@ impl TrackedBackend {
             agent: self
                 .agent
                 .as_ref()
-                .and_then(|it| AgentSnapshot::of(it, exchange)),
+                .and_then(|agent| AgentSnapshot::of(agent, exchange)),
             drained_since: self.drains.since(),
             node_state: (self.local.state != OperatorState::Ready)
                 .then(|| self.local.state.name().to_owned()),
@@ -178,15 +178,19 @@ fn reason_of(opinion: &Opinion) -> Option<String> {
 impl EjectionSnapshot {
     fn of(passive: &PassiveCheck) -> Option<EjectionSnapshot> {
         let ejection = passive.circuit.ejection();
-        (ejection.count() > 0).then(|| EjectionSnapshot {
-            times: ejection.count(),
-            until: match passive.circuit.state() {
-                // The node that has reported this ejection will report it to the new process, too.
-                _ if passive.shared.follows => None,
+        let until = if passive.shared.follows {
+            // The node that has reported this ejection will report it to the new process, too.
+            None
+        } else {
+            match passive.circuit.state() {
                 // A backend with half-open probes in flight gets new ones.
                 CircuitState::HalfOpen { .. } => Some(Moment::ZERO),
                 CircuitState::Closed | CircuitState::Open => ejection.until(),
-            },
+            }
+        };
+        (ejection.count() > 0).then(|| EjectionSnapshot {
+            times: ejection.count(),
+            until,
             cause: reason_of(passive.opinion()).unwrap_or_default(),
             opened: passive.kind,
         })
@@ -272,10 +276,10 @@ impl TransitionSnapshot {
             at: self.at,
             from: HealthStatus::ALL
                 .into_iter()
-                .find(|it| it.name() == self.from)?,
+                .find(|status| status.name() == self.from)?,
             to: HealthStatus::ALL
                 .into_iter()
-                .find(|it| it.name() == self.to)?,
+                .find(|status| status.name() == self.to)?,
             source: sources.find(|source| source.name() == self.source)?,
             reason: self.reason.clone().into(),
         })
