@@ -59,14 +59,8 @@ pub(super) async fn no_such_method() -> Response {
 /// Rewords a mistake for an operator who wants to remove an object. If another object refers to the
 /// removed one, the mistake becomes "uses PATH", with the advice to change that other object first.
 fn held(mistake: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
-    match (
-        &mistake.object,
-        removed.iter().find(|path| {
-            let name = path.name().map(|name| format!("{name:?}"));
-            name.is_some_and(|name| mistake.problem.ends_with(&name))
-        }),
-    ) {
-        (Some(holder), Some(path)) => ObjectError {
+    match (&mistake.object, mistake.missing.as_deref()) {
+        (Some(holder), Some(path)) if removed.contains(path) => ObjectError {
             problem: format!("uses {path}"),
             fix: format!("change or remove {holder} first"),
             ..mistake.clone()
@@ -113,9 +107,10 @@ pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response
         | ChangeError::NoBackend(_)
         | ChangeError::NoHandover(_)
         | ChangeError::NoMapEntry(..) => StatusCode::NOT_FOUND,
-        ChangeError::Conflict(_) | ChangeError::Machine(_) | ChangeError::Trial(_) => {
-            StatusCode::CONFLICT
-        }
+        ChangeError::Conflict(_)
+        | ChangeError::Listen { .. }
+        | ChangeError::Machine(_)
+        | ChangeError::Trial(_) => StatusCode::CONFLICT,
         ChangeError::Exists(_) | ChangeError::NotAt(_) => StatusCode::PRECONDITION_FAILED,
         ChangeError::Busy
         | ChangeError::Ending

@@ -15,7 +15,7 @@ use super::declare::Field as _;
 use super::index::{ObjectIndex, destinations_of};
 use super::listener::{DestinationRef, ListenerConfig};
 use super::own::OwnInterfaces;
-use super::problem::{ConfigOrigin, KEPT_MAX, Problem, Reader};
+use super::problem::{ConfigOrigin, KEPT_MAX, Problem, ProblemKind, Reader};
 use super::references::{GroupRef, REMOVE_GROUP, ShardRef, unused_group};
 use super::site_certificate::SiteCertificate;
 use super::unreachable::LOOKUPS_MAX;
@@ -416,17 +416,17 @@ impl ChangedConfig<'_> {
                 DestinationRef::Shard(_) => {}
                 DestinationRef::Group(group) => {
                     let name = &self.config.group(*group).name;
-                    let what = unused_group(name);
-                    warnings.retain(|warning| warning.what != what);
+                    let kind = ProblemKind::UnusedGroup(name.to_string());
+                    warnings.retain(|warning| warning.kind != kind);
                     if !is_used {
                         warnings.push(Problem {
                             file: path_of_group(name),
                             line: 0,
                             column: 0,
                             key: "name".to_owned(),
-                            what,
+                            what: unused_group(name),
                             fix: REMOVE_GROUP.to_owned(),
-                            is_unknown_name: false,
+                            kind,
                         });
                     }
                 }

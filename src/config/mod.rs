@@ -114,7 +114,7 @@ pub use mirror::MirrorConfig;
 pub use object_list::{ObjectList, Objects};
 pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use print::{complete_paths, sections_to_toml};
-pub use problem::{ConfigErrors, Problem};
+pub use problem::{ConfigErrors, Problem, ProblemKind};
 pub use process::{Dns, DnsResolver, IoChoice, Overload, RefuseWith, Shutdown, Upgrade, Workers};
 pub use ranges::{Bound, KeyRange};
 pub use references::{GroupRef, ListenerRef, ShardRef};

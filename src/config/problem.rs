@@ -26,8 +26,25 @@ pub struct Problem {
     pub what: String,
     /// The correction.
     pub fix: String,
-    /// Whether the value is the name of an object that does not exist; another file may have it.
-    pub is_unknown_name: bool,
+    pub kind: ProblemKind,
+}
+
+/// The kinds of [`Problem`] that callers treat specially.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProblemKind {
+    /// No group, listener or shard rule has this name; another file may define it.
+    UnknownName {
+        /// The key of the list that lacks the object, such as `group`.
+        list: &'static str,
+        name: String,
+    },
+    /// No certificate has this name.
+    UnknownCertificate(String),
+    /// Earlier routes take all requests of this route.
+    UnreachableRoute,
+    /// Nothing uses the group with this name.
+    UnusedGroup(String),
+    Other,
 }
 
 impl Display for Problem {
@@ -73,7 +90,11 @@ impl ConfigErrors {
     /// Reports whether the only errors are names of objects that do not exist.
     #[must_use]
     pub fn are_unknown_names(&self) -> bool {
-        self.more == 0 && self.errors.iter().all(|error| error.is_unknown_name)
+        self.more == 0
+            && self
+                .errors
+                .iter()
+                .all(|error| matches!(error.kind, ProblemKind::UnknownName { .. }))
     }
 }
 
@@ -105,7 +126,7 @@ struct Note {
     missing: &'static str,
     what: String,
     fix: String,
-    is_unknown_name: bool,
+    kind: ProblemKind,
 }
 
 impl Note {
@@ -120,7 +141,7 @@ impl Note {
             missing,
             what: shortened(what),
             fix: shortened(fix),
-            is_unknown_name: false,
+            kind: ProblemKind::Other,
         }
     }
 }
@@ -193,13 +214,18 @@ impl<'v> Reader<'v> {
         self.note(place, "", what, fix);
     }
 
-    /// Notes that a value is the name of an object that does not exist.
-    pub(super) fn unknown_name(&mut self, place: Place, what: String, fix: String) {
+    /// Notes an error that callers can recognise by its kind.
+    pub(super) fn error_of_kind(
+        &mut self,
+        kind: ProblemKind,
+        place: Place,
+        what: String,
+        fix: impl Into<String>,
+    ) {
+        let position = self.errors.len();
         self.error(place, what, fix);
-        if !self.is_full()
-            && let Some(note) = self.errors.last_mut()
-        {
-            note.is_unknown_name = true;
+        if let Some(note) = self.errors.get_mut(position) {
+            note.kind = kind;
         }
     }
 
@@ -225,6 +251,22 @@ impl<'v> Reader<'v> {
     ) {
         if self.warnings.len() < KEPT_MAX {
             self.warnings.push(Note::new(place, "", what, fix));
+        }
+    }
+
+    /// Notes a warning that callers can recognise by its kind.
+    pub(super) fn warning_of_kind(
+        &mut self,
+        kind: ProblemKind,
+        place: Place,
+        what: String,
+        fix: &str,
+    ) {
+        if self.warnings.len() < KEPT_MAX {
+            self.warnings.push(Note {
+                kind,
+                ..Note::new(place, "", what, fix)
+            });
         }
     }
 
@@ -356,7 +398,7 @@ impl<'v> Reader<'v> {
             key: shortened(key),
             what: note.what.clone(),
             fix: note.fix.clone(),
-            is_unknown_name: note.is_unknown_name,
+            kind: note.kind.clone(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::declare::{Field, Names, Shown, wrong_type};
-use super::problem::Reader;
+use super::problem::{ProblemKind, Reader};
 use super::value::{Place, Value};
 
 /// Position of a group in [`Config::groups`](super::Config::groups).
@@ -145,7 +145,8 @@ impl Reader<'_> {
     /// Warns about each group and shard rule that is not used.
     pub(super) fn warn_unused(&mut self) {
         for (name, place) in self.references.groups.unused() {
-            self.warning(place, unused_group(name), REMOVE_GROUP);
+            let kind = ProblemKind::UnusedGroup(name.to_owned());
+            self.warning_of_kind(kind, place, unused_group(name), REMOVE_GROUP);
         }
         for (name, place) in self.references.shards.unused() {
             let what = format!("no site or listener uses shard rule {name:?}");
@@ -172,7 +173,11 @@ macro_rules! reference {
                     None => format!("add a [[{}]] with name = {text:?}", $key),
                 };
                 let what = format!("no {} is named {text:?}", $kind);
-                reader.unknown_name(value.place, what, fix);
+                let kind = ProblemKind::UnknownName {
+                    list: $key,
+                    name: text.to_owned(),
+                };
+                reader.error_of_kind(kind, value.place, what, fix);
                 None
             }
 

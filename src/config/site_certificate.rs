@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::declare::{Field, Names, Shown, wrong_type};
 use super::listener::{ListenerConfig, Protocol};
-use super::problem::Reader;
+use super::problem::{ProblemKind, Reader};
 use super::route::HostPattern;
 use super::site::SiteConfig;
 use super::value::{Data, Value};
@@ -183,7 +183,8 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
                 Some(name) => format!("write {name:?}"),
                 None => format!("add a [[certificate]] with name = {name:?}"),
             };
-            reader.error(written.place, what, fix);
+            let kind = ProblemKind::UnknownCertificate(name.to_string());
+            reader.error_of_kind(kind, written.place, what, fix);
         }
         for host in &site.hosts {
             if let Some(other) = chosen.insert(host, name).filter(|other| *other != &**name) {

@@ -11,7 +11,7 @@ use super::fields::{SECOND, Secret};
 use super::group::GroupConfig;
 use super::listener::{ListenerConfig, Protocol};
 use super::macros::{choices, section};
-use super::problem::Reader;
+use super::problem::{ProblemKind, Reader};
 use super::text::{checked, host, refuse};
 use super::units::Refusal;
 use super::value::Value;
@@ -507,7 +507,8 @@ fn check_own_certificates(
         if !known.contains(&*own.name) && !reader.noted(written.place) {
             let what = format!("no certificate is named {:?}", &*own.name);
             let fix = format!("add a [[certificate]] with name = {:?}", &*own.name);
-            reader.error(written.place, what, fix);
+            let kind = ProblemKind::UnknownCertificate(own.name.to_string());
+            reader.error_of_kind(kind, written.place, what, fix);
         }
     }
 }

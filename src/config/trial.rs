@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::index::destinations_of;
 use super::{
-    Config, Derived, DestinationRef, GroupConfig, GroupRef, Problem, Protocol, RouteAction,
-    SiteConfig, SiteTls,
+    Config, Derived, DestinationRef, GroupConfig, GroupRef, Problem, ProblemKind, Protocol,
+    RouteAction, SiteConfig, SiteTls,
 };
 
 /// The end of the name of a site or group on trial. No configured name has this character.
@@ -261,7 +261,7 @@ impl JoinedConfig<'_> {
             key: key.to_owned(),
             what: format!("cannot be on trial: {reason}"),
             fix: WITHOUT_TRIAL.to_owned(),
-            is_unknown_name: false,
+            kind: ProblemKind::Other,
         });
     }
 }

@@ -9,7 +9,7 @@ use std::hash::Hash;
 use std::iter;
 use std::sync::Arc;
 
-use super::problem::Reader;
+use super::problem::{ProblemKind, Reader};
 use super::route::{HostPattern, RouteAction, RouteConfig};
 use super::site::SiteConfig;
 use super::value::{Place, Value};
@@ -96,9 +96,9 @@ fn report(place: Place, by: Taker, reader: &mut Reader<'_>) {
     );
     let fix = "move it before that route, or remove it";
     if by.may_be_temporary {
-        reader.warning(place, what, fix);
+        reader.warning_of_kind(ProblemKind::UnreachableRoute, place, what, fix);
     } else {
-        reader.error(place, what, fix);
+        reader.error_of_kind(ProblemKind::UnreachableRoute, place, what, fix);
     }
 }
 

@@ -187,7 +187,13 @@ pub enum ChangeError {
     HandingOver,
     /// The resulting configuration would be invalid.
     Invalid(Vec<ObjectError>),
-    /// The node cannot listen on an address.
+    /// The node cannot listen on some addresses.
+    Listen {
+        /// The names of the listeners that have these addresses.
+        listeners: Vec<String>,
+        why: String,
+    },
+    /// The node cannot use its certificates or other TLS files.
     Machine(String),
     /// No group has a backend with this id.
     NoBackend(String),
@@ -234,6 +240,7 @@ impl ChangeError {
             ChangeError::Absent(_)
             | ChangeError::Exists(_)
             | ChangeError::Invalid(_)
+            | ChangeError::Listen { .. }
             | ChangeError::Machine(_)
             | ChangeError::NoBackend(_)
             | ChangeError::NoHandover(_)
@@ -256,6 +263,7 @@ impl fmt::Display for ChangeError {
             ChangeError::Absent(path) => write!(f, "{path} does not exist"),
             ChangeError::Busy => f.write_str("too many changes are queued"),
             ChangeError::Conflict(why)
+            | ChangeError::Listen { why, .. }
             | ChangeError::Machine(why)
             | ChangeError::Store(why)
             | ChangeError::Stuck(why)

@@ -524,9 +524,13 @@ impl ChangeOrigin {
 
 impl From<PlanError> for ChangeError {
     fn from(error: PlanError) -> ChangeError {
+        let why = error.to_string();
         match error {
-            PlanError::Listen(_) => ChangeError::Machine(error.to_string()),
-            PlanError::Publish(_) => ChangeError::Stuck(error.to_string()),
+            PlanError::Listen(errors) => ChangeError::Listen {
+                listeners: errors.into_iter().map(|error| error.listener).collect(),
+                why,
+            },
+            PlanError::Publish(_) => ChangeError::Stuck(why),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use weir_config::{Config, ConfigErrors, Opened, Problem, Source};
+use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, Source};
 use weir_document::{Split, split_source};
 use weir_runtime::files::read_text;
 use weir_runtime::user::Permission;
@@ -82,7 +82,7 @@ fn unreadable(name: &str, what: &str) -> ConfigErrors {
         key: String::new(),
         what: what.to_owned(),
         fix: "name another file with -c FILE, or correct this one".to_owned(),
-        is_unknown_name: false,
+        kind: ProblemKind::Other,
     };
     ConfigErrors {
         errors: vec![problem],

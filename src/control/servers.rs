@@ -298,6 +298,7 @@ fn mistake(field: &str, problem: String, fix: &str) -> ChangeError {
         field: field.to_owned(),
         problem,
         fix: fix.to_owned(),
+        missing: None,
     }])
 }
 

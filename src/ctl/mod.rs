@@ -256,11 +256,8 @@ fn refused(
         printed(&format!("{body:#}\n"));
     }
     complain(&refusal(*status, body));
-    if request.creates
-        && body["detail"]
-            .as_str()
-            .is_some_and(|detail| detail.ends_with(" exists"))
-    {
+    // A failed precondition is about the epoch if it names one, and otherwise about the object.
+    if request.creates && *status == 412 && body.get("epoch").is_none() {
         stderr::print_line("  use --replace to replace it");
     }
     CtlExit::Refused

@@ -297,6 +297,29 @@ fn shapes_that_are_no_section_are_refused_with_their_field() {
 }
 
 #[test]
+fn mistake_names_the_missing_object() {
+    let Split { process, document } = file();
+    for (value, missing) in [
+        (json!({"group": "nowhere"}), Some("groups/nowhere")),
+        (
+            json!({"group": null, "shard": "nowhere"}),
+            Some("shards/nowhere"),
+        ),
+        (json!({"group": 1}), None),
+    ] {
+        let after = document
+            .apply(&[patch("sites/default/routes/b", value)])
+            .unwrap();
+        let errors = validate(&process, &after).unwrap_err();
+        assert_eq!(
+            errors[0].missing.as_deref(),
+            missing.map(path).as_ref(),
+            "{errors:?}"
+        );
+    }
+}
+
+#[test]
 fn mistakes_name_object_and_field_and_no_line() {
     let before = file().document;
     let after = before

@@ -334,6 +334,7 @@ pub fn require_effect(joined: Option<&Config>) -> Result<(), Vec<ObjectError>> {
             field: "trial".to_owned(),
             problem: "the change affects no site, so no client would notice it".to_owned(),
             fix: "make it without a trial".to_owned(),
+            missing: None,
         }]),
         _ => Ok(()),
     }

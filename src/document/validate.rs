@@ -6,7 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use weir_config::{
-    BackendChanges, Config, ConfigErrors, Object, ObjectChanges, Problem, SITE_DEFAULTS,
+    BackendChanges, Config, ConfigErrors, Object, ObjectChanges, Problem, ProblemKind,
+    SITE_DEFAULTS,
 };
 use weir_planner::compile::RefusedBackend;
 
@@ -26,6 +27,8 @@ pub struct ObjectError {
     pub field: String,
     pub problem: String,
     pub fix: String,
+    /// The object that the field refers to, if the mistake is that it does not exist.
+    pub missing: Option<Box<ObjectPath>>,
 }
 
 impl ObjectError {
@@ -40,6 +43,7 @@ impl ObjectError {
             field: field.into(),
             problem: problem.into(),
             fix: fix.into(),
+            missing: None,
         }
     }
 }
@@ -64,7 +68,19 @@ impl From<Problem> for ObjectError {
             field: problem.key,
             problem: problem.what,
             fix: problem.fix,
+            missing: missing_object(&problem.kind).map(Box::new),
         }
+    }
+}
+
+fn missing_object(kind: &ProblemKind) -> Option<ObjectPath> {
+    match kind {
+        ProblemKind::UnknownName { list, name } => LISTS
+            .iter()
+            .find(|(key, _)| key == list)
+            .map(|(_, family)| family.member(name)),
+        ProblemKind::UnknownCertificate(name) => Some(Family::Certificates.member(name)),
+        ProblemKind::UnreachableRoute | ProblemKind::UnusedGroup(_) | ProblemKind::Other => None,
     }
 }
 
@@ -235,6 +251,7 @@ fn mistakes(errors: ConfigErrors) -> Vec<ObjectError> {
             field: String::new(),
             problem: format!("there are {more} more mistakes"),
             fix: "correct these first".to_owned(),
+            missing: None,
         });
     }
     mistakes

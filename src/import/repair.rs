@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_config::{Config, Problem, Source};
+use weir_config::{Config, Problem, ProblemKind, Source};
 
 use crate::document::{PrintedSections, SectionKind, TomlKey, TomlSection};
 use crate::files;
@@ -68,7 +68,7 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
 }
 
 fn is_unreachable(problem: &Problem) -> bool {
-    problem.what.starts_with("can never match: earlier routes")
+    problem.kind == ProblemKind::UnreachableRoute
 }
 
 /// Returns the value of `${NAME}` in a configuration.
@@ -95,7 +95,7 @@ fn mend(
     }
     let key = position.map(|position| section.keys.0[position].clone());
     let remedy = remedy(section, key.as_ref());
-    let reason = if problem.is_unknown_name {
+    let reason = if matches!(problem.kind, ProblemKind::UnknownName { .. }) {
         "what it leads to is missing".to_owned()
     } else {
         let name = key.as_ref().map_or("the section", |key| key.name);

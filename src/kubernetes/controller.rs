@@ -301,10 +301,10 @@ async fn change(
             }
             why = mistakes.first().map_or(why, ToString::to_string);
         }
-        ChangeError::Machine(_) => {
+        ChangeError::Listen { listeners, .. } => {
             for path in objects.keys() {
                 if let ObjectPath::Listener(name) = path
-                    && why.contains(&format!("\"{name}\""))
+                    && listeners.iter().any(|listener| **listener == **name)
                     && translator.reject_listener(name, why.clone())
                 {
                     tracing::warn!("{why}");

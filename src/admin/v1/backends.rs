@@ -61,6 +61,7 @@ pub(super) async fn drain(
                 problem,
                 fix: "write timeout as \"10m\" (at most 24h) or \"none\", and no other key"
                     .to_owned(),
+                missing: None,
             };
             invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake])
         }
@@ -158,6 +159,7 @@ pub(super) async fn node_state(
             field: "state".to_owned(),
             problem: "is missing, unknown, or not the only key".to_owned(),
             fix: "write \"drain\", \"maint\" or \"ready\", and no other key".to_owned(),
+            missing: None,
         };
         return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
     };
@@ -212,6 +214,7 @@ async fn one_key(
             }
             .to_owned(),
             fix: format!("write {key} and no other key"),
+            missing: None,
         };
         return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
     }

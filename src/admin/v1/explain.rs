@@ -138,6 +138,7 @@ fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, Change
             field: "listener".to_owned(),
             problem: format!("there are {} listeners", names.len()),
             fix: "name one of them, as with weir explain --listener NAME".to_owned(),
+            missing: None,
         }]));
     };
     listeners

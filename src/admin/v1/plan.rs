@@ -145,6 +145,7 @@ fn keys_of(body: &mut Section) -> Result<u32, ObjectError> {
         field: "keys".to_owned(),
         problem: format!("is {keys}"),
         fix: format!("write 1 to {KEYS_MAX}, or omit it for {KEYS_DEFAULT}"),
+        missing: None,
     })
 }
 
@@ -158,6 +159,7 @@ fn is_reload(body: &mut Section) -> Result<bool, ObjectError> {
             field: "reload".to_owned(),
             problem: format!("is {other}"),
             fix: "write true or false".to_owned(),
+            missing: None,
         }),
     }
 }

@@ -216,6 +216,7 @@ pub(super) fn read<T: DeserializeOwned>(body: Section) -> Result<T, Box<Response
             field,
             problem: text,
             fix: "see /v1/openapi.json".to_owned(),
+            missing: None,
         };
         Box::new(invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]))
     })

@@ -153,5 +153,6 @@ fn mistake(field: &str, problem: String) -> ObjectError {
             "write {\"operations\": [{\"op\": \"put\", \"path\": \"groups/app\", \"value\": {}}]} \
               with op put, patch, delete or merge"
                 .to_owned(),
+        missing: None,
     }
 }

@@ -126,6 +126,7 @@ pub(super) fn check_certificates(
                 field: "certificate".to_owned(),
                 problem: error.to_string(),
                 fix: "write the PEM text of a certificate and of its own private key".to_owned(),
+                missing: None,
             }),
         }
     }

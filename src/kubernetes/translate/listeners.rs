@@ -196,7 +196,7 @@ impl<'t> GatewayListener<'t> {
         let conflict = self
             .refusal
             .as_ref()
-            .filter(|refusal| refusal.reason.ends_with("Conflict"));
+            .filter(|refusal| matches!(refusal.reason, "HostnameConflict" | "ProtocolConflict"));
         let idle = self.socket.is_none().then(|| {
             let cause = self.refusal.as_ref().or(self.unresolved.as_ref());
             let message = cause.map_or("the Gateway is not programmed", |cause| &cause.message);

@@ -140,7 +140,10 @@ async fn listener_that_cannot_be_bound_is_refused_alone() {
         match answer {
             Err(refusal) => {
                 assert_eq!(number, 5, "{refusal}");
-                assert!(matches!(refusal, ChangeError::Machine(_)), "{refusal:?}");
+                let ChangeError::Listen { listeners, .. } = refusal else {
+                    panic!("{refusal:?}");
+                };
+                assert_eq!(*listeners, ["taken"]);
             }
             Ok(_) => assert_ne!(number, 5),
         }
