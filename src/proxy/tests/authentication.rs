@@ -35,7 +35,7 @@ impl Authenticator for Judge {
                     return true;
                 }
                 let user = vec![HeaderLine::new("Remote-User", "alice")];
-                if request.contains("\r\nCookie: good\r\n") {
+                if request.to_lowercase().contains("\r\ncookie: good\r\n") {
                     rules.admit(user, Vec::new())
                 } else if request.contains("\r\nCookie: old\r\n") {
                     rules.admit(user, vec![HeaderLine::new("Set-Cookie", "good")])

@@ -13,6 +13,7 @@ pub(super) struct Message {
     /// Names are in lower case.
     pub(super) fields: Vec<(String, String)>,
     pub(super) body: Vec<u8>,
+    pub(super) trailers: Vec<(String, String)>,
     /// True once its last byte has arrived.
     pub(super) is_whole: bool,
     /// When its last byte arrived, in microseconds.
@@ -155,7 +156,9 @@ impl Reader {
         let size = usize::from_str_radix(text, 16).expect("a hexadecimal chunk size");
         if size == 0 {
             let end = find(&self.rest, b"\r\n\r\n")?;
-            front(&mut self.rest, end + 4);
+            // The last chunk has the form of a head, with its size as the first line.
+            let last = Message::parse(&front(&mut self.rest, end + 4));
+            self.messages.last_mut()?.trailers = last.fields;
         } else {
             front(&mut self.rest, line + 2);
         }

@@ -5,7 +5,8 @@
 //! breaks what passes; and the [`checker`], which knows what must hold whatever happens.
 //!
 //! [`schedules`] draws everything from a seed. A seed that fails is printed, and the variable
-//! `WEIR_SEED` runs it alone; `WEIR_SEEDS=100000` runs many more than usual.
+//! `WEIR_SEED` runs it alone; `WEIR_SEEDS=100000` runs many more than usual. [`combinations`]
+//! does the same for features, transports and events that meet.
 
 mod abandoned;
 mod access;
@@ -17,6 +18,7 @@ mod changes;
 mod checker;
 mod client_certificates;
 mod clock;
+mod combinations;
 mod compression;
 mod connection_age;
 mod decoder;

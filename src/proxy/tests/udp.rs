@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{OwnedFd, RawFd};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -129,8 +129,17 @@ pub(super) fn open(network: &mut Network, table: &Table, by_worker: &mut [Vec<Li
 
 /// Adds a client with a port of its own; returns its position.
 pub(super) fn join(network: &mut Network, peer: Rc<RefCell<dyn UdpPeer>>) -> usize {
+    join_from(network, peer, [198, 51, 100, 7].into())
+}
+
+/// Adds a client with this address; returns its position.
+pub(super) fn join_from(
+    network: &mut Network,
+    peer: Rc<RefCell<dyn UdpPeer>>,
+    ip: IpAddr,
+) -> usize {
     let at = network.udp.peers.len();
-    let address = ([198, 51, 100, 7], 10_000 + at as u16).into();
+    let address = (ip, 10_000 + at as u16).into();
     network.udp.peers.push(PeerPlace {
         peer,
         source: address,
