@@ -414,6 +414,7 @@ pub(super) fn enqueue<D: Driver>(
     parts
         .conns
         .set_deadline(exchange.client, end.first_check(now));
+    parts.conns.cancel_transfer(exchange.client);
     placement.attempt = None;
     pause::watch(parts, exchange);
     Ok(())

@@ -637,6 +637,12 @@ impl Exchange {
             {
                 Fallback::Wait
             }
+            // Nothing was sent, so an incomplete request can wait just as a new one does.
+            DispatchReason::AttemptFailed(Fault::ConnectFailed | Fault::ConnectTimeout)
+                if may_wait =>
+            {
+                Fallback::Wait
+            }
             DispatchReason::AttemptFailed(fault) => Fallback::None(fault),
             DispatchReason::NewRequest | DispatchReason::BetterBackend => Fallback::None(refusal),
         }

@@ -101,9 +101,7 @@ pub(super) fn begin<D: Driver>(
     };
     exchange.pause = Some(pause);
     exchange.placement.attempts.start_over();
-    enqueue(parts, exchange).map_err(|_| fault)?;
-    parts.conns.cancel_transfer(exchange.client);
-    Ok(())
+    enqueue(parts, exchange).map_err(|_| fault)
 }
 
 /// Pauses a waiting request if its group refuses connections, and sets the deadline of a paused

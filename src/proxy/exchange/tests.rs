@@ -415,19 +415,22 @@ fn new_request_waits_if_the_group_is_full_and_fails_if_the_queue_is() {
 }
 
 #[test]
-fn failed_request_waits_only_if_it_is_complete() {
+fn failed_request_waits_only_if_it_is_complete_or_was_not_sent() {
     let full = Fault::GroupFull;
     let reason = DispatchReason::AttemptFailed(Fault::ConnectFailed);
     assert_eq!(
         sent(PLAIN).choose_fallback(reason, full, false, WORKER),
         Fallback::Wait
     );
-    let failed = Fallback::None(Fault::ConnectFailed);
     assert_eq!(
         uploading(sent(PLAIN)).choose_fallback(reason, full, false, WORKER),
-        failed
+        Fallback::Wait
     );
     let reason = DispatchReason::AttemptFailed(Fault::UpstreamAborted);
+    assert_eq!(
+        uploading(sent(PLAIN)).choose_fallback(reason, full, false, WORKER),
+        Fallback::None(Fault::UpstreamAborted)
+    );
     assert_eq!(
         sent(PLAIN).choose_fallback(reason, full, false, WORKER),
         Fallback::Wait

@@ -45,6 +45,29 @@ fn requests_wait_for_a_full_backend_and_keep_their_order() {
 }
 
 #[test]
+fn upload_waits_for_a_full_backend_after_another_has_refused_it() {
+    let backends = "backend = [{ address = '10.0.0.1:80', requests_max = 1 }, \
+                    { address = '10.0.0.2:80' }]";
+    // The long body is spliced.
+    for length in [100, 500_000] {
+        let mut world = World::site(0, "", backends);
+        world.backend(1, |request, _| {
+            vec![Act::Wait(50_000), reply(&request.body.len().to_string())]
+        });
+        world.backend(2, |_, _| Vec::new());
+        world.refuse(2);
+        crowd(&mut world, 1);
+        let upload = request_with("POST", "/", &"x".repeat(length));
+        let (first, rest) = upload.split_at(upload.len() - length / 2);
+        let client = world.connect();
+        world.go_on(&client, vec![send(first), Act::Wait(10_000), send(rest)]);
+        let response = world.wait_for(&client, 0).unwrap();
+        assert_eq!(text(&response), length.to_string());
+        assert!(world.attempts_at(2) > 0);
+    }
+}
+
+#[test]
 fn request_that_waits_too_long_gets_503() {
     let mut world = narrow("queue = { timeout = \"50ms\" }");
     world.backend(1, |_, _| vec![Act::Wait(500_000), reply("")]);
