@@ -3,7 +3,8 @@
 //! A copy collects the body while the request goes to its own backend, and is sent when it is
 //! complete. From then on it is an exchange of its own, without a client (`detached.rs`). So the
 //! request never waits for its mirror, and the mirror gets no partial request. A copy that cannot
-//! be sent at once is dropped.
+//! be sent at once is dropped. So is the copy of a request that is routed again, because the new
+//! table may refuse that request, or write another head for it.
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use crate::placement::Placement;
 use crate::proxy_header::with_proxy_header;
 use crate::request_head::{assign, write_head};
 use crate::requests::Http;
+use crate::reroute;
 use crate::trace::Trace;
 
 /// The listener of all copies. No table has it, so no listener or route counts them.
@@ -202,6 +204,9 @@ fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, 
     let Some(original) = http.exchanges.at(original) else {
         return;
     };
+    if reroute::supersedes(parts, original, copy.placement.epoch) {
+        return parts.conns.stats.mirror.outdated.inc();
+    }
     let (method, grpc) = (original.method, original.grpc);
     let address = client_address(parts, original);
     let sender = address.map(|address| address.ip());

@@ -18,6 +18,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
 use weir_http::{FieldStorage, NoHead};
@@ -48,6 +49,12 @@ enum Rerouted {
 pub(super) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
     let latest = parts.listeners.table(exchange.listener);
     latest.is_some_and(|latest| exchange.original.epoch() < latest.epoch)
+}
+
+/// Reports whether a newer table than that of `epoch` has routed a request, or is going to.
+pub(super) fn supersedes<D>(parts: &Parts<D>, exchange: &Exchange, epoch: Epoch) -> bool {
+    let waits = matches!(exchange.phase, Phase::Buffering | Phase::Queued(_));
+    epoch < exchange.original.epoch() || waits && is_outdated(parts, exchange)
 }
 
 /// Makes a request wait outside any queue, until [`follow_table`] has routed it again.

@@ -281,6 +281,8 @@ pub struct MirrorStats {
     pub sent: Counter,
     /// Copies for which the group had no backend with capacity.
     pub no_backend: Counter,
+    /// Copies that were dropped, because the table changed while their request waited.
+    pub outdated: Counter,
     /// Requests that were not copied, because their body is too long.
     pub too_large: Counter,
     /// Requests that were not copied, because too many copies were unfinished, or the node was

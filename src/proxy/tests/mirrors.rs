@@ -263,3 +263,20 @@ fn copies_follow_their_group_when_it_changes_or_moves() {
     assert_eq!(world.seen_by(9), ["GET /first"]);
     assert_eq!(world.seen_by(8), ["GET /changed", "GET /moved"]);
 }
+
+#[test]
+fn request_that_a_new_table_refuses_is_not_copied() {
+    let (mut world, mirror) = mirrored(ALL, "request_buffering = '1MiB'", "");
+    let upload = request_with("POST", "/", "secret");
+    let (first, rest) = upload.split_at(upload.len() - 3);
+    let client = world.client(WEB, vec![send(first)]);
+    world.run_for(millis(10));
+    let denying = format!("deny = '0.0.0.0/0'\n{ALL}{}", copy(""));
+    world.publish(&load(&site(1, &denying, "")));
+    world.run_for(millis(1));
+    world.go_on(&client, vec![send(rest)]);
+    assert_eq!(world.wait_for(&client, 0).unwrap().status(), 403);
+    world.run_for(millis(10));
+    assert_eq!(copies(&mirror), []);
+    assert_eq!(world.stats.mirror.outdated.read(), 1);
+}

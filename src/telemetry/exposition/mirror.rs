@@ -11,10 +11,11 @@ pub(super) fn mirror(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
         MetricKind::Counter,
         "Requests chosen for a mirror: those whose copy was sent, and the others by reason.",
     );
-    let mut sums = [0; 4];
+    let mut sums = [0; 5];
     for stats in workers.iter().map(|worker| &worker.mirror) {
         let counters = [
             &stats.no_backend,
+            &stats.outdated,
             &stats.overload,
             &stats.sent,
             &stats.too_large,
@@ -23,7 +24,7 @@ pub(super) fn mirror(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
             *sum += counter.read();
         }
     }
-    for (result, sum) in ["no_backend", "overload", "sent", "too_large"]
+    for (result, sum) in ["no_backend", "outdated", "overload", "sent", "too_large"]
         .iter()
         .zip(sums)
     {
