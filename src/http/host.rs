@@ -1,7 +1,9 @@
 //! The authority of a request: Host field or absolute-form target (RFC 9110 7.2, RFC 3986 3.2).
 //!
 //! Strict because Host selects the route: no userinfo, no comma, no space, only a numeric port,
-//! only a valid IPv6 address. An empty port (`a:`) is legal and dropped.
+//! only a valid IPv6 address. An empty port (`a:`) is legal and dropped. A name must not have an
+//! empty label or an escaped letter, digit or dot: no site would match it, but a backend that
+//! repairs such a name would serve the content of that site.
 
 use std::net::Ipv6Addr;
 
@@ -66,13 +68,27 @@ fn name_len(text: &[u8]) -> Result<usize, Refusal> {
     let mut len = plain_len(text);
     while unlikely(text.get(len) == Some(&b'%')) {
         let escape = text.get(len + 1..len + 3).ok_or(REFUSED)?;
-        if !escape.iter().all(u8::is_ascii_hexdigit) {
+        if !is_needed_escape(escape) {
             return Err(REFUSED);
         }
         len += 3;
         len += plain_len(&text[len..]);
     }
-    if len == 0 { Err(REFUSED) } else { Ok(len) }
+    let name = &text[..len];
+    let has_empty_label = name.starts_with(b".") || name.windows(2).any(|pair| pair == b"..");
+    if len == 0 || has_empty_label {
+        return Err(REFUSED);
+    }
+    Ok(len)
+}
+
+/// Reports whether two hexadecimal digits stand for a byte that a name cannot contain as it is.
+/// Clients of unix sockets send such names: `%2Frun%2Fapp.sock`.
+fn is_needed_escape(digits: &[u8]) -> bool {
+    let value = digits.iter().try_fold(0, |value, digit| {
+        Some(value * 16 + char::from(*digit).to_digit(16)?)
+    });
+    value.is_some_and(|value| !PLAIN[value as usize])
 }
 
 #[inline]
@@ -86,4 +102,26 @@ fn address_len(text: &[u8]) -> Result<usize, Refusal> {
     let address = std::str::from_utf8(&text[1..end]).map_err(|_| REFUSED)?;
     address.parse::<Ipv6Addr>().map_err(|_| REFUSED)?;
     Ok(end + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_that_a_backend_could_repair_is_rejected() {
+        for host in [
+            ".a.test",
+            "a..test",
+            "a.test..:80",
+            "%61.test",
+            "a%2etest",
+            "a%2",
+        ] {
+            assert_eq!(Authority::parse(host.as_bytes()), Err(REFUSED), "{host}");
+        }
+        for host in ["a.test.", "a.test.:80", "%2Frun%2Fapp.sock"] {
+            assert!(Authority::parse(host.as_bytes()).is_ok(), "{host}");
+        }
+    }
 }
