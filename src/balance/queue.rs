@@ -35,6 +35,10 @@ use super::sync::{Arc, Mutex, MutexGuard};
 /// The value of [`Line::spare`] while the free capacity is unknown.
 const UNKNOWN: u32 = u32::MAX;
 
+/// The number of the next ticket. All queues share it, because a call can arrive after its waiter
+/// has moved to another queue, and must not be taken for one from there.
+static NEXT_TICKET: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
+
 /// The queue of one group; outlives every table. A clone is the same queue.
 #[derive(Clone, Default)]
 pub struct WaitQueue(Arc<Queue>);
@@ -52,7 +56,6 @@ pub type LineId = (GroupSlot, bool, Option<WorkerId>);
 
 #[derive(Default)]
 struct Lines {
-    last_number: u64,
     lines: BTreeMap<LineId, Line>,
 }
 
@@ -143,8 +146,7 @@ impl WaitQueue {
         // sees this ticket, or the holder of the ticket sees the capacity.
         fence(SeqCst);
         let mut lines = self.lock();
-        lines.last_number += 1;
-        let number = lines.last_number;
+        let number = NEXT_TICKET.fetch_add(1, Relaxed);
         let holder = TicketHolder {
             waiter,
             calls: calls.clone(),

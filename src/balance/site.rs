@@ -152,12 +152,12 @@ impl Site {
         self.path_guard.rejects(path)
     }
 
-    /// Reports whether this is a later version of `previous`: it has its name, or one of its hosts.
+    /// Reports whether this is a later version of `previous`: it has one of its hosts. Its name
+    /// says nothing, because that may have been given to another site.
     #[must_use]
     pub fn succeeds(&self, previous: &Site) -> bool {
         let hosts = &self.config.hosts;
-        self.name() == previous.name()
-            || *hosts == previous.config.hosts
+        *hosts == previous.config.hosts
             || previous
                 .config
                 .hosts

@@ -147,6 +147,21 @@ impl Body {
         self.drops_trailers = true;
     }
 
+    #[must_use]
+    pub fn drops_trailers(&self) -> bool {
+        self.drops_trailers
+    }
+
+    /// Sets another maximum length. Returns false, and changes nothing, if the body is known to be
+    /// longer.
+    pub fn limit_to(&mut self, body_bytes_max: u64) -> bool {
+        let fits = self.bytes.saturating_add(self.remaining().unwrap_or(0)) <= body_bytes_max;
+        if fits {
+            self.body_bytes_max = body_bytes_max;
+        }
+        fits
+    }
+
     /// Changes the framing of what is written from now on.
     pub fn set_output(&mut self, output: BodyFraming) {
         self.output = output;

@@ -636,7 +636,7 @@ impl<D: Driver> Connections<D> {
 
     /// Returns the address of the other end.
     pub(super) fn address(&self, key: Key) -> Option<SocketAddr> {
-        let conn = self.conns.at(key)?;
+        let conn = self.conns.find(key)?;
         match (&conn.peer, &conn.transport) {
             (Some(peer), _) => Some(peer.address),
             (None, Transport::Stream(stream)) => self.address(stream.carrier),

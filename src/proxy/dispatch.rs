@@ -222,6 +222,8 @@ impl Dispatcher {
         }
         if let Phase::Queued(waiting) = &mut exchange.phase {
             waiting.bytes = waited.bytes;
+            // A move to another queue does not prolong the wait.
+            waiting.end = waiting.end.min(waited.end);
             request_progress(parts, exchange);
         } else if let Some(upstream) = exchange.placement.upstream() {
             parts.conns.send_bytes(upstream, &waited.bytes);

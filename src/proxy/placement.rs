@@ -24,7 +24,7 @@ use crate::listeners::PinnedTable;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time at which a request or a connection has been in a queue for too long.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WaitEnd {
     micros: u64,
 }

@@ -209,6 +209,7 @@ impl Relays {
             return;
         };
         let mut first = std::mem::take(&mut waiting.first);
+        let end = waiting.end;
         match (relay.route_again(parts, &mut first), &mut relay.origin) {
             (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => waiting.first = first,
             (Ok(_), _) => {
@@ -216,6 +217,12 @@ impl Relays {
                 parts.conns.set_deadline(relay.client, relay.idle());
                 parts.conns.resume_reading(relay.client);
                 self.connect(parts, id, first);
+                // A move to another queue does not prolong the wait.
+                if let Some(Origin::Queued(waiting)) =
+                    self.find_mut(id).map(|relay| &mut relay.origin)
+                {
+                    waiting.end = waiting.end.min(end);
+                }
             }
             (Err(fault), _) => {
                 parts.conns.give_back_all(first);

@@ -14,6 +14,9 @@
 //!
 //! - its host has passed to another site, such as a wildcard after its own was removed;
 //! - the shard key is in a part of the body that is not at hand.
+//!
+//! It also keeps that table if it goes on after its HTTP/2 connection has ended
+//! (`ignore_client_abort`), because nothing is left by which its client could be judged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,19 +24,21 @@ use std::time::Duration;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
-use weir_http::{FieldStorage, NoHead};
+use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
 use weir_runtime::driver::Driver;
 
 use crate::buffering;
 use crate::connections::streams;
 use crate::detached::outlives_client;
-use crate::exchange::{Exchange, ExchangeId, Phase, QueuedRequest};
+use crate::exchange::{Exchange, ExchangeId, Phase, QueuedRequest, request_limits};
 use crate::incoming_request::{IncomingRequest, RequestSource};
 use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::placement::{Placement, WaitEnd};
 use crate::proxy_header::with_proxy_header;
-use crate::request_head::{Reply, RouteDecision, Routed, parse_head, route_request, write_head};
+use crate::request_head::{
+    Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request, write_head,
+};
 use crate::requests::{Http, apply_route, refusal_of};
 
 /// What the latest table says about a waiting request.
@@ -64,7 +69,7 @@ pub(super) fn suspend<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) 
         ticket: None,
         bytes: Vec::new(),
         since_micros: now,
-        end: WaitEnd::after(Duration::ZERO, now),
+        end: WaitEnd::after(Duration::MAX, now),
     }));
     parts.conns.cancel_transfer(exchange.client);
 }
@@ -138,6 +143,12 @@ pub(super) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: 
             if !matches!(routed.decision, RouteDecision::Group(_)) {
                 return respond(http, parts, id, &request, routed.decision);
             }
+            if !exchange
+                .request
+                .limit_to(listener.body_bytes_max(exchange.route))
+            {
+                return http.respond(parts, id, TOO_LARGE);
+            }
         }
     }
     exchange.original.set_epoch(table.epoch);
@@ -169,6 +180,9 @@ fn decide<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
 ) -> Rerouted {
+    if streams::has_lost_carrier(&parts.conns, request.client) {
+        return Rerouted::AsBefore;
+    }
     if let Some(client) = parts.conns.client(request.client) {
         client.scan = exchange.original.scan.take();
     }
@@ -232,11 +246,33 @@ fn switch_table<D: Driver>(
         return buffering::request::set_head(parts, exchange, head);
     }
     let head = with_proxy_header(parts, exchange, head);
+    replace_head(exchange, head);
+}
+
+/// Replaces the head in the bytes that wait for a backend. Trailers behind it are dropped if the new
+/// route would have dropped them.
+fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
     let replaced = exchange.original.written();
     exchange.original.set_written(head.len());
-    if let Phase::Queued(waiting) = &mut exchange.phase {
-        waiting.bytes.splice(..replaced, head);
+    let is_chunked = exchange.request.remaining().is_none();
+    let may_have_trailers = is_chunked && exchange.has_request();
+    let Phase::Queued(waiting) = &mut exchange.phase else {
+        return;
+    };
+    let body = waiting.bytes.get(replaced..).unwrap_or_default();
+    if may_have_trailers && exchange.request.drops_trailers() {
+        let mut chunks = Body::new(
+            Framing::Chunked,
+            BodyFraming::Chunked,
+            request_limits(u64::MAX),
+        );
+        chunks.drop_trailers();
+        let result = chunks.transcode(body, &mut head);
+        debug_assert!(result.is_ok(), "weir has written these chunks");
+    } else {
+        head.extend_from_slice(body);
     }
+    waiting.bytes = head;
 }
 
 /// Responds to a request that no longer goes to a group.

@@ -159,3 +159,12 @@ fn returned_permit_calls_the_oldest_ticket() {
     assert_eq!(worker.called_clients(), [7]);
     assert!(gate.take(Limited::Requests, 1).is_ok());
 }
+
+#[test]
+fn call_from_one_queue_is_not_for_a_ticket_of_another() {
+    let previous = Worker::new();
+    let ticket = previous.enter(LINE, 1);
+    let call = previous.called()[0];
+    assert!(ticket.is_called(&call));
+    assert!(!Worker::new().enter(LINE, 1).is_called(&call));
+}

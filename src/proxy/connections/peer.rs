@@ -111,7 +111,7 @@ pub(crate) fn admit<D: Driver>(
 
 /// Returns the address of the other end, and the address that it connected to.
 pub(crate) fn endpoints<D: Driver>(conns: &Connections<D>, key: Key) -> Option<Endpoints> {
-    let conn = conns.conns.at(key)?;
+    let conn = conns.conns.find(key)?;
     if let Transport::Stream(stream) = &conn.transport {
         return endpoints(conns, stream.carrier);
     }

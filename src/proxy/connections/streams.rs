@@ -269,6 +269,11 @@ pub(crate) fn carrier_key<D>(conns: &Connections<D>, key: Key) -> Option<Key> {
     }
 }
 
+/// Reports whether this is a stream whose carrier has been closed.
+pub(crate) fn has_lost_carrier<D>(conns: &Connections<D>, key: Key) -> bool {
+    carrier_key(conns, key).is_some_and(|carrier| conns.conns.find(carrier).is_none())
+}
+
 /// Returns the version of HTTP of a client's stream.
 pub(crate) fn version<D>(conns: &Connections<D>, key: Key) -> Version {
     match conns.conns.at(key).map(|conn| &conn.transport) {

@@ -269,7 +269,8 @@ pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key
 /// that of the connection that carries it.
 #[inline]
 pub(crate) fn handshake<D>(conns: &Connections<D>, key: Key) -> Option<&ClientHandshake> {
-    match &conns.conns.at(key)?.transport {
+    // A request may outlive the connection that carried its stream.
+    match &conns.conns.find(key)?.transport {
         Transport::Socket(_) => None,
         Transport::Tls(tls) => tls.handshake(),
         Transport::Stream(stream) => handshake(conns, stream.carrier),
@@ -282,7 +283,7 @@ pub(crate) fn handshake_mut<D>(
     key: Key,
 ) -> Option<&mut ClientHandshake> {
     let key = super::streams::carrier_key(conns, key).unwrap_or(key);
-    if let Transport::Sink = conns.conns.at(key)?.transport {
+    if let Transport::Sink = conns.conns.find(key)?.transport {
         return Some(&mut quic::carrier_mut(conns, key)?.client.handshake);
     }
     match &mut tls_of(conns, key)?.state {

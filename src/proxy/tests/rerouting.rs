@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use weir_http::h2::Http2Settings;
+
 use crate::tests::message::Message;
 use crate::tests::peers::{Act, Ending, Service};
 use crate::tests::rule::{Fate, Rule};
 use crate::tests::site::{Caller, WEB, ending, millis, reply, send, text};
+use crate::tests::streams::Browser;
 use crate::tests::world::{World, load};
 
 /// The ways in which a request can wait before any backend has seen it.
@@ -163,8 +166,9 @@ fn waiting_request_follows_its_key_to_another_shard() {
 #[test]
 fn waiting_request_does_not_fall_to_another_site() {
     let rest = "[[site]]\ngroup = 'two'\n";
-    let before = config("", &(site("a", "group = 'one'") + rest), GROUPS);
-    assert_served_by(1, IN_SAME_GROUP, &before, &config("", rest, GROUPS));
+    let before = config("", &(site("a", "name = 'n'\ngroup = 'one'") + rest), GROUPS);
+    let after = config("", &format!("{rest}name = 'n'"), GROUPS);
+    assert_served_by(1, IN_SAME_GROUP, &before, &after);
 }
 
 #[test]
@@ -176,6 +180,7 @@ fn waiting_request_meets_the_current_rules_of_its_site() {
     let bob_and_more = format!("{bob}\ndeny = '::1'");
     for (before, after, status, user) in [
         ("", "deny = '0.0.0.0/0'", 403, None),
+        ("", "limits.body_bytes = 4", 413, None),
         (
             "",
             "route = [{ path = '/up', return = { status = 410 } }]",
@@ -254,6 +259,93 @@ fn waiting_requests_keep_their_order_through_other_changes() {
         world.seen_by(1),
         ["GET /0", "GET /1", "GET /2", "GET /3", "GET /4"]
     );
+}
+
+/// Returns a world in which both backends are full, and further requests for `a` wait for the first.
+fn with_full_backends(listener: &str, keys: &str) -> World {
+    let mut world = World::new(1, Rule::FAIR);
+    for number in [1, 2] {
+        world.backend(number, |request, _| {
+            let micros = if request.target() == "/slow" {
+                4_000_000
+            } else {
+                0
+            };
+            vec![Act::Wait(micros), reply("")]
+        });
+    }
+    publish_both(&mut world, listener, &format!("group = 'one'\n{keys}"));
+    for host in ["a", "b"] {
+        world.client(
+            WEB,
+            vec![send(&format!("GET /slow HTTP/1.1\r\nHost: {host}\r\n\r\n"))],
+        );
+    }
+    world.run_for(millis(20));
+    world
+}
+
+/// Publishes the site `a` with these keys, beside the site `b` of the group `two`.
+fn publish_both(world: &mut World, listener: &str, keys: &str) {
+    let sites = format!("[[site]]\nhosts = 'a'\n{keys}\n[[site]]\nhosts = 'b'\ngroup = 'two'\n");
+    let text =
+        config(listener, &sites, GROUPS).replace("timeouts.connect = '1s'", "queue.timeout = '3s'");
+    world.publish(&load(&text));
+    world.run_for(millis(1));
+}
+
+#[test]
+fn request_that_moves_between_queues_waits_no_longer() {
+    let mut world = with_full_backends("", "");
+    let client = world.client(WEB, vec![send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")]);
+    for group in ["two", "one"].into_iter().cycle().take(7) {
+        world.run_for(millis(500));
+        publish_both(&mut world, "", &format!("group = '{group}'"));
+    }
+    assert_eq!(client.borrow().talk.reader.messages[0].status(), 503);
+}
+
+#[test]
+fn trailers_of_a_waiting_request_do_not_evade_new_rules() {
+    let mut world = with_full_backends("", "");
+    world.run_for(millis(2_000));
+    let client = world.connect();
+    world.go_on(
+        &client,
+        vec![send(&format!("{HEAD}1\r\na\r\n0\r\nX-User: root\r\n\r\n"))],
+    );
+    world.run_for(millis(10));
+    publish_both(
+        &mut world,
+        "",
+        "group = 'one'\nrequest.remove_header = 'x-user'",
+    );
+    assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
+    let backend = world.backends.values().next().unwrap().borrow();
+    let received = backend
+        .requests()
+        .find(|request| request.target() == "/up")
+        .unwrap();
+    assert_eq!((&*text(received), received.trailers.len()), ("a", 0));
+}
+
+#[test]
+fn request_that_outlives_its_http2_connection_outlives_a_change() {
+    let listener = "tls = {}\nhttp2 = {}\n[[certificate]]\ncert_file = 'a.pem'";
+    let mut world = with_full_backends(listener, "ignore_client_abort = true");
+    world.run_for(millis(2_000));
+    let mut browser = Browser::connect(&mut world, Http2Settings::default());
+    browser.ask(&world, "GET /hook HTTP/1.1\r\nHost: a\r\n\r\n");
+    browser.run(&mut world, 20, true);
+    world.go_on(&browser.client, vec![Act::Reset]);
+    world.run_for(millis(20));
+    publish_both(
+        &mut world,
+        listener,
+        "group = 'one'\nignore_client_abort = true\ndeny = '::1'",
+    );
+    world.run_for(millis(3_000));
+    assert_eq!(world.seen_by(1), ["GET /slow", "GET /hook"]);
 }
 
 /// Lets a TCP connection wait for backend 1, and changes its listener and the groups.
