@@ -358,9 +358,9 @@ impl Attempts {
         }
     }
 
-    /// Continues with the group of a newer table; `find` returns the index that a backend has there.
-    /// If the backend that has failed is gone, the next attempt is like a first one, because the
-    /// failure says nothing about the new backends.
+    /// Continues with the group of a newer table; `find` returns the index that a backend has
+    /// there. If the backend that has failed is gone, the next attempt is like a first one, because
+    /// the failure says nothing about the new backends.
     pub fn move_to(&mut self, find: impl Fn(BackendIndex) -> Option<BackendIndex>) {
         self.leave_group();
         self.last = self.last.and_then(&find);

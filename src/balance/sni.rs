@@ -2,8 +2,8 @@
 //! section 4.1.2, RFC 6066 section 3).
 //!
 //! This is the only source of the name, also where weir terminates TLS: rustls gets no hello that
-//! was not read here. A hello may be spread over several records and arrive in any pieces; its size is
-//! bounded by [`HELLO_BYTES_MAX`]. A hello that two parsers could read differently (two name
+//! was not read here. A hello may be spread over several records and arrive in any pieces; its size
+//! is bounded by [`HELLO_BYTES_MAX`]. A hello that two parsers could read differently (two name
 //! extensions, two names, an invalid name, lengths that do not agree) is treated as invalid. With
 //! Encrypted Client Hello the name is the outer, public one.
 

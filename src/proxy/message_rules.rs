@@ -84,8 +84,8 @@ impl RequestFacts {
         })
     }
 
-    /// Takes over the result of the authentication from the facts that the request had before it was
-    /// routed again, unless it has a new result.
+    /// Takes over the result of the authentication from the facts that the request had before it
+    /// was routed again, unless it has a new result.
     pub(super) fn inherit_authentication(&mut self, previous: RequestFacts) {
         self.authentication = self.authentication.take().or(previous.authentication);
     }

@@ -1,8 +1,8 @@
 //! The beginning of a handshake over TCP. The name in the ClientHello decides how the connection
 //! goes on: with the settings of the listener or of a site, or relayed undecrypted.
 //!
-//! rustls gets no byte until weir has read the hello itself. It accepts more than weir does, such as
-//! an alert before the hello, and a client could use that to evade the settings of its site.
+//! rustls gets no byte until weir has read the hello itself. It accepts more than weir does, such
+//! as an alert before the hello, and a client could use that to evade the settings of its site.
 
 use weir_balance::handshake::SiteHandshake;
 use weir_balance::sni::{ClientHello, read_client_hello};

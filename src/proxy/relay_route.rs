@@ -112,8 +112,8 @@ enum Routing {
 }
 
 impl Relays {
-    /// Connects a new relay to a backend by the latest table, or waits for the bytes that decide its
-    /// route. `bytes` is what the client has sent, unless weir terminates its TLS.
+    /// Connects a new relay to a backend by the latest table, or waits for the bytes that decide
+    /// its route. `bytes` is what the client has sent, unless weir terminates its TLS.
     pub(super) fn route<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, bytes: &[u8]) {
         let Some(relay) = self.at_mut(id) else {
             return;
@@ -231,8 +231,8 @@ impl Relays {
         }
     }
 
-    /// Handles the deadline of a waiting relay: it waits on, by the latest table, or has waited long
-    /// enough.
+    /// Handles the deadline of a waiting relay: it waits on, by the latest table, or has waited
+    /// long enough.
     pub(super) fn wait_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
         self.follow_table(parts, id);
         let Some(relay) = self.find(id) else {

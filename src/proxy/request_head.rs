@@ -1,9 +1,10 @@
 //! Routes requests to a group and a preferred backend in it, and writes the head for the backend.
 //!
 //! A request is routed by one table, which its exchange keeps; if it has to wait, it may be routed
-//! again by a newer one (`reroute.rs`). The head for the backend is written anew from the parsed one (`http::write_request`). It is placed right before
-//! the body bytes that came with it, in the block they were received into, so an ordinary request
-//! is one receive and one send without a copy of its body.
+//! again by a newer one (`reroute.rs`). The head for the backend is written anew from the parsed
+//! one (`http::write_request`). It is placed right before the body bytes that came with it, in the
+//! block they were received into, so an ordinary request is one receive and one send without a copy
+//! of its body.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

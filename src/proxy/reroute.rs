@@ -1,9 +1,9 @@
 //! Routes a waiting request again after the table has changed.
 //!
-//! A request that no backend has seen belongs to its site, not to a group: the name of the group may
-//! mean other backends by now. So the latest table decides everything again, from the head that the
-//! client sent: the TLS settings, the route, the access rules, the authentication, the group, and
-//! the head for the backend. No part of an earlier decision is combined with a later one.
+//! A request that no backend has seen belongs to its site, not to a group: the name of the group
+//! may mean other backends by now. So the latest table decides everything again, from the head that
+//! the client sent: the TLS settings, the route, the access rules, the authentication, the group,
+//! and the head for the backend. No part of an earlier decision is combined with a later one.
 //!
 //! A request is routed again before it leaves a queue, when its buffered body is complete, and when
 //! a backend has not accepted its connection. One that stays in a queue looks for a new table every
@@ -249,8 +249,8 @@ fn switch_table<D: Driver>(
     replace_head(exchange, head);
 }
 
-/// Replaces the head in the bytes that wait for a backend. Trailers behind it are dropped if the new
-/// route would have dropped them.
+/// Replaces the head in the bytes that wait for a backend. Trailers behind it are dropped if the
+/// new route would have dropped them.
 fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
     let replaced = exchange.original.written();
     exchange.original.set_written(head.len());

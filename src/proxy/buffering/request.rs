@@ -223,8 +223,8 @@ fn end_buffering<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
     set_head(parts, exchange, head);
 }
 
-/// Sets the head for the backends. After the buffering has ended, it gets the framing of the body and
-/// the PROXY header.
+/// Sets the head for the backends. After the buffering has ended, it gets the framing of the body
+/// and the PROXY header.
 pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut head: Vec<u8>) {
     if let Some(framing) = exchange
         .buffered

@@ -27,7 +27,8 @@ const RECORD_BYTES_MAX: usize = 1024;
 /// The exchanges of a worker.
 ///
 /// A finished exchange keeps only the memory for its head and its log record. Above all it must
-/// not keep a table: a replaced table returns to the control thread as soon as no exchange needs it.
+/// not keep a table: a replaced table returns to the control thread as soon as no exchange needs
+/// it.
 pub(crate) struct Exchanges {
     active: Slab<Box<Exchange>>,
     #[expect(clippy::vec_box, reason = "it is the boxes that are kept")]

@@ -54,8 +54,8 @@ fn site(host: &str, keys: &str) -> String {
     format!("[[site]]\nhosts = '{host}'\nrequest_buffering = '1MiB'\n{keys}\n")
 }
 
-/// Lets a request for the host `a` wait for backend 1, changes the configuration, and ends the wait.
-/// Returns the response and the backend that has got the request, with that request.
+/// Lets a request for the host `a` wait for backend 1, changes the configuration, and ends the
+/// wait. Returns the response and the backend that has got the request, with that request.
 fn wait_through(wait: Wait, before: &str, after: &str) -> (Message, Option<(u8, Message)>) {
     let mut world = World::new(1, Rule::FAIR);
     for number in [1, 2] {
@@ -261,7 +261,8 @@ fn waiting_requests_keep_their_order_through_other_changes() {
     );
 }
 
-/// Returns a world in which both backends are full, and further requests for `a` wait for the first.
+/// Returns a world in which both backends are full, and further requests for `a` wait for the
+/// first.
 fn with_full_backends(listener: &str, keys: &str) -> World {
     let mut world = World::new(1, Rule::FAIR);
     for number in [1, 2] {

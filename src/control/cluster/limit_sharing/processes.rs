@@ -150,7 +150,7 @@ impl Shared {
             if let Some(most) = most {
                 slots.with(&mut self.limits).set(*key, most);
             }
-            if *role == Role::Main && of_node.is_none() {
+            if *role == ProcessRole::Main && of_node.is_none() {
                 // No other node has slots that could be waited for.
                 slots.with(&mut self.limits).set_rest_used(*key, true);
             }

@@ -57,7 +57,7 @@ pub(super) fn check_released(
     let space = &world.stats.buffering;
     left.insert(
         "buffered bytes",
-        (space.memory_bytes.read() + space.file_bytes.read()) as u64,
+        space.memory_bytes.read() + space.file_bytes.read(),
     );
     for group in world.tables.iter().flat_map(|(_, table)| &table.groups) {
         *left.entry("requests in flight").or_default() += group.load.in_flight() as u64;
