@@ -1,7 +1,7 @@
 //! Rules that change requests and responses on their way: headers, path, Host.
 //!
 //! Listeners, routes and groups have the same keys. In which order they apply is documented in
-//! `config/README.md`, and `weir explain` shows it.
+//! `docs/configuration.md`, and `weir explain` shows it.
 
 use std::sync::Arc;
 

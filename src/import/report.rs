@@ -160,7 +160,7 @@ impl ImportReport {
                 let _ = writeln!(out, "  {}", self.quote(id));
             }
             if notes.is_empty() {
-                out.push_str("      weir has no counterpart; see config/coming-from.md\n");
+                out.push_str("      weir has no counterpart; see docs/coming-from.md\n");
             }
             for note in notes {
                 let _ = writeln!(out, "      {note}");

@@ -1,5 +1,5 @@
 //! Moves a virtual IP address to another node when its own node fails, using keepalived as
-//! configured in tuning/takeover. Measures the effect on clients of that address and of other
+//! configured in config/deploy/takeover. Measures the effect on clients of that address and of other
 //! nodes.
 
 use std::net::{IpAddr, SocketAddr};
@@ -45,7 +45,7 @@ impl Keepalived {
     fn start(number: usize, node: &Node) -> Keepalived {
         let example = concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/tuning/takeover/keepalived.conf"
+            "/config/deploy/takeover/keepalived.conf"
         );
         let mut text = std::fs::read_to_string(example).unwrap();
         let folder = node.folder();

@@ -33,7 +33,7 @@ fn website_is_served_by_https_under_one_name() {
     let [http, https] = ports.each_ref().map(Port::address);
     let own = default_listeners_at(&http, &https)
         + &format!("[tls]\ncertificate_directory = {:?}\n", directory.path());
-    let file = include_str!("../../config/website.toml");
+    let file = include_str!("../../config/examples/website.toml");
     let backends = "\"10.0.0.1:8080\", \"10.0.0.2:8080\"";
     let _proxy = start(
         &(own + file),
@@ -98,7 +98,10 @@ fn postgresql_sessions_follow_the_leader() {
     {
         replaced.push((name, server.address().to_string()));
     }
-    let proxy = start(include_str!("../../config/postgresql.toml"), &replaced);
+    let proxy = start(
+        include_str!("../../config/examples/postgresql.toml"),
+        &replaced,
+    );
     let status = |server: &Upstream| {
         let shown = proxy
             .api()
@@ -166,7 +169,10 @@ fn kubernetes_clients_reach_only_servers_that_are_ready() {
     {
         replaced.push((name, server.address().to_string()));
     }
-    let proxy = start(include_str!("../../config/kubernetes.toml"), &replaced);
+    let proxy = start(
+        include_str!("../../config/examples/kubernetes.toml"),
+        &replaced,
+    );
     eventually("only ready servers are up", || {
         let metrics = proxy.metrics();
         servers.iter().zip([1.0, 0.0, 1.0]).all(|(server, up)| {
@@ -187,7 +193,7 @@ fn canary_release_gets_its_share_of_the_clients_behind_a_cdn() {
     let (stable, next) = (Upstream::named("stable"), Upstream::named("next"));
     let port = Port::fresh();
     let proxy = start(
-        include_str!("../../config/canary.toml"),
+        include_str!("../../config/examples/canary.toml"),
         &[
             ("0.0.0.0:8080", port.address().to_string()),
             ("198.51.100.0/24", "127.0.0.1".to_owned()),

@@ -97,7 +97,7 @@ impl ApiServer {
         });
         let kinds = ["gatewayclasses", "gateways", "httproutes"];
         let files = kinds.map(|kind| format!("-f crd/gateway.networking.k8s.io_{kind}.yaml"));
-        let own = concat!(env!("CARGO_MANIFEST_DIR"), "/tuning/kubernetes");
+        let own = concat!(env!("CARGO_MANIFEST_DIR"), "/config/deploy/kubernetes");
         std::os::unix::fs::symlink(own, self.file("own")).ok();
         self.kubectl(&format!(
             "create --validate=false {} -f own/policy.yaml",

@@ -1,4 +1,4 @@
-//! weir in Kubernetes: a real API server, the manifests of `tuning/kubernetes`, and their rights.
+//! weir in Kubernetes: a real API server, the manifests of `config/deploy/kubernetes`, and their rights.
 
 mod api_server;
 
@@ -11,7 +11,7 @@ use self::api_server::{ApiServer, PATIENCE};
 use crate::support::port::{Port, listens};
 use crate::support::{Client, Settings, Upstream, eventually_within};
 
-const EXAMPLE: &str = include_str!("../../tuning/kubernetes/example.yaml");
+const EXAMPLE: &str = include_str!("../../config/deploy/kubernetes/example.yaml");
 
 /// A route that the API server accepts and weir does not.
 const BAD_ROUTE: &str = "

@@ -50,7 +50,7 @@ fn simulator_replays_the_json_log() {
         client.get("/");
     }
     proxy.wait_for_log_lines(40);
-    let scenario = concat!(env!("CARGO_MANIFEST_DIR"), "/config/sim/replay.toml");
+    let scenario = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/scenarios/replay.toml");
     let sim = Command::new(env!("CARGO_BIN_EXE_weir"))
         .args(["sim", scenario, "--policy", "round_robin", "--seeds", "1"])
         .arg("--replay")

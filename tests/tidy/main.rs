@@ -609,14 +609,16 @@ fn folder_of_children(path: &str) -> String {
 
 #[test]
 fn every_sample_configuration_loads() {
-    let samples = [files_below("config", "toml"), files_below("tuning", "toml")].concat();
+    let samples = ["benches", "config", "tuning"]
+        .map(|folder| files_below(folder, "toml"))
+        .concat();
     assert!(!samples.is_empty(), "no sample configuration found");
     let mut breaches = Vec::new();
     for path in samples {
         let text = fs::read_to_string(&path).expect("a sample is UTF-8");
         // The variable that compose.yaml sets.
         let text = text.replace("${ADDRESS}", "10.89.46.11");
-        if relative(&path).starts_with("config/sim/") {
+        if relative(&path).starts_with("benches/scenarios/") {
             // Scenarios are not configurations and have their own parser.
             let scenario = weir_sim::scenario::load(&text, &relative(&path));
             breaches.extend(scenario.err().map(|errors| errors.to_string()));

@@ -1,5 +1,5 @@
-# Tests the alerts of tuning/alerts.yml: promtool test rules tests/tuning/alerts.test.yml
-rule_files: [../../tuning/alerts.yml]
+# Tests the alerts of config/monitoring/alerts.yml: promtool test rules tests/tuning/alerts.test.yml
+rule_files: [../../config/monitoring/alerts.yml]
 evaluation_interval: 30s
 tests:
   - name: alert for a node with an old epoch, none for a node that is only scraped earlier

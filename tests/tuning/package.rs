@@ -1,4 +1,4 @@
-//! The packages that `tuning/package` makes: their content, and how the one for Debian is
+//! The packages that `config/deploy/package` makes: their content, and how the one for Debian is
 //! installed, upgraded and removed.
 
 use std::fs;
@@ -10,7 +10,7 @@ use crate::support::tool;
 fn packages_install_serve_upgrade_and_go_without_a_trace() {
     let folder = tempfile::tempdir().unwrap();
     tool::needs("rpmbuild");
-    let package = concat!(env!("CARGO_MANIFEST_DIR"), "/tuning/package");
+    let package = concat!(env!("CARGO_MANIFEST_DIR"), "/config/deploy/package");
     let output = folder.path().to_str().unwrap();
     tool::run(package, &[env!("CARGO_BIN_EXE_weir"), output]);
     let named = |end: &str| {
@@ -44,7 +44,7 @@ fn packages_install_serve_upgrade_and_go_without_a_trace() {
 
 #[test]
 fn the_changelog_begins_with_the_present_version() {
-    let log = fs::read_to_string("tuning/changelog.md").unwrap();
+    let log = fs::read_to_string("docs/changelog.md").unwrap();
     let newest = log.lines().find_map(|line| line.strip_prefix("## "));
     assert_eq!(newest, Some(env!("CARGO_PKG_VERSION")));
 }

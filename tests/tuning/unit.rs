@@ -1,4 +1,4 @@
-//! `tuning/weir.service` is strict, and weir does not need more than it allows.
+//! `config/deploy/systemd/weir.service` is strict, and weir does not need more than it allows.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::support::{Settings, Upstream, tool};
 
-const UNIT: &str = "tuning/weir.service";
+const UNIT: &str = "config/deploy/systemd/weir.service";
 
 #[test]
 #[ignore = "needs systemd"]

@@ -1,7 +1,7 @@
 """The compared proxies: how each is configured and started, and what it supports.
 
 Peers get the settings an expert would choose, and only the features that weir has enabled as well.
-Their configurations are the templates in benches/support/peers; weir's are config/bench/*.toml,
+Their configurations are the templates in benches/support/peers; weir's are benches/configs/*.toml,
 used unchanged.
 """
 
@@ -30,7 +30,7 @@ ADMIN_PORT = 9901
 # Offset of a proxy's metrics port from its port, because several run at the same time.
 ADMIN_ABOVE = 1800
 TEMPLATES = REPOSITORY / "benches/support/peers"
-WEIR_CONFIGS = REPOSITORY / "config/bench"
+WEIR_CONFIGS = REPOSITORY / "benches/configs"
 NGINX_STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 
 
@@ -184,7 +184,7 @@ sample = 100
 
 @dataclass(frozen=True)
 class CostedWeir(Weir):
-    """weir with config/bench/l7.toml, with or without the measured feature."""
+    """weir with benches/configs/l7.toml, with or without the measured feature."""
 
     sees: bool = False
     is_judged: bool = True

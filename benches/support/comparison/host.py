@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[3]
-PROXY_CORE = 0  # config/bench/*.toml pin weir's worker to the same core
+PROXY_CORE = 0  # benches/configs/*.toml pin weir's worker to the same core
 LOAD_CORE = 1
 LOCK_PATH = "/tmp/weir-bench.lock"
 CONGESTION_CONTROL = Path("/proc/sys/net/ipv4/tcp_congestion_control")

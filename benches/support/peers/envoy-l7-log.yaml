@@ -1,4 +1,4 @@
-# Envoy with the features of config/bench/l7-log.toml. Used only with --envoy PATH.
+# Envoy with the features of benches/configs/l7-log.toml. Used only with --envoy PATH.
 static_resources:
   listeners:
   - name: bench

@@ -32,35 +32,10 @@ fn date_without_quotes_is_an_error_in_json_and_never_null() {
 }
 
 #[test]
-fn every_file_of_the_repository_loads() {
-    let mut folders = vec![PathBuf::from(concat!(
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../.."),
-        "/config"
-    ))];
-    let mut count = 0;
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            // Scenarios have another format; the simulator loads its own.
-            if path.is_dir() && !path.ends_with("sim") {
-                folders.push(path);
-            } else if path.extension().is_some_and(|kind| kind == "toml") {
-                let text = std::fs::read_to_string(&path).unwrap();
-                let config = load(&text, &path.to_string_lossy());
-                let config = config.unwrap_or_else(|errors| panic!("{errors}"));
-                assert!(config.warnings.is_empty(), "{:?}", config.warnings);
-                count += 1;
-            }
-        }
-    }
-    assert!(count > 0);
-}
-
-#[test]
 fn complete_examples_of_the_guide_load() {
     let guides = [
         include_str!("../../../README.md"),
-        include_str!("../../../config/coming-from.md"),
+        include_str!("../../../docs/coming-from.md"),
     ];
     let blocks = guides
         .iter()

@@ -155,7 +155,7 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
     (
         "split_clients",
         Missing,
-        "write a [[shard]] rule with hash, as in config/canary.toml",
+        "write a [[shard]] rule with hash, as in config/examples/canary.toml",
     ),
     ("health_check match", Missing, "write [group.check]"),
     (

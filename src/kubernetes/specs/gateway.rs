@@ -115,7 +115,7 @@ specs! {
         uri: Option<String>,
     }
 
-    /// weir's own policy; tuning/kubernetes/policy.yaml defines it.
+    /// weir's own policy; config/deploy/kubernetes/policy.yaml defines it.
     struct TrafficPolicySpec {
         target_refs: Vec<ObjectReference>,
         balancing: BalancingSpec,

@@ -1,4 +1,4 @@
-//! The contents of a scenario file (`config/sim`).
+//! The contents of a scenario file (`benches/scenarios`).
 
 mod fleet;
 mod group;

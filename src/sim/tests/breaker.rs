@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn breaker_rejects_while_all_fail_and_closes_after_recovery() {
-    let scenario = load(include_str!("../../../config/sim/breaker.toml"));
+    let scenario = load(include_str!("../../../benches/scenarios/breaker.toml"));
     let [without, with] = [0, 1].map(|at| seen(&scenario, &scenario.entrants[at], 3));
     let refused =
         |(outcome, _): &(Outcome, Vec<FinishedRequest>)| outcome.failed[Failed::Closed as usize];

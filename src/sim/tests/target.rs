@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn failing_backends_cost_no_request_and_the_tail_stays_short() {
-    let mut scenario = load(include_str!("../../../config/sim/target.toml"));
+    let mut scenario = load(include_str!("../../../benches/scenarios/target.toml"));
     scenario.duration = 15.0;
     for phase in &mut scenario.traffic.phases {
         (phase.from, phase.to) = (phase.from / 20.0, phase.to / 20.0);

@@ -21,8 +21,8 @@ fn names_in(text: &str) -> HashSet<String> {
         .collect()
 }
 
-const RULES: &str = include_str!("../../../../tuning/alerts.yml");
-const DASHBOARD: &str = include_str!("../../../../tuning/grafana.json");
+const RULES: &str = include_str!("../../../../config/monitoring/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../../config/monitoring/grafana.json");
 
 #[test]
 fn alerts_and_dashboard_use_only_existing_metrics() {
@@ -245,7 +245,7 @@ fn promtool_accepts_the_metrics_page() {
 #[test]
 #[ignore = "needs promtool"]
 fn promtool_accepts_the_alert_rules() {
-    succeeds(&["check", "rules"], "tuning/alerts.yml");
+    succeeds(&["check", "rules"], "config/monitoring/alerts.yml");
 }
 
 /// Values that trigger alerts, and similar values that do not.

@@ -1,4 +1,4 @@
-# Replicas behind a Service of the type LoadBalancer. Apply base.yaml first; see config/kubernetes.md.
+# Replicas behind a Service of the type LoadBalancer. Apply base.yaml first; see docs/kubernetes.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -57,7 +57,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: weir }
       containers:
         - name: weir
-          image: weir  # built from tuning/container/Containerfile; write where you have pushed it
+          image: weir  # built from config/deploy/container/Containerfile; write where you have pushed it
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

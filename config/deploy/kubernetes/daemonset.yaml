@@ -1,5 +1,5 @@
 # For bare metal: weir on the ports of each machine with the label weir.internal/edge=true, of which there may be 64.
-# Apply base.yaml first; see config/kubernetes.md. Your firewall should keep strangers from the ports 9903 and 7946.
+# Apply base.yaml first; see docs/kubernetes.md. Your firewall should keep strangers from the ports 9903 and 7946.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -49,7 +49,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: weir
-          image: weir  # built from tuning/container/Containerfile; write where you have pushed it
+          image: weir  # built from config/deploy/container/Containerfile; write where you have pushed it
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

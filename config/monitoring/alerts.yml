@@ -1,5 +1,5 @@
 # Alerts on what weir counts, for Prometheus. Copy it beside prometheus.yml and name it under
-# rule_files; `promtool check rules tuning/alerts.yml` reads it. Times and limits are a beginning:
+# rule_files; `promtool check rules config/monitoring/alerts.yml` reads it. Times and limits are a beginning:
 # each says what it would cost to be later.
 groups:
   - name: weir-recorded
