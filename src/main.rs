@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use weir::{demo, machine, node, simulate};
 use weir_cli::{Cli, Task, refused, stderr};
 use weir_control::config_file;
 
@@ -13,19 +12,19 @@ fn main() -> ExitCode {
     };
     let exit = match cli.task() {
         Task::Bench(bench) => weir_bench::run(&bench),
-        Task::Check { file, print } => node::check(&file, print),
-        Task::CheckMachine(args) => machine::check(&args),
-        Task::Config(config) => node::explain_config(&config),
+        Task::Check { file, print } => weir_node::check(&file, print),
+        Task::CheckMachine(args) => weir_machine::check(&args),
+        Task::Config(config) => weir_node::explain_config(&config),
         Task::Ctl(ctl) => return weir_ctl::run(&ctl).into(),
-        Task::Demo(demo) => demo::run(&demo),
+        Task::Demo(demo) => weir_node::demo::run(&demo),
         Task::Explain(explain) => return weir_ctl::explain(&explain).into(),
-        Task::Export(export) => node::export(&export),
+        Task::Export(export) => weir_node::export(&export),
         Task::Import(import) => weir_import::run(&import, |path| Ok(config_file::load(path)?.1)),
         Task::Man(man) => return weir_ctl::man(&man).into(),
         Task::Plan(plan) => return weir_ctl::plan(&plan).into(),
-        Task::Run(start) => node::run(&start),
+        Task::Run(start) => weir_node::run(&start),
         Task::Top(top) => return weir_ctl::top(&top).into(),
-        Task::Sim(sim) => simulate::run(&sim),
+        Task::Sim(sim) => weir_sim::command::run(&sim),
     };
     stderr::finish();
     exit.into()

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import * as rates from "../../src/admin/dashboard/rates.js";
-import { joined, Past } from "../../src/admin/dashboard/past.js";
-import * as format from "../../src/admin/dashboard/format.js";
+import * as rates from "../../src/control-plane/admin/dashboard/rates.js";
+import { joined, Past } from "../../src/control-plane/admin/dashboard/past.js";
+import * as format from "../../src/control-plane/admin/dashboard/format.js";
 
 const listener = (over) => ({
   name: "web", address: "a:1", requests: {}, faults: {}, connections: 0, connections_total: 0,

@@ -9,7 +9,7 @@ pub mod api;
 pub mod bulk;
 /// The checker of forwarded requests, shared with the unit tests and the fuzz targets.
 #[allow(dead_code, reason = "they use more of it")]
-#[path = "../../src/http/fuzz/canon.rs"]
+#[path = "../../src/protocols/http/fuzz/canon.rs"]
 pub mod canon;
 pub mod client;
 pub mod ctl;

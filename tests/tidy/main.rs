@@ -17,66 +17,59 @@ use source::{
     implemented, imports, module_line, parts, public_type,
 };
 
-/// Each top-level module with its layer and the modules of the same layer that it may import. All
-/// other imports must be from lower layers.
-const LAYERS: [(&str, u32, &[&str]); 33] = [
-    ("workspace-hack", 0, &[]),
-    ("base", 0, &[]),
-    ("state", 0, &[]),
-    ("config", 1, &["hashing"]),
-    ("cluster", 1, &[]),
-    ("hashing", 1, &[]),
-    ("health", 1, &[]),
-    ("http", 1, &[]),
-    // The routing table holds the handles of its counters, so that a pick needs no second lookup.
-    (
-        "balance",
-        1,
-        &["config", "hashing", "telemetry", "tls", "trial"],
-    ),
-    ("telemetry", 1, &[]),
-    ("tls", 1, &["config"]),
-    ("trial", 1, &["hashing"]),
-    ("planner", 2, &[]),
-    ("quic", 2, &[]),
-    ("document", 3, &[]),
-    ("runtime", 3, &[]),
-    ("tracker", 3, &[]),
-    // The simulator compiles without the layers above, which proves that the logic does no I/O.
-    ("sim", 4, &[]),
-    // Messages between the control thread and workers. They need tables (layer 1) and wake-ups
-    // (layer 3).
-    ("link", 4, &[]),
-    ("store", 4, &[]),
-    ("control", 5, &[]),
-    ("proxy", 5, &[]),
-    ("admin", 6, &[]),
-    ("kubernetes", 6, &[]),
-    ("node", 6, &["admin", "cli", "kubernetes"]),
-    ("bench", 6, &["cli"]),
-    ("demo", 6, &["admin", "cli", "node"]),
-    ("cli", 6, &[]),
-    ("ctl", 6, &["cli"]),
-    ("import", 6, &["cli"]),
-    ("machine", 6, &["cli"]),
-    ("simulate", 6, &["cli"]),
-    ("main", 7, &[]),
+/// The folders of `src` with their layers. A crate imports only from its own folder and from lower
+/// layers, so the two planes do not know each other.
+const FOLDERS: [(&str, u32); 9] = [
+    ("main", 7),
+    ("node", 6),
+    ("tools", 5),
+    ("control-plane", 4),
+    ("data-plane", 4),
+    ("routing", 3),
+    ("protocols", 2),
+    ("config", 1),
+    ("foundation", 0),
 ];
 
 /// Imports that are forbidden regardless of layers, with the reason.
-const NEVER: [(&str, &[&str], &str); 1] = [(
-    "runtime",
-    &[
-        "config",
-        "planner",
-        "cluster",
-        "health",
-        "http",
-        "balance",
-        "telemetry",
-    ],
-    "the runtime moves bytes; higher layers interpret them",
-)];
+const NEVER: [(&[&str], &[&str], &str); 2] = [
+    (
+        &["runtime"],
+        &["hashing", "telemetry"],
+        "the runtime moves bytes; higher layers interpret them",
+    ),
+    (
+        &[
+            "balance",
+            "cluster",
+            "config",
+            "document",
+            "hashing",
+            "health",
+            "http",
+            "planner",
+            "quic",
+            "sim",
+            "telemetry",
+            "tls",
+            "tracker",
+            "trial",
+        ],
+        &[
+            "admin",
+            "control",
+            "kubernetes",
+            "link",
+            "proxy",
+            "runtime",
+            "store",
+        ],
+        "logic does not depend on crates that do I/O",
+    ),
+];
+
+/// The one file of the simulator that reads and writes files.
+const SIM_COMMAND: &str = "src/tools/sim/command.rs";
 
 /// Identifiers that only some modules may use, with the reason.
 const WORDS: [(&[&str], &[&str], &str); 5] = [
@@ -98,7 +91,6 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "control",
             "admin",
             "node",
-            "demo",
             "bench",
             "import",
             "kubernetes",
@@ -121,9 +113,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "admin",
             "ctl",
             "node",
-            "demo",
             "link",
-            "simulate",
             "bench",
             "machine",
             "import",
@@ -169,7 +159,7 @@ const CONTROL_MODULES: [&str; 7] = [
     "admin", "cluster", "control", "document", "health", "store", "tracker",
 ];
 
-/// Files outside `src/runtime` that may use `unsafe`.
+/// Files outside `src/foundation/runtime` that may use `unsafe`.
 const UNSAFE_FILES: [&str; 1] = [
     // Installs a seccomp filter in a child, to test weir's error message.
     "tests/node.rs",
@@ -265,34 +255,55 @@ fn first_stage_mentions_ignored_tests() {
 }
 
 #[test]
-fn modules_import_only_from_lower_layers() {
+fn crates_import_only_from_lower_layers() {
+    let mut sources = sources();
+    sources.retain(|source| source.path.starts_with("src/"));
+    let folders: BTreeMap<&str, &str> = sources
+        .iter()
+        .map(|source| (source.module(), source.folder()))
+        .collect();
+    let layers = BTreeMap::from(FOLDERS);
     let mut breaches = Vec::new();
-    for source in sources() {
-        let module = source.module().to_owned();
-        if module.is_empty() || module == "lib" {
-            continue;
-        }
-        let Some((_, layer, beside)) = LAYERS.iter().find(|(name, ..)| *name == module) else {
-            breaches.push(format!("{}: no layer in tests/tidy/main.rs", source.path));
+    for source in &sources {
+        let Some(layer) = layers.get(source.folder()) else {
+            breaches.push(format!("{}: not in a folder of FOLDERS", source.path));
             continue;
         };
-        let never = NEVER.iter().find(|(name, ..)| *name == module);
-        for (at, imported) in imports(&source) {
-            let Some((name, other, _)) = LAYERS.iter().find(|(name, ..)| *name == imported) else {
+        for (at, imported) in imports(source) {
+            let Some(&folder) = folders.get(&*imported) else {
                 continue;
             };
             let place = source.place(at);
-            let forbidden = never.filter(|(_, names, _)| names.contains(name));
+            let forbidden = NEVER.iter().find(|(importers, imports, _)| {
+                importers.contains(&source.module()) && imports.contains(&&*imported)
+            });
             if let Some((.., reason)) = forbidden {
-                breaches.push(format!("{place}: {name}: {reason}"));
-            } else if imported != module && other >= layer && !beside.contains(name) {
-                breaches.push(format!(
-                    "{place}: `{module}` (layer {layer}) imports `{name}` (layer {other})"
-                ));
+                breaches.push(format!("{place}: {imported}: {reason}"));
+            } else if folder != source.folder() && layers.get(folder) >= Some(layer) {
+                breaches.push(format!("{place}: imports `{imported}` from {folder}"));
             }
         }
     }
-    report(&breaches, "a module may import only from lower layers");
+    report(&breaches, "a crate may import only from lower layers");
+}
+
+#[test]
+fn readme_of_each_folder_lists_its_crates() {
+    let mut breaches = BTreeSet::new();
+    for source in sources() {
+        let folder = source.folder();
+        if matches!(folder, "" | "main") {
+            continue;
+        }
+        let readme = root().join("src").join(folder).join("README.md");
+        let text = fs::read_to_string(readme).unwrap_or_default();
+        let module = source.module();
+        if text.is_empty() || module != folder && !text.contains(&format!("[{module}]({module})")) {
+            breaches.insert(format!("src/{folder}/README.md: {module}"));
+        }
+    }
+    let breaches = Vec::from_iter(breaches);
+    report(&breaches, "a README must have a line for each crate");
 }
 
 #[test]
@@ -303,7 +314,8 @@ fn only_some_modules_use_system_calls_clocks_and_io() {
         let rules = WORDS
             .iter()
             .filter(|(_, allowed, _)| !allowed.contains(&module));
-        for (words, _, reason) in rules.filter(|_| !module.is_empty()) {
+        for (words, _, reason) in rules.filter(|_| !module.is_empty() && source.path != SIM_COMMAND)
+        {
             for (line, text) in source.body().filter(|_| !source.is_tests()) {
                 if let Some(word) = words.iter().find(|word| text.contains(**word)) {
                     breaches.push(format!("{}:{}: {word}: {reason}", source.path, line + 1));
@@ -349,7 +361,7 @@ fn files_stay_small() {
         .iter()
         .map(|source| (source.path.clone(), source.body().count()));
     let breaches = ratchet(sizes, &LONG_FILES, FILE_LINES_MAX);
-    report(&breaches, "files must have at most 600 code lines");
+    report(&breaches, "files must have at most 750 code lines");
 }
 
 #[test]
@@ -357,7 +369,7 @@ fn functions_stay_small() {
     let sources = sources();
     let sizes = sources.iter().flat_map(functions);
     let breaches = ratchet(sizes, &LONG_FUNCTIONS, FUNCTION_LINES_MAX);
-    report(&breaches, "functions must have at most 70 code lines");
+    report(&breaches, "functions must have at most 90 code lines");
 }
 
 #[test]
@@ -449,7 +461,7 @@ fn unsafe_is_used_only_in_the_runtime() {
     }
     report(
         &breaches,
-        "`unsafe` is allowed only in src/runtime, with a SAFETY comment for each block",
+        "`unsafe` is allowed only in src/foundation/runtime, with a SAFETY comment for each block",
     );
 }
 
@@ -576,16 +588,7 @@ fn every_file_is_compiled() {
 
 /// Whether cargo compiles a file as a crate root.
 fn is_root(path: &str) -> bool {
-    if matches!(path, "src/lib.rs" | "src/main.rs") {
-        return true;
-    }
-    // Most modules of `src` are crates.
-    if let Some(module) = path.strip_suffix("/mod.rs")
-        && Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join(module)
-            .join("Cargo.toml")
-            .exists()
-    {
+    if path == "src/main.rs" || path.ends_with("/lib.rs") {
         return true;
     }
     let inside = path

@@ -16,11 +16,19 @@ impl Source {
         Source { path, text, code }
     }
 
-    /// The top-level module it belongs to; empty outside `src`.
-    pub(crate) fn module(&self) -> &str {
+    /// Returns the folder of `src` that contains it; empty outside `src`.
+    pub(crate) fn folder(&self) -> &str {
         let inside = self.path.strip_prefix("src/").unwrap_or("");
         let first = inside.split('/').next().unwrap_or("");
         first.strip_suffix(".rs").unwrap_or(first)
+    }
+
+    /// Returns the crate that it belongs to; empty outside `src`.
+    pub(crate) fn module(&self) -> &str {
+        match self.folder() {
+            folder @ ("" | "main" | "node" | "config") => folder,
+            _ => self.path.split('/').nth(2).unwrap_or(""),
+        }
     }
 
     /// Whether the file holds only unit tests.
@@ -42,26 +50,12 @@ impl Source {
     }
 }
 
-/// Returns the crates and top-level modules a file imports, with their position in its code.
+/// Returns the crates that a file imports, with their position in its code.
 pub(crate) fn imports(source: &Source) -> Vec<(usize, String)> {
     let code = &source.code;
-    let mut found = Vec::new();
-    for (at, _) in code.match_indices("weir_") {
-        found.push((at, identifier(&code[at + "weir_".len()..])));
-    }
-    let prefix = match source.module() {
-        "main" => "weir::",
-        "demo" | "machine" | "node" | "simulate" => "crate::",
-        _ => return found,
-    };
-    for (at, _) in code.match_indices(prefix) {
-        let rest = &code[at + prefix.len()..];
-        let names = rest
-            .strip_prefix('{')
-            .map_or_else(|| vec![identifier(rest)], top_level_names);
-        found.extend(names.into_iter().map(|name| (at, name)));
-    }
-    found
+    code.match_indices("weir_")
+        .map(|(at, prefix)| (at, identifier(&code[at + prefix.len()..])))
+        .collect()
 }
 
 /// Returns the types of other modules that a file names, with their modules.
@@ -119,28 +113,6 @@ pub(crate) fn has_tuple_parameter(line: &str) -> bool {
 fn identifier(text: &str) -> String {
     let end = text.find(|c: char| !c.is_alphanumeric() && c != '_');
     text[..end.unwrap_or(text.len())].to_owned()
-}
-
-/// Returns the first name of every path in an import group. `group` starts after the opening brace,
-/// for example `a::{b, c}, d}`.
-fn top_level_names(group: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    let mut depth = 0_usize;
-    let mut fresh = true;
-    for (at, c) in group.char_indices() {
-        match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => break,
-            '}' => depth -= 1,
-            ',' if depth == 0 => fresh = true,
-            c if fresh && (c.is_alphabetic() || c == '_') => {
-                names.push(identifier(&group[at..]));
-                fresh = false;
-            }
-            _ => {}
-        }
-    }
-    names
 }
 
 /// Returns every function with a body as `file::name`, with its number of code lines. rustfmt puts
@@ -327,11 +299,6 @@ fn imports_are_found_in_every_form() {
         imports(&source).into_iter().map(|(_, name)| name).collect()
     };
     assert_eq!(names("src/a/b.rs", "use weir_x::y; crate::z()"), ["x"]);
-    assert_eq!(
-        names("src/node/b.rs", "use crate::{\n x::{y, z}, w\n};"),
-        ["x", "w"]
-    );
-    assert_eq!(names("src/main.rs", "use weir::node;"), ["node"]);
 }
 
 #[test]

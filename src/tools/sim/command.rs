@@ -1,0 +1,283 @@
+//! `weir sim`: reads scenarios, runs the simulator on as many threads as there are CPUs, and prints
+//! the results.
+//!
+//! Runs share nothing, so the order in which threads execute them does not affect any result.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+
+use crate::replay::{self, Replay};
+use crate::scenario::{self, Scenario};
+use crate::summary::{self, Row};
+use crate::{Entrant, Outcome, RunSettings, plot};
+use weir_cli::{Exit, Sim, output, stderr};
+use weir_config::Config;
+
+/// Runs the simulations requested on the command line.
+#[must_use]
+pub fn run(sim: &Sim) -> Exit {
+    match run_all(sim) {
+        Ok(()) => Exit::Ok,
+        Err((exit, problem)) => {
+            stderr::print_line(problem);
+            exit
+        }
+    }
+}
+
+type SimulationFailure = (Exit, String);
+
+fn run_all(sim: &Sim) -> Result<(), SimulationFailure> {
+    let mut csv = match &sim.csv {
+        Some(path) => {
+            let mut file = File::create(path)
+                .map(BufWriter::new)
+                .map_err(|error| cannot("write", path, &error))?;
+            file.write_all(summary::CSV_HEAD.as_bytes())
+                .map_err(|error| cannot("write", path, &error))?;
+            Some(file)
+        }
+        None => None,
+    };
+    let mut compared = Vec::new();
+    for path in &sim.scenario {
+        let mut scenario = prepared(sim, path)?;
+        let replay = replayed(sim, &mut scenario)?;
+        let rows = compare(&scenario, replay.as_ref(), sim.jobs, csv.as_mut())?;
+        if let Some(replay) = &replay {
+            print(replay);
+        }
+        if sim.markdown {
+            compared.push((scenario.name, rows));
+        } else {
+            report(sim, &scenario, &rows)?;
+        }
+    }
+    if sim.markdown {
+        show(&summary::markdown(&compared))?;
+    }
+    if let (Some(csv), Some(path)) = (&mut csv, &sim.csv) {
+        csv.flush().map_err(|error| cannot("write", path, &error))?;
+    }
+    Ok(())
+}
+
+fn cannot(what: &str, path: &Path, error: &io::Error) -> SimulationFailure {
+    let text = format!("cannot {what} {}: {error}", path.display());
+    (Exit::Start, text)
+}
+
+/// Loads the scenario of a file and applies the command line options.
+fn prepared(sim: &Sim, path: &Path) -> Result<Scenario, SimulationFailure> {
+    let text = fs::read_to_string(path).map_err(|error| {
+        let text = format!("cannot read {}: {error}", path.display());
+        (Exit::Config, text)
+    })?;
+    let loaded = scenario::load(&text, &path.display().to_string());
+    let mut scenario = loaded.map_err(|errors| (Exit::Config, errors.to_string()))?;
+    if scenario.name.is_empty() {
+        let stem = path.file_stem().unwrap_or_default();
+        scenario.name = stem.to_string_lossy().into_owned();
+    }
+    scenario.seed = sim.seed.unwrap_or(scenario.seed);
+    scenario.seeds = sim.seeds.unwrap_or(scenario.seeds).max(1);
+    scenario.duration = sim.duration.unwrap_or(scenario.duration);
+    if !sim.policy.is_empty() {
+        let chosen = sim.policy.iter().map(|name| entrant(&scenario, name));
+        scenario.entrants = chosen.collect::<Result<_, _>>()?;
+    }
+    if scenario.entrants.is_empty() {
+        let fix = "add an [[entrant]], or name policies with --policy";
+        return Err((
+            Exit::Config,
+            format!("{}: no policies to compare: {fix}", path.display()),
+        ));
+    }
+    Ok(scenario)
+}
+
+/// Returns the entrant of the scenario with this name, or else the policy or model with this name.
+fn entrant(scenario: &Scenario, name: &str) -> Result<Entrant, SimulationFailure> {
+    let nodes = scenario.nodes;
+    let known = scenario.entrants.iter().find(|one| one.name == name);
+    let found = known
+        .cloned()
+        .or_else(|| Entrant::of_rival(name, nodes))
+        .unwrap_or_else(|| Entrant::of_weir(name, name, nodes));
+    match scenario.config_for(&found) {
+        Ok(_) => Ok(found),
+        Err(errors) => {
+            let models: Vec<&str> = Entrant::rivals().collect();
+            let models = models.join(", ");
+            Err((Exit::Config, format!("{errors}\nmodels: {models}")))
+        }
+    }
+}
+
+/// Reads the log to replay, if there is one, and inserts its backends into the scenario.
+fn replayed(sim: &Sim, scenario: &mut Scenario) -> Result<Option<Replay>, SimulationFailure> {
+    let Some(path) = &sim.replay else {
+        return Ok(None);
+    };
+    let bytes = fs::read(path).map_err(|error| cannot("read", path, &error))?;
+    let replay = replay::read(&bytes, sim.group.as_deref())
+        .map_err(|what| (Exit::Config, format!("{}: {what}", path.display())))?;
+    scenario.backends.clone_from(&replay.backends);
+    scenario.failures.clear();
+    scenario.warmup = 0.0;
+    // The run ends just after the last replayed request has arrived.
+    scenario.duration = replay.replayed.last().map_or(1.0, |last| last.at + 0.001);
+    Ok(Some(replay))
+}
+
+/// Prints the properties derived from a log.
+fn print(replay: &Replay) {
+    let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| {
+        let at = (replay.took.len() as f64 * share) as usize;
+        replay.took[at.min(replay.took.len() - 1)] * 1000.0
+    });
+    stderr::print_line(format_args!(
+        "group {}: {} requests in the log, {} lines skipped; logged p50 {:.3} ms, p99 {:.3} \
+         ms, p99.9 {:.3} ms",
+        replay.group,
+        replay.replayed.len(),
+        replay.skipped,
+        p50,
+        p99,
+        p999
+    ));
+    for (id, like) in replay.ids.iter().zip(&replay.backends) {
+        let capacity = like.capacity / like.speed;
+        let speed = like.speed;
+        stderr::print_line(format_args!(
+            "  {id}: speed {speed:.2}, {capacity:.1} concurrent requests"
+        ));
+    }
+}
+
+/// Runs every entrant with every seed.
+fn compare(
+    scenario: &Scenario,
+    replay: Option<&Replay>,
+    jobs: Option<usize>,
+    csv: Option<&mut BufWriter<File>>,
+) -> Result<Vec<Row>, SimulationFailure> {
+    let configs = scenario
+        .entrants
+        .iter()
+        .map(|one| scenario.config_for(one))
+        .collect::<Result<Vec<Config>, _>>()
+        .map_err(|errors| (Exit::Config, errors.to_string()))?;
+    let seeds: Vec<u64> = (0..scenario.seeds).map(|at| scenario.seed + at).collect();
+    let task = |number: usize| {
+        let who = number / seeds.len();
+        let seed = seeds[number % seeds.len()];
+        RunSettings {
+            scenario,
+            entrant: &scenario.entrants[who],
+            config: &configs[who],
+            seed,
+            replayed: replay.map(|replay| &replay.replayed[..]),
+        }
+    };
+    let count = scenario.entrants.len() * seeds.len();
+    let mut outcomes = match csv {
+        Some(csv) => one_by_one(count, task, csv)?.into_iter(),
+        None => side_by_side(count, task, jobs).into_iter(),
+    };
+    Ok(scenario
+        .entrants
+        .iter()
+        .map(|entrant| Row {
+            name: entrant.name.clone(),
+            outcomes: outcomes.by_ref().take(seeds.len()).collect(),
+        })
+        .collect())
+}
+
+/// Executes the runs one after the other, and writes each request to the CSV file.
+fn one_by_one<'s>(
+    count: usize,
+    task: impl Fn(usize) -> RunSettings<'s>,
+    csv: &mut BufWriter<File>,
+) -> Result<Vec<Outcome>, SimulationFailure> {
+    let mut outcomes = Vec::with_capacity(count);
+    for number in 0..count {
+        let run = task(number);
+        let mut written = Ok(());
+        outcomes.push(run.run(Some(&mut |seen| {
+            let line = summary::csv_line(&run.entrant.name, run.seed, seen);
+            if written.is_ok() {
+                written = csv.write_all(line.as_bytes());
+            }
+        })));
+        written.map_err(|error| (Exit::Start, format!("cannot write requests: {error}")))?;
+    }
+    Ok(outcomes)
+}
+
+fn side_by_side<'s>(
+    count: usize,
+    task: impl Fn(usize) -> RunSettings<'s> + Sync,
+    jobs: Option<usize>,
+) -> Vec<Outcome> {
+    let threads = jobs
+        .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from))
+        .clamp(1, count.max(1));
+    let next = AtomicUsize::new(0);
+    let done = Mutex::new(Vec::with_capacity(count));
+    thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                loop {
+                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    if number >= count {
+                        return;
+                    }
+                    let outcome = task(number).run(None);
+                    let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
+                    done.push((number, outcome));
+                }
+            });
+        }
+    });
+    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    done.sort_by_key(|(number, _)| *number);
+    done.into_iter().map(|(_, outcome)| outcome).collect()
+}
+
+fn show(text: &str) -> Result<(), SimulationFailure> {
+    output::show(text).map_err(|error| (Exit::Start, format!("cannot write: {error}")))
+}
+
+fn report(sim: &Sim, scenario: &Scenario, rows: &[Row]) -> Result<(), SimulationFailure> {
+    let text = if sim.jsonl {
+        summary::json_lines(&scenario.name, rows)
+    } else {
+        let name = &scenario.name;
+        let about = &scenario.about;
+        let first = rows.first().and_then(|row| row.outcomes.first());
+        let requests = first.map_or(0, |outcome| outcome.requests);
+        let used = first.map_or(0.0, Outcome::utilisation_mean) * 100.0;
+        format!(
+            "{name}: {about}\n{} backends, {} nodes, {} seeds from {}, {requests} requests per \
+             seed in {} s, {used:.1} % utilisation\n{}\n",
+            scenario.backend_count(),
+            scenario.nodes.count,
+            scenario.seeds,
+            scenario.seed,
+            scenario.duration,
+            summary::table(rows)
+        )
+    };
+    show(&text)?;
+    if let Some(path) = &sim.svg {
+        let text = plot::svg(&scenario.name, rows).map_err(|what| (Exit::Start, what))?;
+        fs::write(path, text).map_err(|error| cannot("write", path, &error))?;
+    }
+    Ok(())
+}
