@@ -29,6 +29,7 @@ mod l7;
 mod observability;
 mod overload;
 mod reload;
+mod seeds;
 mod soak;
 mod support;
 mod tls;

@@ -1,6 +1,6 @@
 //! Moves a virtual IP address to another node when its own node fails, using keepalived as
-//! configured in config/deploy/takeover. Measures the effect on clients of that address and of other
-//! nodes.
+//! configured in config/deploy/takeover. Measures the effect on clients of that address and of
+//! other nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

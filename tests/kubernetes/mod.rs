@@ -1,4 +1,5 @@
-//! weir in Kubernetes: a real API server, the manifests of `config/deploy/kubernetes`, and their rights.
+//! weir in Kubernetes: a real API server, the manifests of `config/deploy/kubernetes`, and their
+//! rights.
 
 mod api_server;
 

@@ -1,5 +1,6 @@
 //! Hostile and odd requests. The backend is deliberately lenient and records every byte; the oracle
-//! of src/protocols/http/fuzz/canon.rs then checks whether two backends could parse those bytes differently.
+//! of src/protocols/http/fuzz/canon.rs then checks whether two backends could parse those bytes
+//! differently.
 //!
 //! For comparison: scored the same way, HAProxy 2.6 forwards 33 of the 216 requests in
 //! non-canonical form, and nginx 1.22 forwards 13.

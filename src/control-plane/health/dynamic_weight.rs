@@ -7,9 +7,10 @@
 //!
 //! A step has its full effect only when earlier requests have ended, so steps are small. Larger
 //! steps oscillate: with steps of up to a tenth that cover half of the way to equal costs,
-//! benches/scenarios/weights.toml has a p99 of 860 ms instead of 505 ms. Differences within the noise
-//! change nothing, and the largest share in a group is always the whole weight. A backend without
-//! responses gets a larger share, because otherwise it could never show that it has recovered.
+//! benches/scenarios/weights.toml has a p99 of 860 ms instead of 505 ms. Differences within the
+//! noise change nothing, and the largest share in a group is always the whole weight. A backend
+//! without responses gets a larger share, because otherwise it could never show that it has
+//! recovered.
 //!
 //! Rejected: throughput divided by utilisation, as in gRPC, because backends would have to report
 //! their utilisation.

@@ -7,11 +7,11 @@ use clap::Args;
 const AFTER: &str = "\
 Examples:
   weir sim benches/scenarios/contended.toml
-  weir sim benches/scenarios/half-slow.toml --policy least_request --policy haproxy_leastconn --seeds 10
+  weir sim benches/scenarios/half-slow.toml --policy least_request --policy haproxy_leastconn
   weir sim benches/scenarios/contended.toml --jsonl | head -1
   weir sim benches/scenarios/techniques/*.toml --markdown
   weir sim benches/scenarios/small.toml --policy peak_ewma --seeds 1 --csv requests.csv
-  weir sim benches/scenarios/replay.toml --replay access.log --policy round_robin --policy peak_ewma";
+  weir sim benches/scenarios/replay.toml --replay access.log --policy peak_ewma";
 
 /// Arguments of `weir sim`.
 #[derive(Args, Clone, Debug)]

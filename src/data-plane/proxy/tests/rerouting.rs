@@ -31,8 +31,8 @@ const WAITS: [Wait; 4] = [
 const IN_SAME_GROUP: &[Wait] = WAITS.split_at(3).0;
 
 /// The head of the waiting request, with the right password of the user bob.
-const HEAD: &str = "POST /up HTTP/1.1\r\nHost: a\r\nX-Key: k\r\nAuthorization: Basic Ym9iOmJvYg==\r\n\
-                    Transfer-Encoding: chunked\r\n\r\n";
+const HEAD: &str = "POST /up HTTP/1.1\r\nHost: a\r\nX-Key: k\r\n\
+                    Authorization: Basic Ym9iOmJvYg==\r\nTransfer-Encoding: chunked\r\n\r\n";
 
 /// Returns a configuration with these sites, and with groups that each have one backend and mark
 /// their requests.
@@ -156,7 +156,8 @@ fn waiting_request_follows_its_site_to_another_group() {
 fn waiting_request_follows_its_key_to_another_shard() {
     let with = |group| {
         let rule = format!(
-            "[[shard]]\nname = 's'\nkey = {{ header = 'x-key' }}\nmap = {{ key = 'k', group = '{group}' }}\n"
+            "[[shard]]\nname = 's'\nkey = {{ header = 'x-key' }}\n\
+             map = {{ key = 'k', group = '{group}' }}\n"
         );
         config("", &(site("a", "shard = 's'") + &rule), GROUPS)
     };
@@ -214,7 +215,8 @@ fn waiting_request_meets_the_current_rules_of_its_site() {
 fn request_whose_key_is_still_arriving_is_routed_by_the_current_table() {
     let with = |group| {
         let rule = format!(
-            "[[shard]]\nname = 's'\nkey = {{ json = '/k' }}\nmap = {{ key = 'v', group = '{group}' }}\n"
+            "[[shard]]\nname = 's'\nkey = {{ json = '/k' }}\n\
+             map = {{ key = 'v', group = '{group}' }}\n"
         );
         load(&config("", &(site("a", "shard = 's'") + &rule), GROUPS))
     };

@@ -1,9 +1,9 @@
 //! Models of other balancers, for comparison. They contain no code of these balancers and are not
 //! used by weir itself: each implements the algorithm that the documentation and sources of one
 //! balancer describe. Two are for comparison with theory: `bandit` learns its weights, which weir
-//! does not offer, for the reasons in src/routing/balance/README.md, and `join_shortest_queue` sees the
-//! real load of every backend, which is impossible in practice. The others see only the requests
-//! that their own balancer has sent, like weir's policies.
+//! does not offer, for the reasons in src/routing/balance/README.md, and `join_shortest_queue` sees
+//! the real load of every backend, which is impossible in practice. The others see only the
+//! requests that their own balancer has sent, like weir's policies.
 
 mod bandit;
 
