@@ -240,6 +240,7 @@ pub(super) fn check_relaying(
     let defaults = &config.site_defaults;
     let without_idle = SiteConfig {
         // A printed site has the keys of the defaults as well.
+        authentication: own(&site.authentication, &defaults.authentication),
         compression: own(&site.compression, &defaults.compression),
         cors: own(&site.cors, &defaults.cors),
         error_pages: own(&site.error_pages, &defaults.error_pages),

@@ -119,7 +119,7 @@ fn old_process_gets_the_store_back_if_the_new_one_exits() {
         .section("[upgrade]\nsocket = \"DIRECTORY/up.sock\"");
     let proxy = settings.start();
     // A new process that requests the takeover, gets everything, and exits.
-    let ask = br#"{"Ask":{"protocol":1,"pid":1,"version":"0"}}"#;
+    let ask = br#"{"Ask":{"protocol":2,"pid":1,"version":"0"}}"#;
     let mut line =
         std::os::unix::net::UnixStream::connect(proxy.directory().join("up.sock")).unwrap();
     let mut word = u32::try_from(ask.len()).unwrap().to_be_bytes().to_vec();
