@@ -229,7 +229,11 @@ fn nginx_answers_pipelined_requests_and_an_invalid_range() {
 fn http2_conforms_to_its_rfc() {
     let program = cached("WEIR_HTTPWG", "httpwg/bin/httpwg");
     let upstream = Upstream::named("a page");
-    let proxy = Settings::http_to(&[&upstream]).with("http2", "{}").start();
+    // httpwg opens all connections first. On a busy machine, some then stay silent for a long time.
+    let proxy = Settings::http_to(&[&upstream])
+        .with("http2", "{}")
+        .timeout("head", "2m")
+        .start();
     let address = proxy.address().to_string();
     let output = run_any(
         &program,
