@@ -2,8 +2,8 @@
 //!
 //! Strict because Host selects the route: no userinfo, no comma, no space, only a numeric port,
 //! only a valid IPv6 address. An empty port (`a:`) is legal and dropped. A name must not have an
-//! empty label or an escaped letter, digit or dot: no site would match it, but a backend that
-//! repairs such a name would serve the content of that site.
+//! empty label or an escape other than `%2F`: a backend that repairs such a name, or maps it by
+//! IDNA, would serve the content of a site that it does not match here.
 
 use std::net::Ipv6Addr;
 
@@ -68,7 +68,8 @@ fn name_len(text: &[u8]) -> Result<usize, Refusal> {
     let mut len = plain_len(text);
     while unlikely(text.get(len) == Some(&b'%')) {
         let escape = text.get(len + 1..len + 3).ok_or(REFUSED)?;
-        if !is_needed_escape(escape) {
+        // Clients of unix sockets send names like `%2Frun%2Fapp.sock`.
+        if !escape.eq_ignore_ascii_case(b"2f") {
             return Err(REFUSED);
         }
         len += 3;
@@ -80,15 +81,6 @@ fn name_len(text: &[u8]) -> Result<usize, Refusal> {
         return Err(REFUSED);
     }
     Ok(len)
-}
-
-/// Reports whether two hexadecimal digits stand for a byte that a name cannot contain as it is.
-/// Clients of unix sockets send such names: `%2Frun%2Fapp.sock`.
-fn is_needed_escape(digits: &[u8]) -> bool {
-    let value = digits.iter().try_fold(0, |value, digit| {
-        Some(value * 16 + char::from(*digit).to_digit(16)?)
-    });
-    value.is_some_and(|value| !PLAIN[value as usize])
 }
 
 #[inline]
@@ -117,6 +109,9 @@ mod tests {
             "%61.test",
             "a%2etest",
             "a%2",
+            "ad%C2%ADmin.test",
+            "%EF%BD%81dmin.test",
+            "a%09.test",
         ] {
             assert_eq!(Authority::parse(host.as_bytes()), Err(REFUSED), "{host}");
         }

@@ -154,11 +154,10 @@ fn read_authority(text: &[u8]) -> Option<Vec<u8>> {
         None => text.split_at(text.find(':').unwrap_or(text.len())),
     };
     let name_fits = |c: char| c.is_ascii_alphanumeric() || "._~%!$&'()*+;=-".contains(c);
-    let escape_fits = |rest: &str| {
-        let hex = rest.get(..2).unwrap_or_default();
-        hex.len() == 2 && hex.bytes().all(|b| b.is_ascii_hexdigit())
-    };
+    let escape_fits = |rest: &str| rest.starts_with("2F") || rest.starts_with("2f");
     if host.is_empty()
+        || host.starts_with('.')
+        || host.contains("..")
         || (!host.ends_with(']') && !host.chars().all(name_fits))
         || !host.split('%').skip(1).all(escape_fits)
     {
