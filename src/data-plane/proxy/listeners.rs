@@ -6,6 +6,10 @@
 //! arrival, as soon as a connection ends on any worker. Meanwhile this worker accepts no more
 //! clients of that listener, so they wait in the backlog. When the process is out of descriptors,
 //! `pressure` sheds connections and accepting resumes soon after.
+//!
+//! The connections of a listener may outlive it, and must still follow every later change of the
+//! access rules. So they are routed by its successor: the listener that has taken over its address
+//! or, failing that, its name. Without a successor, nothing more is routed for them.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -17,6 +21,7 @@ use weir_balance::queue::{Call, Calls, Ticket, Waiter};
 use weir_balance::table::{Listener, ListenerTimeouts, Table};
 use weir_base::address::Address;
 use weir_base::cold::unlikely;
+use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupSlot, ListenerSlot, WorkerId};
 use weir_base::ticks::{TICK_MILLIS, ticks};
@@ -43,6 +48,8 @@ struct ListenerState {
     ticket: Option<Ticket>,
     /// True if it is no longer in the table: requests in flight finish, nothing new is accepted.
     removed: bool,
+    /// The listener of the latest table that routes for a removed one.
+    successor: Option<Arc<Listener>>,
 }
 
 /// A socket this worker accepts on; most listeners have one. The driver identifies it by its
@@ -90,6 +97,8 @@ pub(super) enum DrainStep {
 
 pub(super) struct Listeners {
     worker: WorkerId,
+    /// The epoch of the latest table.
+    epoch: Epoch,
     /// Indexed by listener slot.
     states: Vec<Option<ListenerState>>,
     sockets: Vec<OpenSocket>,
@@ -104,6 +113,7 @@ impl Listeners {
     pub(super) fn new(worker: WorkerId) -> Listeners {
         Listeners {
             worker,
+            epoch: Epoch::default(),
             states: Vec::new(),
             sockets: Vec::new(),
             paused_until: None,
@@ -112,14 +122,40 @@ impl Listeners {
         }
     }
 
-    /// Returns the latest table that contains this listener; `None` if this worker has never had
-    /// the listener.
+    /// Returns the epoch of the latest table.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Returns the latest table, and the listener in it that routes for the connections accepted by
+    /// `slot`; `None` if that was removed and has no successor.
+    #[inline]
+    pub(super) fn current(&self, slot: ListenerSlot) -> Option<(&PinnedTable, ListenerSlot)> {
+        let state = self.state(slot)?;
+        if unlikely(state.removed) {
+            let successor = state.successor.as_ref()?.slot;
+            return Some((self.table(successor)?, successor));
+        }
+        Some((&state.table, slot))
+    }
+
+    /// Returns the listeners of the latest table.
+    pub(super) fn all_current(&self) -> impl Iterator<Item = &Listener> {
+        let slots = (0..).map(ListenerSlot).zip(&self.states);
+        slots.filter_map(|(slot, state)| {
+            let state = state.as_ref().filter(|state| !state.removed)?;
+            Some(&**state.table.listener(slot)?)
+        })
+    }
+
+    /// Returns the last table that contained this listener; `None` if this worker has never had
+    /// the listener. It may be outdated, so it must not admit anybody: see [`Self::current`].
     #[inline]
     pub(super) fn table(&self, slot: ListenerSlot) -> Option<&PinnedTable> {
         Some(&self.state(slot)?.table)
     }
 
-    /// Returns the latest settings of a listener.
+    /// Returns the last settings of a listener, which are those of [`Self::table`].
     #[inline]
     pub(super) fn listener(&self, slot: ListenerSlot) -> Option<&Listener> {
         let listener = self.state(slot)?.table.listener(slot);
@@ -143,12 +179,12 @@ impl Listeners {
     }
 
     /// Whether connections of a listener end as soon as they are idle. Early in a drain, a client
-    /// that has not yet received `Connection: close` may send one more request.
+    /// that has not yet received `Connection: close` may send one more request, and so may one
+    /// whose listener has a successor.
     #[inline]
     pub(super) fn ends_when_idle(&self, slot: ListenerSlot) -> bool {
         let draining = self.draining.as_ref();
-        draining.is_some_and(|draining| draining.idle_closed)
-            || self.state(slot).is_none_or(|state| state.removed)
+        draining.is_some_and(|draining| draining.idle_closed) || self.current(slot).is_none()
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -383,6 +419,7 @@ impl Listeners {
         sockets: Vec<ListenSocket>,
         driver: &mut impl Driver,
     ) -> Vec<ListenerSlot> {
+        self.epoch = table.epoch;
         let slots = self.states.len().max(table.listeners.len());
         self.states.resize_with(slots, || None);
         for listener in table.listeners.iter().flatten() {
@@ -397,12 +434,16 @@ impl Listeners {
         self.set_keepalive(table, driver);
         let mut removed = Vec::new();
         for (slot, state) in (0..).map(ListenerSlot).zip(&mut self.states) {
-            if let Some(state) = state
-                && table.listener(slot).is_none()
-                && !std::mem::replace(&mut state.removed, true)
-            {
+            let Some(state) = state.as_mut().filter(|_| table.listener(slot).is_none()) else {
+                continue;
+            };
+            let predecessor = if std::mem::replace(&mut state.removed, true) {
+                state.successor.as_ref()
+            } else {
                 removed.push(slot);
-            }
+                state.table.listener(slot)
+            };
+            state.successor = predecessor.and_then(|listener| successor_of(listener, table));
         }
         removed
     }
@@ -415,8 +456,10 @@ impl Listeners {
             waiting: VecDeque::new(),
             ticket: None,
             removed: false,
+            successor: None,
         });
         state.removed = false;
+        state.successor = None;
         let new = OpenSocket {
             listener: slot,
             fd: Some(socket.fd),
@@ -532,6 +575,20 @@ impl Listeners {
             DrainStep::Wait
         }
     }
+}
+
+/// Finds the listener of `table` that continues `previous`, which is from the table before.
+fn successor_of(previous: &Listener, table: &Table) -> Option<Arc<Listener>> {
+    let alike = || {
+        let listeners = table.listeners.iter().flatten();
+        listeners.filter(|listener| listener.config.protocol == previous.config.protocol)
+    };
+    // With port 0, the kernel gives each listener another port.
+    let is_any_port = previous.address.socket_addr().is_some() && previous.address.port() == 0;
+    alike()
+        .find(|listener| listener.address == previous.address && !is_any_port)
+        .or_else(|| alike().find(|listener| listener.config.name == previous.config.name))
+        .map(Arc::clone)
 }
 
 impl OpenSocket {

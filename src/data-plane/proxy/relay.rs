@@ -30,7 +30,7 @@ use weir_tls::ClientVerdict;
 use crate::connections::closing::wind_down;
 use crate::connections::peer::{Arrival, admit};
 use crate::connections::{BULK_AFTER, Next, Role, tls};
-use crate::listeners::PinnedTable;
+use crate::listeners::{Listeners, PinnedTable};
 use crate::parts::Parts;
 use crate::placement::{Placement, SentAttempt};
 use crate::read_buffer::ReadBuffer;
@@ -52,6 +52,9 @@ pub(super) struct RelayId(Key);
 /// Two connections between which bytes are forwarded unchanged.
 pub(super) struct Relay {
     pub(super) client: Key,
+    /// The listener that counts the client's connection.
+    pub(super) accepted_by: ListenerSlot,
+    /// Its listener in the table of `placement`: that one or its successor.
     pub(super) listener: ListenerSlot,
     pub(super) placement: Placement,
     pub(super) origin: Origin,
@@ -96,9 +99,6 @@ impl Relay {
     /// Reports whether the current TLS settings still accept the client. One that was accepted with
     /// a certificate must still have a valid one, because its route may depend on that.
     fn is_accepted<D: Driver>(&self, parts: &mut Parts<D>) -> bool {
-        let Some(listener) = parts.listeners.listener(self.listener) else {
-            return true;
-        };
         if self.placement.attempt.is_none() {
             // It is routed by the latest table before it gets a backend.
             return true;
@@ -111,6 +111,13 @@ impl Relay {
             }
             Origin::Tcp(Some(name)) => str::from_utf8(&name.text).ok(),
             _ => tls::server_name(&parts.conns, self.client),
+        };
+        let current = parts.listeners.current(self.accepted_by);
+        let Some(listener) = current.and_then(|(table, slot)| table.listener(slot)) else {
+            // No settings are left by which a certificate could be verified.
+            return !self.site_asks_for_certificate(&parts.listeners, name)
+                && tls::handshake_mut(&mut parts.conns, self.client)
+                    .is_none_or(|handshake| !handshake.is_authenticated());
         };
         if listener.withholds(name.unwrap_or_default().as_bytes()) {
             return false;
@@ -131,6 +138,22 @@ impl Relay {
             ClientVerdict::Anonymous => !(had_certificate && settings.asks_for_certificate()),
             ClientVerdict::Rejected => false,
         }
+    }
+
+    /// Reports whether the site to which `name` led has `client_auth` now, on any listener.
+    fn site_asks_for_certificate(&self, listeners: &Listeners, name: Option<&str>) -> bool {
+        let name = name.unwrap_or_default().as_bytes();
+        let Some(routed_by) = self.placement.table.listener(self.listener) else {
+            return false;
+        };
+        let Some(previous) = routed_by.site_of_connection(name) else {
+            return false;
+        };
+        let site_name = routed_by.site(previous).name();
+        listeners
+            .all_current()
+            .filter_map(|listener| Some(listener.site(listener.site_of_connection(name)?)))
+            .any(|site| site.name() == site_name && site.config.client_auth().is_some())
     }
 
     /// Returns the idle timeout in ticks.
@@ -203,6 +226,7 @@ impl Relays {
         let client = admit(&mut parts.conns, arrival, tls.is_some(), |client| {
             let relay = RelayId(self.0.insert_with(|_| Relay {
                 client,
+                accepted_by: listener.slot,
                 listener: listener.slot,
                 placement: Placement::new(PinnedTable::clone(table)),
                 origin: Origin::Tcp(None),
@@ -499,6 +523,8 @@ impl Relays {
         if self.0.is_empty() {
             return;
         }
+        let mut former_listeners = before.listeners.iter().flatten();
+        let has_removed = former_listeners.any(|former| after.listener(former.slot).is_none());
         let mut listeners = after.listeners.iter().flatten();
         let has_changed = listeners.any(|listener| {
             let former = before.listener(listener.slot);
@@ -509,7 +535,7 @@ impl Relays {
             let mut now = listener.verifications();
             now.any(|(_, settings)| settings.is_some()) && !listener.verifications().eq(former)
         });
-        if has_changed {
+        if has_changed || has_removed {
             let relays = self.0.keys().filter_map(|key| self.0.at(key));
             tls::verify_later(&mut parts.conns, relays.map(|relay| relay.client));
         }
@@ -583,7 +609,8 @@ impl Relays {
             let side = key.and_then(|key| parts.conns.relay_side(key));
             side.map_or(0, |side| side.bytes)
         });
-        let (client, listener) = (relay.client, relay.listener);
+        let client = relay.client;
+        let listener = relay.accepted_by;
         parts.record_relay(relay, bytes, fault);
         for key in [Some(client), upstream].into_iter().flatten() {
             parts.conns.close(key);

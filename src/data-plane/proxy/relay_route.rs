@@ -24,7 +24,7 @@ use weir_balance::site::{RoutePosition, Site};
 use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::{Listener, Protocol};
 use weir_base::fault::Fault;
-use weir_base::id::{GroupIndex, ShardIndex};
+use weir_base::id::{GroupIndex, ListenerSlot, ShardIndex};
 use weir_base::slab::Key;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
@@ -118,8 +118,8 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        if let Some(latest) = relay.newer_table(parts) {
-            relay.placement = Placement::new(latest);
+        if relay.is_outdated(parts) && relay.switch_table(parts).is_none() {
+            return self.reset(parts, id, Fault::NoRoute);
         }
         let group = match relay.choose_target(parts, bytes, Routing::First) {
             RelayTarget::Group(group) => group,
@@ -406,10 +406,18 @@ impl Relay {
         Ok(())
     }
 
-    /// Returns the latest table, if the relay has an older one.
-    fn newer_table<D>(&self, parts: &Parts<D>) -> Option<PinnedTable> {
-        let latest = parts.listeners.table(self.listener)?;
-        (self.placement.table.epoch < latest.epoch).then(|| PinnedTable::clone(latest))
+    /// Reports whether there is a newer table than that of the relay.
+    fn is_outdated<D>(&self, parts: &Parts<D>) -> bool {
+        self.placement.table.epoch < parts.listeners.epoch()
+    }
+
+    /// Begins anew with the latest table, and returns the previous placement; `None` if the
+    /// listener was removed and has no successor.
+    fn switch_table<D>(&mut self, parts: &Parts<D>) -> Option<Placement> {
+        let (table, listener) = parts.listeners.current(self.accepted_by)?;
+        self.listener = listener;
+        let placement = Placement::new(PinnedTable::clone(table));
+        Some(std::mem::replace(&mut self.placement, placement))
     }
 
     /// Routes the connection by the latest table, if that is newer. `first` is all that its backend
@@ -423,21 +431,22 @@ impl Relay {
         parts: &mut Parts<D>,
         first: &mut SendQueue,
     ) -> Result<QueuePlace, Fault> {
-        let Some(latest) = self.newer_table(parts) else {
+        if !self.is_outdated(parts) {
             return Ok(QueuePlace::Kept);
-        };
+        }
         let header = self.proxy_header(parts).unwrap_or_default();
         let unsent: Vec<&[u8]> = first.segments(0).map(Segment::bytes).collect();
         let unsent = unsent.concat();
         // Without the address of the client, the header cannot be told from its bytes.
         let bytes = unsent.strip_prefix(&*header).ok_or(Fault::ClientAborted)?;
-        let previous = std::mem::replace(&mut self.placement, Placement::new(latest));
+        let previous_listener = self.listener;
+        let previous = self.switch_table(parts).ok_or(Fault::NoRoute)?;
         let previous_name = self.replace_name(None);
         let previous_idle = self.idle;
         let target = self.choose_target(parts, bytes, Routing::Again);
         let name = self.replace_name(None);
-        let previous_site = self.site_in(&previous, previous_name.as_deref());
-        let site = self.site_in(&self.placement, name.as_deref());
+        let previous_site = site_in(&previous, previous_listener, previous_name.as_deref());
+        let site = site_in(&self.placement, self.listener, name.as_deref());
         let is_same_site =
             previous_site.is_none_or(|previous| site.is_some_and(|site| site.succeeds(previous)));
         match target {
@@ -458,6 +467,7 @@ impl Relay {
             }
             RelayTarget::Group(_) | RelayTarget::Unread => {
                 self.replace_name(previous_name);
+                self.listener = previous_listener;
                 self.placement = previous;
                 self.idle = previous_idle;
                 Ok(QueuePlace::Kept)
@@ -467,15 +477,6 @@ impl Relay {
                 Err(fault)
             }
         }
-    }
-
-    /// Returns the site that a name has in the table of a placement.
-    fn site_in<'p>(
-        &self,
-        placement: &'p Placement,
-        name: Option<&ConnectionName>,
-    ) -> Option<&'p Site> {
-        Some(placement.table.listener(self.listener)?.site(name?.site?))
     }
 
     /// Sets the name of a TCP connection, and returns the previous one.
@@ -659,4 +660,13 @@ impl Relay {
             Err(_) => RelayTarget::Refused(Fault::ClientBadRequest),
         }
     }
+}
+
+/// Returns the site that a name has in the table of a placement.
+fn site_in<'p>(
+    placement: &'p Placement,
+    listener: ListenerSlot,
+    name: Option<&ConnectionName>,
+) -> Option<&'p Site> {
+    Some(placement.table.listener(listener)?.site(name?.site?))
 }

@@ -410,6 +410,16 @@ const MISDIRECTED: Reply = Reply {
     close: false,
 };
 
+/// The response to a request whose listener was removed before a backend got it.
+pub(super) const LISTENER_REMOVED: Reply = Reply {
+    status: 503,
+    detail: Cow::Borrowed("this address is no longer served"),
+    fault: Fault::NoRoute,
+    refusal: None,
+    retry_after: None,
+    close: true,
+};
+
 const AMBIGUOUS_PATH_REASON: &str =
     "the path has a '..' segment, a backslash, or two leading slashes";
 

@@ -42,8 +42,8 @@ use crate::parts::Parts;
 use crate::proxy_header::with_proxy_header;
 use crate::read_buffer::Input;
 use crate::request_head::{
-    MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, head_limits, parse_head,
-    route_request, write_head,
+    LISTENER_REMOVED, MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, head_limits,
+    parse_head, route_request, write_head,
 };
 use crate::trace::Trace;
 use crate::{authentication, mirror, reroute};
@@ -232,11 +232,13 @@ impl Http {
         let Some(client) = parts.conns.client(key) else {
             return HeadOutcome::Answered(bytes.len());
         };
-        let slot = client.listener;
+        let accepted_by = client.listener;
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
-        let Some(table) = parts.listeners.table(slot).map(PinnedTable::clone) else {
+        let Some((table, slot)) = parts.listeners.current(accepted_by) else {
+            self.refuse(parts, key, bytes, LISTENER_REMOVED);
             return HeadOutcome::Answered(bytes.len());
         };
+        let table = PinnedTable::clone(table);
         let Some(listener) = table.listener(slot) else {
             return HeadOutcome::Answered(bytes.len());
         };
@@ -563,12 +565,13 @@ fn begin_exchange<'e, D: Driver>(
     let client = parts.conns.client(request.client)?;
     let is_last = client.requests.saturating_add(1) >= limits.requests_max();
     let began = client.take_head_start(now);
+    let accepted_by = client.listener;
     let table = PinnedTable::clone(request.table);
     let id = exchanges.begin(request.client, table, listener.slot, began, now);
     client.exchange = Some(id);
     let exchange = exchanges.at(id)?;
     exchange.describe(head, listener.body_bytes_max(route));
-    let closes = announce_end_if_due(parts, listener.slot, request.client, head.keeps_alive());
+    let closes = announce_end_if_due(parts, accepted_by, request.client, head.keeps_alive());
     let is_old = unlikely(limits.age_max)
         .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
     if !head.keeps_alive() {

@@ -17,7 +17,10 @@
 //!
 //! It also keeps that table if it goes on after its HTTP/2 connection has ended
 //! (`ignore_client_abort`), because nothing is left by which its client could be judged.
+//!
+//! If its listener was removed and has no successor, the request gets 503.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,14 +33,16 @@ use weir_runtime::driver::Driver;
 use crate::buffering;
 use crate::connections::streams;
 use crate::detached::outlives_client;
-use crate::exchange::{Exchange, ExchangeId, Phase, QueuedRequest, request_limits};
+use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, QueuedRequest, request_limits};
 use crate::incoming_request::{IncomingRequest, RequestSource};
 use crate::listeners::PinnedTable;
+use crate::mirror::NO_LISTENER;
 use crate::parts::Parts;
 use crate::placement::{Placement, WaitEnd};
 use crate::proxy_header::with_proxy_header;
 use crate::request_head::{
-    Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request, write_head,
+    LISTENER_REMOVED, Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request,
+    write_head,
 };
 use crate::requests::{Http, apply_route, refusal_of};
 
@@ -52,8 +57,7 @@ enum Rerouted {
 
 /// Reports whether there is a newer table than the one that has routed a request.
 pub(super) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
-    let latest = parts.listeners.table(exchange.listener);
-    latest.is_some_and(|latest| exchange.original.epoch() < latest.epoch)
+    exchange.listener != NO_LISTENER && exchange.original.epoch() < parts.listeners.epoch()
 }
 
 /// Reports whether a newer table than that of `epoch` has routed a request, or is going to.
@@ -92,12 +96,47 @@ pub(super) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: 
         return;
     }
     let client = exchange.client;
-    let slot = exchange.listener;
-    let Some(table) = parts.listeners.table(slot).map(PinnedTable::clone) else {
+    if !streams::has_lost_carrier(&parts.conns, client)
+        && apply_latest_table(http, parts, id).is_break()
+    {
+        return;
+    }
+    let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
-    let Some(listener) = table.listener(slot) else {
+    exchange.original.set_epoch(parts.listeners.epoch());
+    if let Some(client) = parts.conns.client(client) {
+        client.forget_authentication();
+    }
+    if !exchange.is_queued() || exchange.ticket().is_some() {
         return;
+    }
+    if parts.conns.has_left(client) && !outlives_client(exchange) {
+        http.abort(parts, id, Fault::ClientAborted);
+    } else if let Err(fault) = http.dispatcher.resume(parts, exchange) {
+        http.respond(parts, id, Reply::from(fault));
+    }
+}
+
+/// Decides everything about a waiting request again. Breaks if the request has got a response or
+/// waits for its authentication.
+fn apply_latest_table<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+) -> ControlFlow<()> {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return Break(());
+    };
+    let client = exchange.client;
+    let accepted_by = parts.conns.client(client).map(|client| client.listener);
+    let Some((table, slot)) = accepted_by.and_then(|slot| parts.listeners.current(slot)) else {
+        http.respond(parts, id, LISTENER_REMOVED);
+        return Break(());
+    };
+    let table = PinnedTable::clone(table);
+    let Some(listener) = table.listener(slot) else {
+        return Break(());
     };
     let received = received_bytes(exchange);
     let is_stream = parts
@@ -109,8 +148,14 @@ pub(super) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: 
     let head = match parse_head(&received, &listener.config.limits, stream, &mut storage) {
         Ok(head) => head,
         // The limits of the listener were lowered.
-        Err(NoHead::Refused(refusal)) => return http.respond(parts, id, Reply::from(refusal)),
-        Err(NoHead::Partial) => return http.respond(parts, id, Fault::ClientBadRequest.into()),
+        Err(error) => {
+            let reply = match error {
+                NoHead::Refused(refusal) => Reply::from(refusal),
+                NoHead::Partial => Fault::ClientBadRequest.into(),
+            };
+            http.respond(parts, id, reply);
+            return Break(());
+        }
     };
     // Only the backend may send 100 (Continue) now, and only if weir has not done so.
     let without_expectation = head.without_expectation();
@@ -135,34 +180,21 @@ pub(super) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: 
                 waiting.ticket = None;
                 parts.conns.set_deadline(client, ticks(timeout));
             }
-            return;
         }
-        Rerouted::AsBefore => {}
+        Rerouted::AsBefore => return Continue(()),
         Rerouted::To(routed) => {
             switch_table(parts, exchange, &request, routed);
+            let body_bytes_max = listener.body_bytes_max(exchange.route);
             if !matches!(routed.decision, RouteDecision::Group(_)) {
-                return respond(http, parts, id, &request, routed.decision);
-            }
-            if !exchange
-                .request
-                .limit_to(listener.body_bytes_max(exchange.route))
-            {
-                return http.respond(parts, id, TOO_LARGE);
+                respond(http, parts, id, &request, routed.decision);
+            } else if exchange.request.limit_to(body_bytes_max) {
+                return Continue(());
+            } else {
+                http.respond(parts, id, TOO_LARGE);
             }
         }
     }
-    exchange.original.set_epoch(table.epoch);
-    if let Some(client) = parts.conns.client(client) {
-        client.forget_authentication();
-    }
-    if !exchange.is_queued() || exchange.ticket().is_some() {
-        return;
-    }
-    if parts.conns.has_left(client) && !outlives_client(exchange) {
-        http.abort(parts, id, Fault::ClientAborted);
-    } else if let Err(fault) = http.dispatcher.resume(parts, exchange) {
-        http.respond(parts, id, Reply::from(fault));
-    }
+    Break(())
 }
 
 /// Returns the head that the client sent, with the part of the body that waits in memory.
@@ -180,9 +212,6 @@ fn decide<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
 ) -> Rerouted {
-    if streams::has_lost_carrier(&parts.conns, request.client) {
-        return Rerouted::AsBefore;
-    }
     if let Some(client) = parts.conns.client(request.client) {
         client.scan = exchange.original.scan.take();
     }
@@ -215,6 +244,13 @@ fn switch_table<D: Driver>(
 ) {
     let placement = Placement::new(PinnedTable::clone(request.table));
     let previous = std::mem::replace(&mut exchange.placement, placement);
+    if exchange.listener != request.listener.slot {
+        exchange.listener = request.listener.slot;
+        // The listener that accepted the connection is gone.
+        if exchange.persistence == Persistence::KeepAlive {
+            exchange.persistence = Persistence::WeirCloses;
+        }
+    }
     let previous_facts = exchange.facts.take();
     let number = exchange.number;
     exchange.certificate = None;

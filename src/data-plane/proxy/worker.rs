@@ -115,7 +115,9 @@ impl<D: Driver> Worker<D> {
         let driver = &mut parts.conns.driver;
         for slot in parts.listeners.apply_table(&table, sockets, driver) {
             self.data_plane.stop_accepting(Some(slot));
-            self.data_plane.close_idle_clients(Some(slot));
+            if self.data_plane.parts.listeners.current(slot).is_none() {
+                self.data_plane.close_idle_clients(Some(slot));
+            }
         }
         http3::apply_table(&mut self.data_plane.parts, &table, udp);
         if let Some(before) = self.link.current() {

@@ -58,11 +58,16 @@ impl Tunnel {
             early,
         } = self;
         let listener = exchange.listener;
+        let accepted_by = parts
+            .conns
+            .client(client)
+            .map_or(listener, |client| client.listener);
         let table = PinnedTable::clone(&exchange.placement.table);
         let placement = std::mem::replace(&mut exchange.placement, Placement::new(table));
         let timeout = placement.tunnel_timeout();
         let id = RelayId(relays.0.insert_with(|_| Relay {
             client,
+            accepted_by,
             listener,
             placement,
             started_micros: exchange.times.started,

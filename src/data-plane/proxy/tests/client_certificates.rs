@@ -173,3 +173,71 @@ fn passed_through_connection_outlasts_a_new_ca_of_its_listener() {
     world.run_for(millis(20));
     assert_eq!((world.connections_of(1), ending(&client)), (1, None));
 }
+
+/// Publishes a tcp listener with this name and port, which requires certificates of this CA.
+fn publish_tcp(world: &mut World, name: &str, port: u16, authority: &Authority) {
+    world.publish(&load(&format!(
+        "[[certificate]]\ncert_file = 'a.pem'\n\
+         [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n\
+         [[listener]]\nname = '{name}'\naddress = '192.0.2.1:{port}'\n\
+         protocol = 'tcp'\ngroup = 'app'\n{}",
+        client_auth("required", authority)
+    )));
+    world.run_for(millis(20));
+}
+
+fn relay_of(issuer: &Authority) -> (World, Caller) {
+    let mut world = World::new(1, Rule::FAIR);
+    let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
+    world.serve("10.0.0.1:80", Service::Plain, silent);
+    publish_tcp(&mut world, "db", 80, issuer);
+    let client = connect(&mut world, clients_of(issuer));
+    assert_eq!(world.connections_of(1), 1);
+    (world, client)
+}
+
+#[test]
+fn relay_follows_its_listener_through_renames_and_moves() {
+    let issuer = Authority::new();
+    let (mut world, client) = relay_of(&issuer);
+    for (name, port) in [("sql", 80), ("sql", 81), ("store", 81)] {
+        publish_tcp(&mut world, name, port, &issuer);
+        world.run_for(millis(1500));
+        assert_eq!(ending(&client), None, "{name} on {port}");
+    }
+    publish_tcp(&mut world, "store", 81, &Authority::new());
+    assert_eq!(ending(&client), Some(Ending::Reset));
+    world.run_for(millis(2500));
+    assert_eq!(world.tables_held(), 1);
+}
+
+#[test]
+fn relay_with_a_certificate_ends_when_its_listener_is_removed() {
+    let issuer = Authority::new();
+    let (mut world, client) = relay_of(&issuer);
+    publish_tcp(&mut world, "other", 81, &issuer);
+    assert_eq!(ending(&client), Some(Ending::Reset));
+}
+
+#[test]
+fn tunnel_outlasts_its_listener_until_its_site_asks_for_a_certificate() {
+    let mut world = World::new(1, Rule::FAIR);
+    let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    world.backend(1, move |_, _| vec![send(switch)]);
+    let site = "[[site]]\nname = 'a'\nhosts = 'a.test'\ngroup = 'app'";
+    publish(&mut world, "", site);
+    let upgrade =
+        "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let client = world.client(WEB, vec![send(upgrade)]);
+    world.run_for(millis(20));
+    let protected = client_auth("required", &Authority::new());
+    for (keys, expected) in [("", None), (&*protected, Some(Ending::Reset))] {
+        world.publish(&load(&format!(
+            "[[certificate]]\ncert_file = 'a.pem'\n\
+             [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n\
+             [[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\ntls = {{}}\n{site}\n{keys}"
+        )));
+        world.run_for(millis(20));
+        assert_eq!(ending(&client), expected);
+    }
+}

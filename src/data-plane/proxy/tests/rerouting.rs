@@ -410,3 +410,48 @@ fn waiting_connection_is_routed_by_the_current_table() {
     assert_eq!(secrets(&world), [None, None]);
     assert_eq!(ending(&waiting), Some(Ending::Reset));
 }
+
+/// Returns a configuration whose listener has this name and port.
+fn with_listener(text: &str, name: &str, port: u16) -> String {
+    text.replace("'web'", &format!("'{name}'"))
+        .replace(WEB, &format!("192.0.2.1:{port}"))
+}
+
+#[test]
+fn request_follows_a_renamed_or_moved_listener_and_ends_with_a_removed_one() {
+    let before = config("", &site("a", "group = 'one'"), GROUPS);
+    let after = config("", &site("a", "group = 'two'"), GROUPS);
+    for wait in WAITS {
+        for (name, port, expected) in [
+            ("www", 80, (200, Some(2))),
+            ("web", 81, (200, Some(2))),
+            ("other", 81, (503, None)),
+        ] {
+            let (response, seen) = wait_through(wait, &before, &with_listener(&after, name, port));
+            let backend = seen.map(|(number, _)| number);
+            assert_eq!((response.status(), backend), expected, "{wait:?} {name}");
+            assert_eq!(response.field("connection"), Some("close"));
+        }
+    }
+}
+
+#[test]
+fn head_that_is_completed_after_its_listener_has_gone_is_routed_by_the_latest_table() {
+    let open = config("", &site("a", "group = 'one'"), GROUPS);
+    let closed = config("", &site("a", "return = { status = 403 }"), GROUPS);
+    for (name, port, status) in [("www", 80, 403), ("web", 81, 403), ("other", 81, 503)] {
+        let mut world = World::new(1, Rule::FAIR);
+        world.backend(1, |_, _| vec![reply("")]);
+        world.publish(&load(&open));
+        world.run_for(millis(1));
+        let client = world.client(WEB, vec![send("GET / HTTP/1.1\r\n")]);
+        for text in [&open, &closed] {
+            world.run_for(millis(10));
+            world.publish(&load(&with_listener(text, name, port)));
+        }
+        world.run_for(millis(10));
+        let response = world.ask(&client, "Host: a\r\n\r\n").unwrap();
+        assert_eq!(response.status(), status, "{name}");
+        assert_eq!(response.field("connection"), Some("close"));
+    }
+}

@@ -502,7 +502,7 @@ impl<'a> Observed<'a> {
         match event {
             Event::Reload | Event::SwapNames | Event::Move => false,
             // A client may have to connect again if the settings of its handshake have changed.
-            Event::NewAuthority | Event::Restrict => {
+            Event::NewAuthority | Event::Restrict | Event::RenameAndRestrict => {
                 let has_handshake_changed = before.handshakes() != after.handshakes();
                 has_handshake_changed && (is_interrupted || self.record.stage == Stage::After)
             }
@@ -550,8 +550,7 @@ impl<'a> Observed<'a> {
     }
 
     fn access(&self, settings: &Settings) -> Access<'a> {
-        let is_new =
-            std::ptr::eq(settings, self.history.after) && self.history.event == Event::Restrict;
+        let is_new = std::ptr::eq(settings, self.history.after) && self.history.event.restricts();
         Access {
             record: self.record,
             authority: settings.authority,

@@ -93,7 +93,7 @@ pub(super) fn run(seed: u64, row: &Row) -> Vec<Violation> {
         run.send(Stage::After);
         run.finish_exchanges();
     }
-    if matches!(event, Event::NewAuthority | Event::Restrict) {
+    if event == Event::NewAuthority || event.restricts() {
         run.close_all();
         run.send(Stage::Reconnected);
         run.finish_exchanges();
@@ -143,7 +143,7 @@ impl Run {
             Visitor::new(role, number, is_proxied, keeps_alive)
         });
         let servers = start_servers(&world, &settings, row.event());
-        if row.event() == Event::Restrict {
+        if row.event().restricts() {
             settings
                 .features
                 .retain(|feature| feature.refuses.is_none());
@@ -165,9 +165,16 @@ impl Run {
     fn happen(&mut self, row: &Row) {
         match self.event {
             Event::Reload => self.settings.features.insert(0, &WEIGHTS),
-            Event::SwapNames => self.settings.has_swapped_names = true,
+            Event::SwapNames => {
+                self.settings.has_swapped_names = true;
+                self.settings.has_renamed_listeners = true;
+            }
             Event::NewAuthority => self.settings.authority = Issuer::Second,
             Event::Restrict => self.settings.features = row.features(),
+            Event::RenameAndRestrict => {
+                self.settings.features = row.features();
+                self.settings.has_renamed_listeners = true;
+            }
             Event::QueueFull => self.settings.features.insert(0, &NO_ROOM),
             Event::Move => {
                 self.settings.has_moved = true;

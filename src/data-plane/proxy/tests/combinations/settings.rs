@@ -37,6 +37,7 @@ pub(super) struct Settings {
     /// The issuer of valid client certificates.
     pub(super) authority: Issuer,
     pub(super) has_swapped_names: bool,
+    pub(super) has_renamed_listeners: bool,
     pub(super) has_moved: bool,
 }
 
@@ -47,6 +48,7 @@ impl Settings {
             protocol,
             authority: Issuer::First,
             has_swapped_names: false,
+            has_renamed_listeners: false,
             has_moved: false,
         }
     }
@@ -95,6 +97,11 @@ impl Settings {
             let group = format!("name = 'mirror'\nbackends = '{}'", MIRROR.address(1));
             write_section(&mut text, "[[group]]", &[&group, "timeouts.idle = '2s'"]);
         }
+        if self.has_renamed_listeners {
+            for name in ["plain", "web", "tcp"] {
+                text = text.replace(&format!("'on-{name}'"), &format!("'new-{name}'"));
+            }
+        }
         let other = match self.authority {
             Issuer::First => Issuer::Second,
             _ => Issuer::First,
@@ -111,7 +118,7 @@ impl Settings {
             ("web", Transport::Tls, &["tls = {}", "http3 = {}"]),
             ("tcp", Transport::Tcp, &["tls = {}", "protocol = 'tcp'"]),
         ] {
-            let identity = format!("name = '{name}'\naddress = '{}'", listener_of(transport));
+            let identity = format!("name = 'on-{name}'\naddress = '{}'", listener_of(transport));
             let mut lines = self.lines(Section::Listener, Purpose::of(transport));
             if transport == Transport::Plain {
                 lines.retain(|line| !line.starts_with("tls.") && !line.starts_with("http3."));
@@ -146,7 +153,7 @@ impl Settings {
             }
         };
         // Unless a site names the listener without TLS, that one only redirects.
-        let both = "listeners = ['plain', 'web']";
+        let both = "listeners = ['on-plain', 'on-web']";
 
         let first = identity(Tenant::First, Purpose::Http);
         let mut lines = self.lines(Section::Site, Purpose::Http);
@@ -179,7 +186,7 @@ impl Settings {
         for tenant in [Tenant::First, Tenant::Second] {
             let identity = identity(tenant, Purpose::Tcp);
             let hosts = format!("hosts = '{}'", tenant.host());
-            let mut lines = vec![&identity, &hosts, "listeners = 'tcp'"];
+            let mut lines = vec![&identity, &hosts, "listeners = 'on-tcp'"];
             if tenant == Tenant::First {
                 lines.extend(self.lines(Section::Site, Purpose::Tcp));
                 lines.extend(self.lines(Section::TcpSite, Purpose::Tcp));

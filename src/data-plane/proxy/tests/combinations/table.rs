@@ -53,7 +53,7 @@ pub(super) enum Kind {
 pub(super) enum Event {
     /// A reload changes the weights of backends.
     Reload,
-    /// The groups of the two tenants exchange their names.
+    /// The groups of the two tenants exchange their names, and the listeners get new ones.
     SwapNames,
     /// The first tenant gets a new group, and its former backends accept no more connections.
     Move,
@@ -61,6 +61,8 @@ pub(super) enum Event {
     NewAuthority,
     /// The features that refuse clients are turned on.
     Restrict,
+    /// The same, in a change that also renames the listeners.
+    RenameAndRestrict,
     /// The worker drains, as it does in an upgrade.
     Stop,
     ClientsLeave,
@@ -118,11 +120,16 @@ impl Event {
         Self::Move,
         Self::NewAuthority,
         Self::Restrict,
+        Self::RenameAndRestrict,
         Self::Stop,
         Self::ClientsLeave,
         Self::BackendDies,
         Self::QueueFull,
     ];
+
+    pub(super) fn restricts(self) -> bool {
+        matches!(self, Self::Restrict | Self::RenameAndRestrict)
+    }
 }
 
 /// A value of any dimension. Features and hostile personas are positions in their lists.
