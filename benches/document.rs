@@ -72,7 +72,7 @@ fn change(c: &mut Criterion) {
                     let next = document
                         .apply(std::slice::from_ref(&op))
                         .expect("it applies");
-                    let config = validate_change(&process, (&document, &known), &next);
+                    let config = validate_change(&process, &document, &known, &next);
                     let config = config.expect("it is sound");
                     black_box((next.records_since(&document), config))
                 });

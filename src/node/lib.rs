@@ -126,11 +126,11 @@ pub fn check(file: &Path, print: bool) -> Exit {
 
 /// Returns a warning if bodies may need files, but the directory for them cannot be used.
 fn buffer_warning(config: &Config) -> Option<String> {
+    if !config.needs_buffer_files() {
+        return None;
+    }
     let directory = &config.buffer.directory;
-    let error = (config.needs_buffer_files())
-        .then(|| buffer_files::check_directory(directory))?
-        .err()?;
-    let error = Permission::Write.explain(error);
+    let error = Permission::Write.explain(buffer_files::check_directory(directory).err()?);
     Some(format!(
         "cannot create files in {}: {error}; set directory in [buffer], or files_max = \"0B\"",
         directory.display()
@@ -162,10 +162,11 @@ pub fn export(export: &Export) -> Exit {
             None => return Exit::Config,
         },
         (None, Some(store), _) => export::of_store(store, export.with_secrets),
-        (None, None, admin) => {
-            let (admin, token) = (admin.as_deref(), export.token_file.as_deref());
-            export::of_node(admin, token, export.with_secrets)
-        }
+        (None, None, admin) => export::of_node(
+            admin.as_deref(),
+            export.token_file.as_deref(),
+            export.with_secrets,
+        ),
     };
     match text.and_then(|text| output::show(&text)) {
         Ok(()) => Exit::Ok,
@@ -454,13 +455,17 @@ fn choose_io(configured: IoChoice) -> Result<IoKind, String> {
     }
     let facts = probe::facts();
     let lacks = probe::diagnose(&facts);
+    if lacks.is_empty() {
+        tracing::info!(
+            io = IoKind::IoUring.name(),
+            kernel = facts.release,
+            memlock = facts.memlock,
+            "network I/O"
+        );
+        return Ok(IoKind::IoUring);
+    }
     let texts: Vec<String> = lacks.iter().map(ToString::to_string).collect();
     match choice {
-        _ if lacks.is_empty() => {
-            let (kernel, memlock) = (facts.release, facts.memlock);
-            tracing::info!(io = IoKind::IoUring.name(), kernel, memlock, "network I/O");
-            Ok(IoKind::IoUring)
-        }
         IoChoice::IoUring => Err(format!("- {}", texts.join("\n- "))),
         IoChoice::Auto | IoChoice::Epoll => {
             tracing::warn!(
@@ -489,7 +494,8 @@ fn io_override() -> Option<IoChoice> {
 
 /// Returns the CPUs of the workers, and moves this thread to `control_cpu`.
 fn place_threads(config: &Config) -> Result<Vec<usize>, Box<dyn std::error::Error>> {
-    let (topology, workers) = (Topology::read(), wanted(&config.workers));
+    let topology = Topology::read();
+    let workers = wanted(&config.workers);
     let Some(cpu) = config.control_cpu else {
         return Ok(cpus::choose(&topology, &workers)?);
     };
@@ -514,7 +520,7 @@ fn raise_descriptors(config: &Config) {
     let connections = config
         .listeners
         .iter()
-        .map(|it| it.connections_max)
+        .map(|listener| listener.connections_max)
         .filter(|max| *max != default)
         .map(u64::from)
         .sum();

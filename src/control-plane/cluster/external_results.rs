@@ -49,7 +49,7 @@ impl ExternalResults {
         let known = self
             .table
             .of_all(key)
-            .map(|it| it.version.saturating_add(1));
+            .map(|result| result.version.saturating_add(1));
         let version = known.fold(unix_micros, u64::max);
         self.table.set(
             key,
@@ -102,7 +102,7 @@ impl ExternalResults {
             self.take_latest(key, has_failed);
             let own = self.table.own(key);
             due.extend(
-                own.filter(|it| has_failed(&it.backend) != Some(it.has_failed))
+                own.filter(|result| has_failed(&result.backend) != Some(result.has_failed))
                     .cloned(),
             );
         }
@@ -113,15 +113,15 @@ impl ExternalResults {
     /// Takes the latest result as this node's own, if it has the backend. Returns the result if it
     /// is the first one, or the opposite of the former one.
     fn take_latest(&mut self, key: u64, has_failed: HasFailed<'_>) -> Option<ExternalResult> {
-        let before = self.table.own(key).map(|it| it.has_failed);
+        let before = self.table.own(key).map(|result| result.has_failed);
         let latest = self
             .table
             .of_all(key)
             .max()
-            .filter(|it| has_failed(&it.backend).is_some())
+            .filter(|result| has_failed(&result.backend).is_some())
             .cloned();
         self.table.set(key, latest.clone());
-        latest.filter(|it| before != Some(it.has_failed))
+        latest.filter(|result| before != Some(result.has_failed))
     }
 }
 
@@ -141,17 +141,19 @@ impl Fact for ExternalResult {
         from: &mut WireReader<'_>,
         version_max: u64,
     ) -> Result<Self, MalformedValue> {
-        let (version, group, id) = (from.u64()?, from.text(usize::MAX)?, from.text(usize::MAX)?);
+        let version = from.u64()?;
+        let group = from.text(usize::MAX)?;
+        let id = from.text(usize::MAX)?;
         // A later report must be able to exceed the version.
         let is_valid = kind <= 2 && version <= version_max && key == key_of(&[group, id]);
-        let (has_failed, backend) = (kind == 2, (group.into(), id.into()));
-        is_valid
-            .then_some(ExternalResult {
-                version,
-                has_failed,
-                backend,
-            })
-            .ok_or(MalformedValue)
+        if !is_valid {
+            return Err(MalformedValue);
+        }
+        Ok(ExternalResult {
+            version,
+            has_failed: kind == 2,
+            backend: (group.into(), id.into()),
+        })
     }
 }
 

@@ -121,7 +121,7 @@ impl Fact for Measurement {
                     }
                     to.extend(
                         [claimed.cpu_percent, claimed.memory_percent]
-                            .map(|it| it.unwrap_or(u8::MAX)),
+                            .map(|percent| percent.unwrap_or(u8::MAX)),
                     );
                 }
             }

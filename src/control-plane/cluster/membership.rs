@@ -358,9 +358,9 @@ impl Membership {
             PresentNode {
                 member: &peer.member,
                 heard: peer.heard,
-                serves: state.is_some_and(|it| it.phase == NodePhase::Serving),
+                serves: state.is_some_and(|state| state.phase == NodePhase::Serving),
                 version: state
-                    .and_then(|it| it.versions.get(topic as usize).copied())
+                    .and_then(|state| state.versions.get(topic as usize).copied())
                     .unwrap_or(0),
             }
         });

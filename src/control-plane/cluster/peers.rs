@@ -117,12 +117,15 @@ impl Peer {
         let is_refuted = self
             .suspected
             .is_some_and(|at| self.heard >= Some(at + 2 * SUSPECT_FOR));
-        let standing = match known {
-            _ if left => PeerStatus::Left,
-            Known::Alive => PeerStatus::Alive,
-            Known::Down => PeerStatus::Dead,
-            Known::Suspect if is_refuted => PeerStatus::Alive,
-            Known::Suspect => PeerStatus::Suspect,
+        let standing = if left {
+            PeerStatus::Left
+        } else {
+            match known {
+                Known::Alive => PeerStatus::Alive,
+                Known::Down => PeerStatus::Dead,
+                Known::Suspect if is_refuted => PeerStatus::Alive,
+                Known::Suspect => PeerStatus::Suspect,
+            }
         };
         let was_there = self.known && self.standing.is_there();
         self.known = true;

@@ -143,9 +143,12 @@ impl NodeState {
             3 => NodePhase::Starting,
             _ => return Err(MalformedValue),
         };
-        let (epoch, hash, backends_hash) = (Epoch(from.u64()?), from.u64()?, from.u64()?);
+        let epoch = Epoch(from.u64()?);
+        let hash = from.u64()?;
+        let backends_hash = from.u64()?;
         let certificates_hash = from.u64()?;
-        let (store, unix_millis) = (from.u64()?, from.u64()?);
+        let store = from.u64()?;
+        let unix_millis = from.u64()?;
         let versions = [from.u64()?, from.u64()?];
         let load = NodeLoad {
             connections: from.u32()?,
@@ -155,7 +158,8 @@ impl NodeState {
         let entries = usize::from(from.u8()?);
         let mut workers = Vec::new();
         for _ in 0..entries {
-            let (count, epoch) = (usize::from(from.u16()?), Epoch(from.u64()?));
+            let count = usize::from(from.u16()?);
+            let epoch = Epoch(from.u64()?);
             if entries > RUNS_MAX || workers.len() + count > weir_base::limits::WORKERS_MAX + 1 {
                 return Err(MalformedValue);
             }

@@ -125,35 +125,39 @@ impl Swim {
     /// Returns a message without the nodes that are ignored. Earlier generations of this node are
     /// ignored as well: `foca` would list them as another node.
     fn without_excess(&self, message: &[u8], latest: u64) -> Result<Vec<u8>, DatagramRejection> {
-        let me = self.foca.identity();
         let mut room = REMEMBERED_MAX.saturating_sub(self.known().count());
-        let mut is_accepted = |member: &NodeIdentity| {
-            if member.name == me.name {
-                return member == me;
-            }
-            let is_new = self.known().all(|(known, _)| known.name != member.name);
-            let is_accepted = member.generation <= latest && (!is_new || room > 0);
-            room -= usize::from(is_accepted && is_new);
-            is_accepted
-        };
         let mut rest = message;
         let sender = SwimCodec.decode_header(&mut rest)?.src;
-        if !is_accepted(&sender) {
+        if !self.admit(&sender, latest, &mut room) {
             return Err(DatagramRejection::Crowded);
         }
         if rest.is_empty() {
             return Ok(message.to_vec());
         }
         let header = &message[..message.len() - rest.len()];
-        let (mut accepted, mut count) = (Vec::with_capacity(rest.len()), 0_u16);
+        let mut accepted = Vec::with_capacity(rest.len());
+        let mut count = 0_u16;
         for _ in 0..rest.try_get_u16().map_err(|_| MalformedValue)? {
             let from = rest;
-            if is_accepted(SwimCodec.decode_member(&mut rest)?.id()) {
+            let member = SwimCodec.decode_member(&mut rest)?;
+            if self.admit(member.id(), latest, &mut room) {
                 accepted.extend_from_slice(&from[..from.len() - rest.len()]);
                 count += 1;
             }
         }
         Ok([header, &count.to_be_bytes(), &accepted, rest].concat())
+    }
+
+    /// Reports whether a node in a message is accepted. A new node uses up one place of `room`.
+    fn admit(&self, member: &NodeIdentity, latest: u64, room: &mut usize) -> bool {
+        let me = self.foca.identity();
+        if member.name == me.name {
+            return member == me;
+        }
+        let is_new = self.known().all(|(known, _)| known.name != member.name);
+        let is_accepted = member.generation <= latest && (!is_new || *room > 0);
+        *room -= usize::from(is_accepted && is_new);
+        is_accepted
     }
 
     pub(super) fn handle_deadline(&mut self, now: Moment) {
@@ -282,8 +286,11 @@ impl Codec<NodeIdentity> for SwimCodec {
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<NodeIdentity>, MalformedValue> {
         read(buf, |from| {
-            let (src, src_incarnation, dst) = (from.member()?, from.u16()?, from.member()?);
-            let (kind, probe_number) = (from.u8()?, from.u8()?);
+            let src = from.member()?;
+            let src_incarnation = from.u16()?;
+            let dst = from.member()?;
+            let kind = from.u8()?;
+            let probe_number = from.u8()?;
             let message = match kind {
                 0 => Message::Ping(probe_number),
                 1 => Message::Ack(probe_number),
@@ -337,7 +344,8 @@ impl Codec<NodeIdentity> for SwimCodec {
 
     fn decode_member(&mut self, buf: impl Buf) -> Result<Known<NodeIdentity>, MalformedValue> {
         read(buf, |from| {
-            let (member, incarnation) = (from.member()?, from.u16()?);
+            let member = from.member()?;
+            let incarnation = from.u16()?;
             let state = match from.u8()? {
                 0 => State::Alive,
                 1 => State::Suspect,

@@ -84,7 +84,8 @@ impl Durations {
     fn read(from: &mut WireReader<'_>) -> Result<Durations, MalformedValue> {
         let mut durations: Vec<(u32, u32)> = Vec::new();
         for _ in 0..from.varint()? {
-            let (more, count) = (from.varint()?, from.varint()?);
+            let more = from.varint()?;
+            let count = from.varint()?;
             let last = durations.last().map(|(last, _)| *last);
             let micros = last.unwrap_or(0).checked_add(more).ok_or(MalformedValue)?;
             if count == 0 || last == Some(micros) {

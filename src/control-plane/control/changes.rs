@@ -482,7 +482,7 @@ impl ValidConfig {
     /// Validates the configuration that follows this one. Only what differs is read.
     fn followed_by(&self, process: Section, document: Document) -> Result<Self, Vec<ObjectError>> {
         let config = if process == self.process {
-            validate_change(&process, (&self.document, &self.config), &document)
+            validate_change(&process, &self.document, &self.config, &document)
         } else {
             validate(&process, &document)
         }?;

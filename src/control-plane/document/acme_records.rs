@@ -81,7 +81,7 @@ pub(super) fn with_acme_records(
             found.push((path.clone(), Arc::new(Entry { order, value })));
         }
     }
-    if let Some(account) = records.get("account").filter(|it| it.is_string()) {
+    if let Some(account) = records.get("account").filter(|account| account.is_string()) {
         let mut settings = document
             .entries
             .get(&ObjectPath::Settings)

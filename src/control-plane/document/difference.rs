@@ -26,7 +26,8 @@ impl fmt::Display for ObjectChange<'_> {
             let what = if now.is_some() { "added" } else { "removed" };
             return write!(f, "{path} {what}");
         };
-        let (before, now) = (&before.value, &now.value);
+        let before = &before.value;
+        let now = &now.value;
         let changed: Vec<String> = changed_keys(before, now)
             .map(|key| match key {
                 "weight" => format!("weight {} to {}", weight_of(before), weight_of(now)),

@@ -36,7 +36,11 @@ pub(super) fn with_handovers_since(
         let (ObjectPath::Shard(_), Some(old), Some(entry)) = (path, old, entry) else {
             continue;
         };
-        let Some(window) = entry.value.get(HANDOVER_KEY).filter(|it| it.is_string()) else {
+        let Some(window) = entry
+            .value
+            .get(HANDOVER_KEY)
+            .filter(|window| window.is_string())
+        else {
             continue;
         };
         let keys = map_keys_set_by(ops, path);

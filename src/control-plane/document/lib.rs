@@ -125,6 +125,12 @@ pub struct CorruptRecord {
     pub key: String,
 }
 
+impl CorruptRecord {
+    fn new(key: &str) -> CorruptRecord {
+        CorruptRecord { key: key.into() }
+    }
+}
+
 impl std::fmt::Display for CorruptRecord {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "record {:?} is not a configuration object", self.key)
@@ -159,19 +165,19 @@ impl Document {
         for (key, record) in writes {
             if key == APPLIED_KEY {
                 // Each hash has at most 20 digits.
-                let record = record.filter(|it| it.len() <= 22 * APPLIED_MAX);
-                let hashes = record.and_then(|it| serde_json::from_slice::<Vec<u64>>(it).ok());
+                let record = record.filter(|record| record.len() <= 22 * APPLIED_MAX);
+                let hashes =
+                    record.and_then(|record| serde_json::from_slice::<Vec<u64>>(record).ok());
                 document.applied = hashes.unwrap_or_default().into();
                 continue;
             }
             if document.trial.write(key, record)? || rules.write(key, record, &document.entries)? {
                 continue;
             }
-            let corrupt = || CorruptRecord { key: key.into() };
-            let path: ObjectPath = key.parse().map_err(|_| corrupt())?;
+            let path: ObjectPath = key.parse().map_err(|_| CorruptRecord::new(key))?;
             match record {
                 Some(record) => {
-                    let entry = Entry::read(record).ok_or_else(corrupt)?;
+                    let entry = Entry::read(record).ok_or_else(|| CorruptRecord::new(key))?;
                     document.insert(path.clone(), Arc::new(entry));
                 }
                 None => {
@@ -217,7 +223,7 @@ impl Document {
     pub fn records_since(&self, before: &Document) -> Vec<(String, Option<Vec<u8>>)> {
         let differences = self.differences_from(before);
         let writes = differences.flat_map(|(path, before, now)| {
-            stored_maps::writes(path, before.map(|it| &**it), now.map(|it| &**it))
+            stored_maps::writes(path, before.map(Arc::as_ref), now.map(Arc::as_ref))
         });
         let of_trial = self.trial.writes_since(&before.trial, &mut |_, _| None);
         writes
@@ -228,9 +234,11 @@ impl Document {
 
     /// Returns the write that updates the applied files, if they differ.
     fn applied_since(&self, before: &Document) -> Option<(String, Option<Vec<u8>>)> {
-        let record = || serde_json::json!(*self.applied).to_string().into_bytes();
-        let differs = self.applied != before.applied;
-        differs.then(|| (APPLIED_KEY.to_owned(), Some(record())))
+        if self.applied == before.applied {
+            return None;
+        }
+        let record = serde_json::json!(*self.applied).to_string().into_bytes();
+        Some((APPLIED_KEY.to_owned(), Some(record)))
     }
 
     /// Returns the document with this file noted as applied.
@@ -303,8 +311,10 @@ impl Document {
     #[must_use]
     pub fn or_hash_seed(mut self, seed: Value) -> Document {
         if self.hash_seed().is_none() {
-            let settings = self.entries.entry(ObjectPath::Settings);
-            let settings = settings.or_insert_with(|| Arc::new(Entry::empty()));
+            let settings = self
+                .entries
+                .entry(ObjectPath::Settings)
+                .or_insert_with(|| Arc::new(Entry::empty()));
             Arc::make_mut(settings).value.insert(SEED_KEY.into(), seed);
         }
         self
@@ -552,7 +562,7 @@ impl Entry {
     fn is_automatic(&self) -> bool {
         self.value
             .get(acme_records::AUTOMATIC)
-            .is_some_and(|it| it == true)
+            .is_some_and(|automatic| automatic == true)
     }
 
     /// Returns the record for a store. Keys are sorted, so equal entries have equal records.

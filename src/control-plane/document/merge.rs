@@ -86,7 +86,9 @@ pub(super) fn missing_in(document: &Document, file: &Document) -> Vec<ObjectPath
         .iter()
         .filter(|(_, entry)| !entry.is_automatic())
         .map(|(path, _)| path)
-        .filter(|path| !file.contains(path) && path.parent().is_none_or(|it| file.contains(&it)));
+        .filter(|path| {
+            !file.contains(path) && path.parent().is_none_or(|parent| file.contains(&parent))
+        });
     missing.cloned().collect()
 }
 
@@ -212,27 +214,22 @@ pub(super) fn merged(
         return file.clone();
     };
     let mut value = file.clone();
-    let mut keep = |key: &str| {
-        if let Some(kept) = old.get(key) {
-            value.entry(key).or_insert_with(|| kept.clone());
-        }
-    };
     match path {
         ObjectPath::Backend { .. } => {
-            keep(HEALTH_KEY);
+            keep(&mut value, old, [HEALTH_KEY]);
             if !file.contains_key("state") {
-                keep("state");
-                DRAIN_KEYS.into_iter().for_each(keep);
+                keep(&mut value, old, ["state"]);
+                keep(&mut value, old, DRAIN_KEYS);
             }
         }
         ObjectPath::Settings => {
             if !prune {
-                old.keys().for_each(|key| keep(key));
+                keep(&mut value, old, old.keys().map(String::as_str));
             }
             keep_account(&mut value, old);
         }
         ObjectPath::Certificate(_) if file.contains_key("names") => {
-            ORDER_KEYS.into_iter().for_each(keep);
+            keep(&mut value, old, ORDER_KEYS);
         }
         ObjectPath::Shard(_) if placing(file) == placing(old) => {
             value.remove(HANDOVER_KEY);
@@ -247,6 +244,15 @@ pub(super) fn merged(
         | ObjectPath::Site(_) => {}
     }
     value
+}
+
+/// Copies these keys from `old`, unless `value` already has them.
+fn keep<'k>(value: &mut Section, old: &Section, keys: impl IntoIterator<Item = &'k str>) {
+    for key in keys {
+        if let Some(kept) = old.get(key) {
+            value.entry(key).or_insert_with(|| kept.clone());
+        }
+    }
 }
 
 #[cfg(test)]

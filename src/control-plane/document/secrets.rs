@@ -104,8 +104,8 @@ pub(super) fn sealed_records_since(
         .differences_from(before)
         .flat_map(|(path, old, now)| {
             let sealed = now.and_then(|entry| entry.with_secrets(path, seal));
-            let now = sealed.as_ref().or(now.map(|it| &**it));
-            stored_maps::writes(path, old.map(|it| &**it), now)
+            let now = sealed.as_ref().or(now.map(Arc::as_ref));
+            stored_maps::writes(path, old.map(Arc::as_ref), now)
         });
     writes
         .chain(document.applied_since(before))
@@ -224,18 +224,18 @@ fn changed(
 ) -> Option<Section> {
     let mut result = None;
     for (key, value) in section {
-        let new = match value {
-            Value::String(text) if is_secret(key) => {
-                change(&format!("{place}/{key}"), text).map(Value::String)
-            }
-            Value::Object(inner) => {
-                changed(inner, &format!("{place}/{key}"), change).map(Value::Object)
-            }
-            _ if HEADER_KEYS.contains(&&**key) => {
-                changed_headers(value, &format!("{place}/{key}"), change)
-            }
-            Value::Array(tables) => changed_tables(tables, &format!("{place}/{key}"), change),
-            _ => None,
+        let new = if let Value::String(text) = value
+            && is_secret(key)
+        {
+            change(&format!("{place}/{key}"), text).map(Value::String)
+        } else if let Value::Object(inner) = value {
+            changed(inner, &format!("{place}/{key}"), change).map(Value::Object)
+        } else if HEADER_KEYS.contains(&key.as_str()) {
+            changed_headers(value, &format!("{place}/{key}"), change)
+        } else if let Value::Array(tables) = value {
+            changed_tables(tables, &format!("{place}/{key}"), change)
+        } else {
+            None
         };
         if let Some(new) = new {
             let result = result.get_or_insert_with(|| section.clone());
@@ -254,8 +254,9 @@ fn changed_tables(
 ) -> Option<Value> {
     let mut result = None;
     for (number, table) in tables.iter().enumerate() {
-        let inner = table.as_object();
-        if let Some(new) = inner.and_then(|it| changed(it, &format!("{place}/{number}"), change)) {
+        if let Some(section) = table.as_object()
+            && let Some(new) = changed(section, &format!("{place}/{number}"), change)
+        {
             result.get_or_insert_with(|| tables.to_vec())[number] = Value::Object(new);
         }
     }
@@ -270,23 +271,34 @@ fn changed_headers(
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
     let mut names = Vec::new();
-    let mut change_line = |line: &Value| {
-        let (name, secret) = credential(line.as_str()?)?;
-        let number = names.iter().filter(|before| *before == name).count();
-        names.push(name.to_owned());
-        let new = change(&format!("{place}/{name}/{number}"), secret)?;
-        Some(Value::String(format!("{name}: {new}")))
-    };
     let Value::Array(lines) = headers else {
-        return change_line(headers);
+        return changed_header(headers, place, &mut names, change);
     };
-    let changed: Vec<_> = lines.iter().map(&mut change_line).collect();
+    let changed: Vec<_> = lines
+        .iter()
+        .map(|line| changed_header(line, place, &mut names, change))
+        .collect();
     let has_changed = changed.iter().any(Option::is_some);
     let lines = changed
         .into_iter()
         .zip(lines)
         .map(|(new, line)| new.unwrap_or_else(|| line.clone()));
     has_changed.then(|| lines.collect())
+}
+
+/// Does the same as `changed` for one header. `names` collects the header names of the credentials
+/// seen so far.
+fn changed_header(
+    line: &Value,
+    place: &str,
+    names: &mut Vec<String>,
+    change: &mut dyn FnMut(&str, &str) -> Option<String>,
+) -> Option<Value> {
+    let (name, secret) = credential(line.as_str()?)?;
+    let number = names.iter().filter(|before| *before == name).count();
+    names.push(name.to_owned());
+    let new = change(&format!("{place}/{name}/{number}"), secret)?;
+    Some(Value::String(format!("{name}: {new}")))
 }
 
 /// Returns the secret at a place such as `/sticky/secret` in a section.

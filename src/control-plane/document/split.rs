@@ -79,10 +79,11 @@ pub fn split_json(file: &Value) -> Result<Split, String> {
             section.insert(key.clone(), value.clone());
             continue;
         };
-        let wrong = || format!("{key} is not a list of sections with names");
-        for (order, section) in (0..).zip(value.as_array().ok_or_else(wrong)?) {
-            let section = section.as_object().ok_or_else(wrong)?;
-            let path = family.member(&name_of(family, section, order).ok_or_else(wrong)?);
+        let sections = value.as_array().ok_or_else(|| not_a_list(key))?;
+        for (order, section) in (0..).zip(sections) {
+            let section = section.as_object().ok_or_else(|| not_a_list(key))?;
+            let name = name_of(family, section, order).ok_or_else(|| not_a_list(key))?;
+            let path = family.member(&name);
             put(&mut split.document, &path, section, order)?;
         }
     }
@@ -98,6 +99,10 @@ pub fn split_json(file: &Value) -> Result<Split, String> {
         put(&mut split.document, &ObjectPath::Settings, &settings, 0)?;
     }
     Ok(split)
+}
+
+fn not_a_list(key: &str) -> String {
+    format!("{key} is not a list of sections with names")
 }
 
 /// Returns the name of a section. A certificate without a name gets a default one.

@@ -179,9 +179,11 @@ impl ChangedRules {
         if !key.starts_with(RULES) {
             return Ok(false);
         }
-        let corrupt = || CorruptRecord { key: key.into() };
         let (path, block) = match key.rsplit_once(BLOCK_MARK) {
-            Some((path, number)) => (path, Some(number.parse().map_err(|_| corrupt())?)),
+            Some((path, digits)) => {
+                let number = digits.parse().map_err(|_| CorruptRecord::new(key))?;
+                (path, Some(number))
+            }
             None => (key, None),
         };
         let Ok(path @ ObjectPath::Shard(_)) = path.parse() else {
@@ -194,11 +196,12 @@ impl ChangedRules {
         match (block, record) {
             (Some(number), None) => drop(rule.blocks.remove(&number)),
             (Some(number), Some(record)) => {
-                let block = serde_json::from_slice(record).map_err(|_| corrupt())?;
+                let block = serde_json::from_slice(record).map_err(|_| CorruptRecord::new(key))?;
                 rule.blocks.insert(number, block);
             }
             (None, record) => {
-                let entry = record.map(|record| Entry::read(record).ok_or_else(corrupt));
+                let entry =
+                    record.map(|record| Entry::read(record).ok_or_else(|| CorruptRecord::new(key)));
                 rule.rest = entry.transpose()?;
             }
         }

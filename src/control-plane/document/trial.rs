@@ -171,14 +171,18 @@ impl Document {
         if changed == self {
             return Ok(changed.clone());
         }
-        let after_last = self.last_trial().map_or(0, |it| it.id.saturating_add(1));
+        let after_last = self
+            .last_trial()
+            .map_or(0, |trial| trial.id.saturating_add(1));
         let changes = changed.changes_since(self).take(NAMED_MAX);
         let applied = changed.applied.iter().copied();
         let trial = Trial {
             id: after_last.max(u64::try_from(now.as_millis()).unwrap_or(u64::MAX)),
             terms,
             changes: changes.map(|change| change.to_string()).collect(),
-            applied: applied.filter(|it| !self.applied.contains(it)).collect(),
+            applied: applied
+                .filter(|hash| !self.applied.contains(hash))
+                .collect(),
             end: None,
         };
         let differences = changed.differences_from(self);
@@ -202,11 +206,13 @@ impl Document {
         file: &Split,
     ) -> Option<ObjectPath> {
         let reloaded = self.reloaded(last_read, file);
-        let is_edited = |path: &&ObjectPath| {
-            file.document.entries.get(*path) != last_read.entries.get(*path)
-                && reloaded.entries.get(*path) != self.entries.get(*path)
-        };
-        changed.changed_paths(self).find(is_edited).cloned()
+        changed
+            .changed_paths(self)
+            .find(|path| {
+                file.document.entries.get(*path) != last_read.entries.get(*path)
+                    && reloaded.entries.get(*path) != self.entries.get(*path)
+            })
+            .cloned()
     }
 
     /// Returns the document after the end of the trial with this id.
@@ -251,7 +257,7 @@ impl Document {
                 (_, Some(_), _) => return Err(trial.prevents(&format!("{path} is"))),
                 // The first route that matches wins, so the routes of a site change together.
                 (ObjectPath::Route { site, .. }, None, _)
-                    if objects.keys().any(|it| it.family() == path.family()) =>
+                    if objects.keys().any(|other| other.family() == path.family()) =>
                 {
                     return Err(trial.prevents(&format!("the routes of site {site} are")));
                 }
@@ -308,7 +314,7 @@ pub fn validate_trial(
     let (Some(trial), Some(changed)) = (document.running_trial(), document.on_trial()) else {
         return Ok(None);
     };
-    let changed = validate_change(process, (document, config), &changed).map_err(|mistakes| {
+    let changed = validate_change(process, document, config, &changed).map_err(|mistakes| {
         let marked = mistakes.into_iter().map(|mistake| ObjectError {
             problem: format!("on trial: {}", mistake.problem),
             ..mistake

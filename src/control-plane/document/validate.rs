@@ -51,12 +51,11 @@ impl ObjectError {
 impl From<&RefusedBackend> for ObjectError {
     fn from(refused: &RefusedBackend) -> ObjectError {
         let family = Family::Backends(Arc::clone(&refused.group));
-        let (address, refusal) = (&refused.address, refused.refusal);
         ObjectError::new(
             &family.member(&refused.backend),
             "address",
-            format!("{address} {refusal}"),
-            refusal.fix(),
+            format!("{} {}", refused.address, refused.refusal),
+            refused.refusal.fix(),
         )
     }
 }
@@ -123,7 +122,8 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
 /// Every mistake in it.
 pub fn validate_change(
     process: &Section,
-    (before, config): (&Document, &Config),
+    before: &Document,
+    config: &Config,
     after: &Document,
 ) -> Result<Config, Vec<ObjectError>> {
     let changed = changes(before, after).and_then(|changes| config.changed(&changes));

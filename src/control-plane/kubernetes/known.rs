@@ -55,9 +55,11 @@ impl ResourceRecord {
         let Value::Object(mut metadata) = whole.remove("metadata")? else {
             return None;
         };
-        let text_of = |key: &str| metadata.get(key).and_then(Value::as_str).unwrap_or("");
-        let id = kind.id(text_of("namespace"), text_of("name"));
-        let version = text_of("resourceVersion").to_owned();
+        let id = kind.id(
+            string_at(&metadata, "namespace"),
+            string_at(&metadata, "name"),
+        );
+        let version = string_at(&metadata, "resourceVersion").to_owned();
         metadata.retain(|key, _| match &**key {
             "creationTimestamp" | "generation" | "name" | "namespace" | "uid" => true,
             "labels" => matches!(kind, ResourceKind::EndpointSlice | ResourceKind::Namespace),
@@ -103,6 +105,11 @@ impl ResourceRecord {
         };
         Some((id, record))
     }
+}
+
+/// Returns the string at a key, or an empty string if there is none.
+fn string_at<'o>(object: &'o serde_json::Map<String, Value>, key: &str) -> &'o str {
+    object.get(key).and_then(Value::as_str).unwrap_or("")
 }
 
 fn object(value: Option<Value>) -> serde_json::Map<String, Value> {

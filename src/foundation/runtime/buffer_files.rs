@@ -154,7 +154,8 @@ impl TemporaryFiles {
         self.bytes += growth;
         let blocks = job.blocks.iter();
         let mut slices: Vec<_> = blocks.map(|block| IoSlice::new(block.bytes())).collect();
-        let (mut rest, mut offset) = (&mut slices[..], job.offset);
+        let mut rest = &mut slices[..];
+        let mut offset = job.offset;
         while !rest.is_empty() {
             let count = retry_on_intr(|| pwritev(&file.fd, rest, offset))?;
             if count == 0 {
@@ -170,7 +171,8 @@ impl TemporaryFiles {
         let file = self.open.get(&job.file).ok_or(Errno::BADF)?;
         let blocks = job.blocks.iter_mut().map(Segment::bytes_mut);
         let mut slices: Vec<_> = blocks.map(IoSliceMut::new).collect();
-        let (mut rest, mut offset) = (&mut slices[..], job.offset);
+        let mut rest = &mut slices[..];
+        let mut offset = job.offset;
         while !rest.is_empty() {
             let count = retry_on_intr(|| preadv(&file.fd, rest, offset))?;
             if count == 0 {
@@ -191,7 +193,9 @@ impl TemporaryFiles {
 
 /// Returns the free space on the disk of a file; `None` if the file system does not report it.
 fn free_bytes(fd: &OwnedFd) -> Option<u64> {
-    let disk = rustix::fs::fstatvfs(fd).ok().filter(|it| it.f_blocks > 0)?;
+    let disk = rustix::fs::fstatvfs(fd)
+        .ok()
+        .filter(|disk| disk.f_blocks > 0)?;
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 

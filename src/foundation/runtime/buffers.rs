@@ -127,14 +127,16 @@ impl Segment {
     /// Drops the first `count` bytes.
     #[inline]
     pub fn advance(&mut self, count: usize) {
-        let (start, end) = (self.span.start(), self.span.end());
+        let start = self.span.start();
+        let end = self.span.end();
         self.span = PackedRange::new((start + count).min(end), end);
     }
 
     /// Keeps only the first `count` bytes.
     #[inline]
     pub fn truncate(&mut self, count: usize) {
-        let (start, end) = (self.span.start(), self.span.end());
+        let start = self.span.start();
+        let end = self.span.end();
         self.span = PackedRange::new(start, end.min(start + count));
     }
 

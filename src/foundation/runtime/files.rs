@@ -223,12 +223,12 @@ fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<(File, OwnedFd)> {
             other => permission.explain(other.into()),
         })?;
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let file = match openat(&folder, name, flags | OFlags::NOFOLLOW, mode) {
+    let opened = match openat(&folder, name, flags | OFlags::NOFOLLOW, mode) {
         Err(Errno::LOOP) if links::can_others_write(&folder)? => return Err(refused(UNSAFE_LINK)),
         Err(Errno::LOOP) => openat(&folder, name, flags, mode),
         opened => opened,
     };
-    let file = file.map_err(|error| permission.explain(error.into()))?;
+    let file = opened.map_err(|error| permission.explain(error.into()))?;
     Ok((file.into(), folder))
 }
 

@@ -237,16 +237,18 @@ fn refused_at_once(facts: &MachineFacts, errno: i32) -> MissingFeature {
     if facts.disabled > 0 && errno == EPERM {
         return MissingFeature::DisabledBySysctl(facts.disabled);
     }
-    match version(&facts.release) {
-        Some(version) if version < KERNEL_MIN && errno == ENOSYS => MissingFeature::KernelTooOld {
+    if errno == ENOSYS && version(&facts.release).is_some_and(|version| version < KERNEL_MIN) {
+        return MissingFeature::KernelTooOld {
             release: facts.release.clone(),
             missing: vec![RingStep::Setup.name()],
-        },
-        _ if errno == ENOSYS && !facts.filtered => MissingFeature::NotBuilt,
-        _ => MissingFeature::Forbidden {
-            filtered: facts.filtered,
-            errno,
-        },
+        };
+    }
+    if errno == ENOSYS && !facts.filtered {
+        return MissingFeature::NotBuilt;
+    }
+    MissingFeature::Forbidden {
+        filtered: facts.filtered,
+        errno,
     }
 }
 

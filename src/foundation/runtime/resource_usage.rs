@@ -99,7 +99,8 @@ impl ResourceSampler {
 
     /// Takes a sample now and publishes it to the other threads.
     pub fn read(&self) -> ResourceSample {
-        let (descriptors, memory) = (self.descriptors(), self.memory());
+        let descriptors = self.descriptors();
+        let memory = self.memory();
         let sample = ResourceSample {
             number: self.taken.fetch_add(1, Ordering::Relaxed) + 1,
             descriptors,
@@ -252,14 +253,11 @@ impl CgroupPaths {
 fn mount(mounts: &str, kind: &str, option: Option<&str>) -> Option<PathBuf> {
     let found = mounts.lines().find_map(|line| {
         let mut fields = line.split(' ');
-        let (_, at, is, options) = (
-            fields.next()?,
-            fields.next()?,
-            fields.next()?,
-            fields.next()?,
-        );
-        let has = option.is_none_or(|option| options.split(',').any(|word| word == option));
-        (is == kind && has).then_some(at)
+        let mount_point = fields.nth(1)?;
+        let file_system = fields.next()?;
+        let options = fields.next()?;
+        let has_option = option.is_none_or(|option| options.split(',').any(|word| word == option));
+        (file_system == kind && has_option).then_some(mount_point)
     });
     found.map(PathBuf::from)
 }

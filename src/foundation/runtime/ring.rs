@@ -155,7 +155,8 @@ impl RingDriver {
 
     #[inline(always)]
     fn event(&mut self, completion: &cqueue::Entry) -> Option<Event> {
-        let (user_data, result) = (completion.user_data(), completion.result());
+        let user_data = completion.user_data();
+        let result = completion.result();
         let listener = user_data as u32;
         let key = Key::from_bits(user_data);
         let more = cqueue::more(completion.flags());

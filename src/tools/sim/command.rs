@@ -173,21 +173,19 @@ fn compare(
         .collect::<Result<Vec<Config>, _>>()
         .map_err(|errors| (Exit::Config, errors.to_string()))?;
     let seeds: Vec<u64> = (0..scenario.seeds).map(|at| scenario.seed + at).collect();
-    let task = |number: usize| {
-        let who = number / seeds.len();
-        let seed = seeds[number % seeds.len()];
-        RunSettings {
+    let mut runs = Vec::new();
+    for (entrant, config) in scenario.entrants.iter().zip(&configs) {
+        runs.extend(seeds.iter().map(|&seed| RunSettings {
             scenario,
-            entrant: &scenario.entrants[who],
-            config: &configs[who],
+            entrant,
+            config,
             seed,
             replayed: replay.map(|replay| &replay.replayed[..]),
-        }
-    };
-    let count = scenario.entrants.len() * seeds.len();
+        }));
+    }
     let mut outcomes = match csv {
-        Some(csv) => one_by_one(count, task, csv)?.into_iter(),
-        None => side_by_side(count, task, jobs).into_iter(),
+        Some(csv) => one_by_one(&runs, csv)?.into_iter(),
+        None => side_by_side(&runs, jobs).into_iter(),
     };
     Ok(scenario
         .entrants
@@ -200,14 +198,12 @@ fn compare(
 }
 
 /// Executes the runs one after the other, and writes each request to the CSV file.
-fn one_by_one<'s>(
-    count: usize,
-    task: impl Fn(usize) -> RunSettings<'s>,
+fn one_by_one(
+    runs: &[RunSettings<'_>],
     csv: &mut BufWriter<File>,
 ) -> Result<Vec<Outcome>, SimulationFailure> {
-    let mut outcomes = Vec::with_capacity(count);
-    for number in 0..count {
-        let run = task(number);
+    let mut outcomes = Vec::with_capacity(runs.len());
+    for run in runs {
         let mut written = Ok(());
         outcomes.push(run.run(Some(&mut |seen| {
             let line = summary::csv_line(&run.entrant.name, run.seed, seen);
@@ -220,25 +216,21 @@ fn one_by_one<'s>(
     Ok(outcomes)
 }
 
-fn side_by_side<'s>(
-    count: usize,
-    task: impl Fn(usize) -> RunSettings<'s> + Sync,
-    jobs: Option<usize>,
-) -> Vec<Outcome> {
+fn side_by_side(runs: &[RunSettings<'_>], jobs: Option<usize>) -> Vec<Outcome> {
     let threads = jobs
         .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from))
-        .clamp(1, count.max(1));
+        .clamp(1, runs.len().max(1));
     let next = AtomicUsize::new(0);
-    let done = Mutex::new(Vec::with_capacity(count));
+    let done = Mutex::new(Vec::with_capacity(runs.len()));
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= count {
+                    let Some(run) = runs.get(number) else {
                         return;
-                    }
-                    let outcome = task(number).run(None);
+                    };
+                    let outcome = run.run(None);
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
                     done.push((number, outcome));
                 }

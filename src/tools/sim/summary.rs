@@ -228,23 +228,22 @@ fn run_of(outcome: &Outcome) -> Map<String, Value> {
     .map(|kind| (kind.name().to_owned(), outcome.failed[kind as usize].into()))
     .collect();
     let mut line = Map::new();
-    let mut add = |key: &str, value: Value| line.insert(key.to_owned(), value);
-    add("seed", outcome.seed.into());
-    add("requests", outcome.requests.into());
-    add("answered", outcome.answered.into());
-    add("failed", failed.into());
-    add("retries", outcome.retries.into());
-    add("attempts", outcome.attempts.into());
-    add("availability", outcome.availability().into());
-    add("throughput", outcome.throughput().into());
-    add("mean_ms", (outcome.mean() * 1000.0).into());
+    line.insert("seed".into(), outcome.seed.into());
+    line.insert("requests".into(), outcome.requests.into());
+    line.insert("answered".into(), outcome.answered.into());
+    line.insert("failed".into(), failed.into());
+    line.insert("retries".into(), outcome.retries.into());
+    line.insert("attempts".into(), outcome.attempts.into());
+    line.insert("availability".into(), outcome.availability().into());
+    line.insert("throughput".into(), outcome.throughput().into());
+    line.insert("mean_ms".into(), (outcome.mean() * 1000.0).into());
     for (key, share) in QUANTILES {
-        add(key, (outcome.quantile(share) * 1000.0).into());
+        line.insert(key.into(), (outcome.quantile(share) * 1000.0).into());
     }
-    add("max_ms", (outcome.longest() * 1000.0).into());
-    add("imbalance", outcome.imbalance().into());
-    add("utilisation", outcome.utilisation.clone().into());
-    add("picks", outcome.picks.clone().into());
+    line.insert("max_ms".into(), (outcome.longest() * 1000.0).into());
+    line.insert("imbalance".into(), outcome.imbalance().into());
+    line.insert("utilisation".into(), outcome.utilisation.clone().into());
+    line.insert("picks".into(), outcome.picks.clone().into());
     line
 }
 

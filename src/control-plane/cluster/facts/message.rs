@@ -45,7 +45,8 @@ impl<F: Fact> FactMessage<F> {
         reader: &mut WireReader<'_>,
         number_max: u64,
     ) -> Result<FactMessage<F>, MalformedValue> {
-        let (kind, from) = (reader.u8()?, reader.u64()?);
+        let kind = reader.u8()?;
+        let from = reader.u64()?;
         if kind == 0 {
             return reader.end().map(|()| FactMessage::Pull { since: from });
         }
@@ -55,7 +56,8 @@ impl<F: Fact> FactMessage<F> {
         }
         let mut entries = Vec::new();
         while reader.end().is_err() {
-            let (key, kind) = (reader.u64()?, reader.u8()?);
+            let key = reader.u64()?;
+            let kind = reader.u8()?;
             let fact = (kind != 0).then(|| F::read(key, kind, reader, number_max));
             entries.push((key, fact.transpose()?));
         }

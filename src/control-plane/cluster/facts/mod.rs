@@ -163,7 +163,7 @@ impl<F: Fact> FactTable<F> {
             peer.newest = peer.newest.max(present.version);
         }
         self.peers
-            .retain(|name, _| there.iter().any(|it| it.member.name == *name));
+            .retain(|name, _| there.iter().any(|present| present.member.name == *name));
         ended
     }
 
@@ -179,8 +179,10 @@ impl<F: Fact> FactTable<F> {
     ) -> Vec<FactChange<F>> {
         let mut changes = Vec::new();
         let peer = peer_of(&mut self.peers, from, &mut changes);
+        if peer.generation != from.generation {
+            return changes;
+        }
         match message {
-            _ if peer.generation != from.generation => {}
             FactMessage::Pull { .. } if peer.answered.is_some_and(|at| now < at + ANSWER_EVERY) => {
             }
             FactMessage::Pull { since } => {

@@ -85,8 +85,11 @@ impl<F: Fact> OwnFacts<F> {
     /// send at one time.
     pub(super) fn since(&self, since: u64) -> Vec<FactMessage<F>> {
         let mut from = if since < self.floor { 0 } else { since };
-        let (mut pages, mut entries, mut encoded) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut bytes, mut to) = (HEAD_BYTES, from);
+        let mut pages = Vec::new();
+        let mut entries = Vec::new();
+        let mut encoded = Vec::new();
+        let mut bytes = HEAD_BYTES;
+        let mut to = from;
         for (version, key) in self.order.range(from.saturating_add(1)..) {
             encoded.clear();
             put_entry(*key, self.fact(*key), &mut encoded);
@@ -96,10 +99,12 @@ impl<F: Fact> OwnFacts<F> {
                 if F::LASTS && pages.len() == PAGES_MAX {
                     return pages;
                 }
-                (from, bytes) = (to, HEAD_BYTES);
+                from = to;
+                bytes = HEAD_BYTES;
             }
             entries.push((*key, self.fact(*key).cloned()));
-            (bytes, to) = (bytes + encoded.len(), *version);
+            bytes += encoded.len();
+            to = *version;
         }
         let to = self.version.max(from);
         pages.push(FactMessage::Page { from, to, entries });
@@ -108,12 +113,11 @@ impl<F: Fact> OwnFacts<F> {
 
     /// Removes the entries of facts that were withdrawn long ago.
     pub(super) fn forget(&mut self, now: Moment) {
-        let (order, floor) = (&mut self.order, &mut self.floor);
         self.entries.retain(|_, noted| {
             let keep = noted.fact.is_some() || now < noted.at + GONE_FOR;
             if !keep {
-                order.remove(&noted.version);
-                *floor = (*floor).max(noted.version);
+                self.order.remove(&noted.version);
+                self.floor = self.floor.max(noted.version);
             }
             keep
         });

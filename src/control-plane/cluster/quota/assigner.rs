@@ -128,12 +128,15 @@ impl SlotAssigner {
         let known = self.followers.get_mut(name);
         // A node that others considered dead gets a later generation, but continues its session, in
         // which assignments may be on their way to it.
-        let continued = known.filter(|it| it.session == session && it.generation <= *generation);
+        let continued = known
+            .filter(|follower| follower.session == session && follower.generation <= *generation);
         if let Some(follower) = continued {
             follower.generation = *generation;
         } else {
             let known = self.followers.get(name);
-            if known.is_some_and(|it| (it.generation, it.session) > (*generation, session)) {
+            if known.is_some_and(|follower| {
+                (follower.generation, follower.session) > (*generation, session)
+            }) {
                 return;
             }
             self.last += 1;
@@ -241,7 +244,8 @@ impl SlotAssigner {
         }
         let messages = all.into_iter().flat_map(|(name, assignments)| {
             let known = self.followers.get(&name);
-            let (session, follower) = known.map_or((0, 0), |it| (it.session, it.number));
+            let (session, follower) =
+                known.map_or((0, 0), |follower| (follower.session, follower.number));
             let round = Round {
                 follower,
                 number: self.round,

@@ -246,7 +246,7 @@ impl HeldSlots {
         QuotaTotals {
             held: limits
                 .clone()
-                .filter_map(|it| it.slots)
+                .filter_map(|limit| limit.slots)
                 .map(u64::from)
                 .sum(),
             all: limits.map(|limit| u64::from(limit.max)).sum(),
@@ -278,11 +278,14 @@ impl HeldLimit {
                     needed: report.needed,
                     ..last
                 };
-            let pause = match self.number {
-                0 => ASK_AGAIN,
-                _ if last == report => REPEAT_EVERY,
-                _ if (last.needed..=report.held).contains(&report.needed) => TELL_EVERY,
-                _ => Duration::ZERO,
+            let pause = if self.number == 0 {
+                ASK_AGAIN
+            } else if last == report {
+                REPEAT_EVERY
+            } else if (last.needed..=report.held).contains(&report.needed) {
+                TELL_EVERY
+            } else {
+                Duration::ZERO
             };
             !is_same_but_for_need || now >= at + pause
         });

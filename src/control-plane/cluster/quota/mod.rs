@@ -143,7 +143,8 @@ impl Quotas {
             .min_by_key(|node| (node.generation, &node.name))
             .unwrap_or(me);
         self.held.begin_sessions(me.generation);
-        let (me, oldest) = (key_of(me), key_of(oldest));
+        let me = key_of(me);
+        let oldest = key_of(oldest);
         if self.oldest.as_ref() != Some(&oldest) {
             // If this node has become the oldest and already assigns slots to itself, it continues.
             if self.held.assigner() != Some(&oldest) {
@@ -159,8 +160,8 @@ impl Quotas {
             self.assigner = Some(SlotAssigner::new(self.held.session(), since));
         }
         // A node that is gone may have registered since the registered nodes were read.
-        let is_unread = |seen_at: &Moment| others.read_at.is_some_and(|read| read <= *seen_at);
-        self.seen.retain(|_, seen_at| is_unread(seen_at));
+        self.seen
+            .retain(|_, seen_at| others.read_at.is_some_and(|read| read <= *seen_at));
         self.seen
             .extend(present.map(|node| (Arc::clone(&node.name), now)));
         let expected: BTreeSet<_> = self.seen.keys().chain(others.registered).cloned().collect();
@@ -237,7 +238,9 @@ impl Quotas {
         for _ in 0..OWN_EXCHANGES_MAX {
             let reports = self.held.reports(now, slots);
             if self.assigner.is_none() {
-                let messages = reports.iter().map(|it| (Arc::clone(&to.0), it.bytes()));
+                let messages = reports
+                    .iter()
+                    .map(|report| (Arc::clone(&to.0), report.bytes()));
                 self.output.extend(messages);
                 return;
             }

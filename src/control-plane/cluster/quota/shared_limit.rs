@@ -208,8 +208,10 @@ impl SharedLimit {
         let lowers = lacks || total < held;
         let turn = (now.as_millis() / TURN_MILLIS) as usize % quotas.len();
         let parts = divide(total, &wanted, turn);
-        let not_busy = quotas.iter().filter(|(_, quota)| !quota.report.is_busy);
-        let not_busy = not_busy.count();
+        let not_busy = quotas
+            .iter()
+            .filter(|(_, quota)| !quota.report.is_busy)
+            .count();
         for ((name, quota), part) in quotas.iter_mut().zip(parts) {
             let bound = quota.bound();
             if quota.slots.is_none() && !self.is_counted && total == 0 {

@@ -160,8 +160,8 @@ impl SharedChecks {
                     self.left_out.insert(key, subject);
                     break;
                 }
-                let (last, subject) = (*last, backend.subject);
-                self.left_out.insert(last, subject);
+                let last = *last;
+                self.left_out.insert(last, backend.subject);
                 self.remove(last);
             }
             self.backends.insert(key, CheckedBackend::new(subject));
@@ -416,9 +416,12 @@ impl SharedChecks {
             Subject::Ejection => self.ejection_elsewhere(key),
             Subject::Backend(_) => {
                 let unknown = Finding::Unknown;
-                let findings = backend.observers.iter();
-                let findings = findings.map(|name| self.finding(name, key).unwrap_or(&unknown));
-                judge(&backend.verdict, &findings.collect::<Vec<_>>())
+                let findings: Vec<_> = backend
+                    .observers
+                    .iter()
+                    .map(|name| self.finding(name, key).unwrap_or(&unknown))
+                    .collect();
+                judge(&backend.verdict, &findings)
             }
         }
     }

@@ -269,7 +269,7 @@ proptest! {
                 continue;
             };
             let expected = validate(&process, &next);
-            let found = validate_change(&process, (&document, &config), &next);
+            let found = validate_change(&process, &document, &config, &next);
             prop_assert_eq!(&found, &expected, "{:?}", ops);
             if let (Ok(found), Ok(expected)) = (found, expected) {
                 prop_assert_eq!(warnings(&found), warnings(&expected), "{:?}", ops);
@@ -359,7 +359,7 @@ fn changes_of_sites_and_groups_read_nothing_else() {
         let next = document
             .changed(std::slice::from_ref(&op), Duration::ZERO)
             .unwrap();
-        let after = validate_change(&process, (&document, &config), &next).unwrap();
+        let after = validate_change(&process, &document, &config, &next).unwrap();
         assert_eq!(read_again(&config, &after), expected, "{op:?}");
         (document, config) = (next, after);
     }
@@ -387,7 +387,7 @@ fn change_among_many_sites_takes_a_small_part_of_the_time_to_validate_all() {
         let start = Instant::now();
         let next = document.changed(&ops, Duration::ZERO).unwrap();
         assert_eq!(next.records_since(&document).len(), 2);
-        let _config = validate_change(&process, (&document, &config), &next).unwrap();
+        let _config = validate_change(&process, &document, &config, &next).unwrap();
         start.elapsed()
     });
     let one = times.min().unwrap();

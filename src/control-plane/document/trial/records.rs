@@ -35,22 +35,25 @@ impl TrialRecords {
         key: &str,
         record: Option<&[u8]>,
     ) -> Result<bool, CorruptRecord> {
-        let corrupt = || CorruptRecord { key: key.into() };
         if key == TRIAL_KEY {
-            let trial = record.map(|record| read_trial(record).ok_or_else(corrupt));
+            let trial =
+                record.map(|record| read_trial(record).ok_or_else(|| CorruptRecord::new(key)));
             self.last = trial.transpose()?.map(Arc::new);
             return Ok(true);
         }
         let Some(path) = key.strip_prefix(OBJECT_PREFIX) else {
             return Ok(false);
         };
-        let path = path.parse().ok().filter(|it| not_for_trial(it).is_none());
-        let path = path.ok_or_else(corrupt)?;
+        let path = path
+            .parse()
+            .ok()
+            .filter(|path| not_for_trial(path).is_none())
+            .ok_or_else(|| CorruptRecord::new(key))?;
         match record {
             None => self.objects.remove(&path),
             Some(REMOVED) => self.objects.insert(path, None),
             Some(record) => {
-                let entry = Entry::read(record).ok_or_else(corrupt)?;
+                let entry = Entry::read(record).ok_or_else(|| CorruptRecord::new(key))?;
                 self.objects.insert(path, Some(Arc::new(entry)))
             }
         };
@@ -65,8 +68,10 @@ impl TrialRecords {
     ) -> Vec<(String, Option<Vec<u8>>)> {
         let mut writes = Vec::new();
         if self.last != before.last {
-            let record = self.last.as_deref().map(|trial| serde_json::json!(trial));
-            let record = record.map(|record| record.to_string().into_bytes());
+            let record = self
+                .last
+                .as_deref()
+                .map(|trial| serde_json::json!(trial).to_string().into_bytes());
             writes.push((TRIAL_KEY.to_owned(), record));
         }
         for path in self.changed_since(before) {

@@ -83,12 +83,11 @@ impl ApiServer {
     }
 
     fn new(url: &str, tls: &GroupTls, token: Option<BearerToken>) -> Result<ApiServer, String> {
-        let wrong = || format!("the server {url:?} is not like \"https://10.0.0.1:6443\"");
-        let uri: Uri = url.parse().map_err(|_| wrong())?;
+        let uri: Uri = url.parse().map_err(|_| invalid_server(url))?;
         let authority = uri
             .authority()
             .filter(|_| uri.scheme_str() == Some("https"))
-            .ok_or_else(wrong)?;
+            .ok_or_else(|| invalid_server(url))?;
         let host = authority.host().trim_matches(['[', ']']);
         let name = tls.server_name.as_deref().unwrap_or(host).to_owned();
         if !tls.insecure_skip_verify {
@@ -107,7 +106,7 @@ impl ApiServer {
             host: host.to_owned(),
             port: authority.port_u16().unwrap_or(443),
             path: uri.path().trim_end_matches('/').to_owned(),
-            name: VerifiedName::try_from(name).map_err(|_| wrong())?,
+            name: VerifiedName::try_from(name).map_err(|_| invalid_server(url))?,
             tls: ClientTls::new(tls, None, None).config_with_system_time(),
             token,
         })
@@ -123,6 +122,10 @@ impl ApiServer {
         };
         Ok(Some(text.trim().to_owned()))
     }
+}
+
+fn invalid_server(url: &str) -> String {
+    format!("the server {url:?} is not like \"https://10.0.0.1:6443\"")
 }
 
 /// Returns the context, cluster or user with a name.

@@ -49,15 +49,15 @@ impl<'t> ServicePort<'t> {
         id: &ResourceId,
         is_meant: impl Fn(&PortSpec) -> bool,
     ) -> Result<ServicePort<'t>, Objection> {
-        let missing = |what| Objection::new("BackendNotFound", format!("{id} {what}"));
         let service = inputs
             .resources
             .services
             .get(id)
-            .ok_or_else(|| missing("does not exist"))?;
+            .ok_or_else(|| not_found(id, "does not exist"))?;
         if service.spec.r#type == "ExternalName" {
             // Its name could lead to any namespace, or to weir itself (CVE-2021-25740).
-            return Err(missing(
+            return Err(not_found(
+                id,
                 "is an ExternalName; give it an EndpointSlice instead",
             ));
         }
@@ -66,7 +66,7 @@ impl<'t> ServicePort<'t> {
             .ports
             .iter()
             .find(|port| port.is_tcp() && is_meant(port))
-            .ok_or_else(|| missing("has no such TCP port"))?;
+            .ok_or_else(|| not_found(id, "has no such TCP port"))?;
         Ok(ServicePort { service, port })
     }
 
@@ -141,23 +141,12 @@ pub(super) fn destination(
     if needs.is_empty() {
         needs.push(first.clone());
     }
-    let shard = |purpose: &str, mut settings: Value| {
-        if let Some(sharding) = sharding {
-            settings["key"] = sharding.key.clone().into();
-            let is_in_body = sharding.key.contains_key("json") || sharding.key.contains_key("form");
-            let outcomes = ["missing", "malformed", "oversized"].into_iter();
-            for outcome in outcomes.chain(is_in_body.then_some("compressed")) {
-                settings[outcome] = first.as_destination().into();
-            }
-        }
-        // The groups of a rule may differ by its match and its Gateway.
-        let groups: String = backends
-            .iter()
-            .map(|backend| backend.group.name())
-            .collect();
-        let variant = format!("{} {rule} {purpose} {groups}", route.kind.name());
-        let name = object_name(&[&route.namespace, &route.name], &variant);
-        PlannedObject::new(settings, Some(route)).at(ObjectPath::Shard(name))
+    let shards = ShardPlanner {
+        route,
+        rule,
+        backends,
+        sharding,
+        fallback: first,
     };
     if weights.len() > 1 {
         let divisor = weights
@@ -170,7 +159,7 @@ pub(super) fn destination(
         let hash = json!({"groups": groups.collect::<Value>()});
         needs.insert(
             0,
-            shard("hash", json!({"key": {"random": true}, "hash": hash})),
+            shards.plan("hash", json!({"key": {"random": true}, "hash": hash})),
         );
     }
     let mut map = Vec::new();
@@ -186,7 +175,47 @@ pub(super) fn destination(
     }
     if !map.is_empty() {
         let default = needs[0].as_destination();
-        needs.insert(0, shard("map", json!({"map": map, "default": default})));
+        needs.insert(
+            0,
+            shards.plan("map", json!({"map": map, "default": default})),
+        );
     }
     needs
+}
+
+/// The settings that the shard rules for one rule of a route have in common.
+struct ShardPlanner<'a> {
+    route: &'a ResourceId,
+    rule: usize,
+    backends: &'a [WeightedGroup<'a>],
+    sharding: Option<&'a ShardingSpec>,
+    /// The group for requests without a usable key.
+    fallback: NeededObject,
+}
+
+impl ShardPlanner<'_> {
+    fn plan(&self, purpose: &str, mut settings: Value) -> NeededObject {
+        if let Some(sharding) = self.sharding {
+            settings["key"] = sharding.key.clone().into();
+            let is_in_body = sharding.key.contains_key("json") || sharding.key.contains_key("form");
+            let outcomes = ["missing", "malformed", "oversized"].into_iter();
+            for outcome in outcomes.chain(is_in_body.then_some("compressed")) {
+                settings[outcome] = self.fallback.as_destination().into();
+            }
+        }
+        // The groups of a rule may differ by its match and its Gateway.
+        let groups: String = self
+            .backends
+            .iter()
+            .map(|backend| backend.group.name())
+            .collect();
+        let route = self.route;
+        let variant = format!("{} {} {purpose} {groups}", route.kind.name(), self.rule);
+        let name = object_name(&[&route.namespace, &route.name], &variant);
+        PlannedObject::new(settings, Some(route)).at(ObjectPath::Shard(name))
+    }
+}
+
+fn not_found(service: &ResourceId, reason: &str) -> Objection {
+    Objection::new("BackendNotFound", format!("{service} {reason}"))
 }

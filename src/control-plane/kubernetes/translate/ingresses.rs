@@ -127,7 +127,6 @@ impl PathTranslator<'_> {
     }
 
     fn add(&mut self, host: &str, path: PathCondition, backend: &IngressBackend) {
-        let id = &self.ingress.id;
         let group = self.group(backend);
         let mut keys = self.annotations.route.clone();
         keys.extend(self.message_rules(&path));
@@ -136,19 +135,6 @@ impl PathTranslator<'_> {
             path,
             ..RequestConditions::default()
         };
-        let variant = format!("Ingress {}", self.plan.paths.len());
-        let name = object_name(&[&id.namespace, &id.name], &variant);
-        let entry = |mut settings: Section, needs| {
-            settings.insert("name".into(), (*name).into());
-            settings.extend(conditions.keys());
-            Arc::new(MatchEntry {
-                owner: id.clone(),
-                created: self.ingress.metadata.creation_timestamp.clone(),
-                conditions: conditions.clone(),
-                settings,
-                needs,
-            })
-        };
         let target = match self.inputs.settings.ingress_https_port {
             443 => "{host}".to_owned(),
             port => format!("{{host}}:{port}"),
@@ -156,10 +142,35 @@ impl PathTranslator<'_> {
         let redirect = json!({"status": 308, "scheme": "https", "host": target, "always": true});
         let planned = PlannedPath {
             host: host.to_owned(),
-            entry: entry(keys, vec![group]),
-            redirect: entry(section(json!({"redirect": redirect})), Vec::new()),
+            entry: self.entry(&conditions, keys, vec![group]),
+            redirect: self.entry(
+                &conditions,
+                section(json!({"redirect": redirect})),
+                Vec::new(),
+            ),
         };
         self.plan.paths.push(planned);
+    }
+
+    /// Returns an entry for the path that is added next, whose position is part of the name.
+    fn entry(
+        &self,
+        conditions: &RequestConditions,
+        mut settings: Section,
+        needs: Vec<NeededObject>,
+    ) -> Arc<MatchEntry> {
+        let id = &self.ingress.id;
+        let variant = format!("Ingress {}", self.plan.paths.len());
+        let name = object_name(&[&id.namespace, &id.name], &variant);
+        settings.insert("name".into(), (*name).into());
+        settings.extend(conditions.keys());
+        Arc::new(MatchEntry {
+            owner: id.clone(),
+            created: self.ingress.metadata.creation_timestamp.clone(),
+            conditions: conditions.clone(),
+            settings,
+            needs,
+        })
     }
 
     fn message_rules(&self, path: &PathCondition) -> Section {

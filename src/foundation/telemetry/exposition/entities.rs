@@ -250,39 +250,51 @@ fn shadows(all: &mut Families<'_, BackendFacts<'_>>) {
     if !all.any(|facts| facts.shadowed) {
         return;
     }
-    let mut count = |name, help: &str, write, counter: fn(&BackendStats) -> &Counter| {
-        all.page.family(name, MetricKind::Counter, help);
-        all.samples(write, |facts| {
-            facts
-                .shadowed
-                .then(|| facts.stats.sum(|worker| counter(worker).read()))
-        });
-    };
-    count(
+    shadow_counter(
+        all,
         "weir_backend_shadow_compared_total",
         "Choices of this backend that the shadow policy evaluated as well.",
         MetricsWriter::sample,
         |stats| &stats.shadow_compared,
     );
-    count(
+    shadow_counter(
+        all,
         "weir_backend_shadow_differed_total",
         "Choices of this backend where the shadow policy would have chosen another.",
         MetricsWriter::sample,
         |stats| &stats.shadow_differed,
     );
-    count(
+    shadow_counter(
+        all,
         "weir_backend_shadow_chosen_total",
         "Times the shadow policy would have chosen this backend.",
         MetricsWriter::sample,
         |stats| &stats.shadow_chosen,
     );
-    count(
+    shadow_counter(
+        all,
         "weir_backend_shadow_busy_seconds_total",
         "Total response time expected for the requests that the shadow policy would have sent to \
          this backend, if the active or shadow policy is adaptive.",
         MetricsWriter::seconds,
         |stats| &stats.shadow_busy_micros,
     );
+}
+
+/// Writes a counter for the backends whose group has a shadow policy.
+fn shadow_counter(
+    all: &mut Families<'_, BackendFacts<'_>>,
+    name: &'static str,
+    help: &str,
+    write: fn(&mut MetricsWriter, &str, u64),
+    counter: fn(&BackendStats) -> &Counter,
+) {
+    all.page.family(name, MetricKind::Counter, help);
+    all.samples(write, |facts| {
+        facts
+            .shadowed
+            .then(|| facts.stats.sum(|worker| counter(worker).read()))
+    });
 }
 
 fn connections(all: &mut Families<'_, BackendFacts<'_>>) {

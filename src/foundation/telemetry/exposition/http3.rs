@@ -92,23 +92,29 @@ const LABELLED: [(&str, &str, &str, LabelledCounts); 5] = [
 ];
 
 pub(super) fn http3(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
-    let all = workers.iter().map(|worker| &worker.http3);
-    let sum = |count: Http3Count| all.clone().map(|stats| count(stats).read()).sum();
     page.single(
         "weir_http3_connections",
         MetricKind::Gauge,
         "Open HTTP/3 connections.",
-        all.clone()
-            .map(|stats| u64::from(stats.connections.read()))
+        workers
+            .iter()
+            .map(|worker| u64::from(worker.http3.connections.read()))
             .sum(),
     );
     for (name, help, count) in SINGLE {
-        page.single(name, MetricKind::Counter, help, sum(count));
+        page.single(name, MetricKind::Counter, help, sum(workers, count));
     }
     for (name, help, label, counts) in LABELLED {
         page.family(name, MetricKind::Counter, help);
         for (value, count) in counts {
-            page.sample_by("", label, value, sum(*count));
+            page.sample_by("", label, value, sum(workers, *count));
         }
     }
+}
+
+fn sum(workers: &[Arc<WorkerStats>], count: Http3Count) -> u64 {
+    workers
+        .iter()
+        .map(|worker| count(&worker.http3).read())
+        .sum()
 }

@@ -40,15 +40,6 @@ pub(super) fn requests(
         })
         .collect();
     let mut tally = RouteTotals::default();
-    let mut write = |tally: &mut RouteTotals, backend: &str| {
-        tally.take(|route, code, count| {
-            // Routes that were removed are not in `names`, and are left out.
-            let name = route.map_or(Some(OTHERS), |route| names.get(&route).map(String::as_str));
-            if let Some(name) = name {
-                page.sample_of(&[name, backend], code, count);
-            }
-        });
-    };
     for (labels, backends) in backends {
         for worker in backends.iter().flat_map(|facts| facts.stats.iter()) {
             worker
@@ -56,7 +47,7 @@ pub(super) fn requests(
                 .visit(|route, counts| tally.add(route, counts));
         }
         if facts.detail != BackendDetail::Listener {
-            write(&mut tally, labels);
+            write_totals(page, &names, &mut tally, labels);
         }
     }
     for route in &facts.routes {
@@ -64,5 +55,21 @@ pub(super) fn requests(
             tally.add(Some(route.serial), worker);
         }
     }
-    write(&mut tally, "");
+    write_totals(page, &names, &mut tally, "");
+}
+
+/// Writes the counts in `tally` with the labels of a backend, and empties it.
+fn write_totals(
+    page: &mut MetricsWriter,
+    names: &HashMap<RouteSerial, String>,
+    tally: &mut RouteTotals,
+    backend: &str,
+) {
+    tally.take(|route, code, count| {
+        // Routes that were removed are not in `names`, and are left out.
+        let name = route.map_or(Some(OTHERS), |route| names.get(&route).map(String::as_str));
+        if let Some(name) = name {
+            page.sample_of(&[name, backend], code, count);
+        }
+    });
 }

@@ -133,23 +133,35 @@ pub(super) fn phases(page: &mut MetricsWriter, workers: &[Arc<WorkerStats>]) {
 /// Writes how long the workers' threads used a CPU, and how long they waited for one because
 /// another thread was using it.
 pub(super) fn threads_of_workers(page: &mut MetricsWriter, threads: &[Option<(u64, u64)>]) {
-    let mut each = |name, help, time: fn((u64, u64)) -> u64| {
-        page.family(name, MetricKind::Counter, help);
-        for (index, times) in threads.iter().enumerate() {
-            if let Some(times) = times {
-                let index = labels(&[("worker", itoa::Buffer::new().format(index))]);
-                page.seconds(&index, time(*times));
-            }
-        }
-    };
-    each(
+    thread_seconds(
+        page,
+        threads,
         "weir_worker_cpu_seconds_total",
         "CPU time used by the worker's thread.",
         |(ran, _)| ran,
     );
-    each(
+    thread_seconds(
+        page,
+        threads,
         "weir_worker_runqueue_wait_seconds_total",
         "Time the worker's thread was runnable but waited for a CPU.",
         |(_, waited)| waited,
     );
+}
+
+/// Writes one of the two times of each thread as a counter.
+fn thread_seconds(
+    page: &mut MetricsWriter,
+    threads: &[Option<(u64, u64)>],
+    name: &'static str,
+    help: &str,
+    time: fn((u64, u64)) -> u64,
+) {
+    page.family(name, MetricKind::Counter, help);
+    for (index, times) in threads.iter().enumerate() {
+        if let Some(times) = times {
+            let index = labels(&[("worker", itoa::Buffer::new().format(index))]);
+            page.seconds(&index, time(*times));
+        }
+    }
 }

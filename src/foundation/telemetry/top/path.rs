@@ -27,37 +27,46 @@ pub fn without_ids<'t>(target: &'t [u8], room: &'t mut [u8; KEY_BYTES_MAX]) -> &
 /// Copies a path whose first digit is at `first`.
 #[inline(never)]
 fn replace_ids<'r>(path: &[u8], first: usize, room: &'r mut [u8; KEY_BYTES_MAX]) -> &'r [u8] {
-    let mut used = 0;
-    let mut put = |bytes: &[u8]| {
-        let count = bytes.len().min(KEY_BYTES_MAX - used);
-        room[used..][..count].copy_from_slice(&bytes[..count]);
-        used += count;
-    };
+    let mut key = KeyWriter { room, used: 0 };
     let plain = path[..first].iter().rposition(ends_part);
     let (plain, rest) = path.split_at(plain.map_or(0, |at| at + 1));
-    put(plain);
+    key.put(plain);
     for part in rest.split_inclusive(ends_part) {
         let (text, end) = without_end(part, ends_part);
         if !text.iter().any(u8::is_ascii_digit) {
-            put(part);
+            key.put(part);
             continue;
         }
         if is_id(text) {
-            put(b"*");
+            key.put(b"*");
         } else {
             for word in text.split_inclusive(ends_word) {
                 match without_end(word, ends_word) {
                     (digits @ [_, ..], end) if digits.iter().all(u8::is_ascii_digit) => {
-                        put(b"*");
-                        put(end);
+                        key.put(b"*");
+                        key.put(end);
                     }
-                    _ => put(word),
+                    _ => key.put(word),
                 }
             }
         }
-        put(end);
+        key.put(end);
     }
-    &room[..used]
+    &key.room[..key.used]
+}
+
+/// A buffer for a key that drops the bytes that do not fit.
+struct KeyWriter<'r> {
+    room: &'r mut [u8; KEY_BYTES_MAX],
+    used: usize,
+}
+
+impl KeyWriter<'_> {
+    fn put(&mut self, bytes: &[u8]) {
+        let count = bytes.len().min(KEY_BYTES_MAX - self.used);
+        self.room[self.used..][..count].copy_from_slice(&bytes[..count]);
+        self.used += count;
+    }
 }
 
 fn ends_path(byte: &u8) -> bool {

@@ -44,6 +44,10 @@ impl Sight<'_> {
         f64::from(self.group.backends[index].weight)
     }
 
+    fn weighted_load(&self, index: usize) -> f64 {
+        f64::from(self.in_flight(index)) / self.weight(index)
+    }
+
     fn any(&self, rng: &mut Rng) -> Option<usize> {
         let start = rng.below(self.len());
         (start..self.len())
@@ -177,8 +181,9 @@ fn leastconn(sight: &Sight<'_>, turns: &mut [u64]) -> Option<usize> {
 }
 
 fn least_conn(sight: &Sight<'_>, smooth: &mut Smooth) -> Option<usize> {
-    let key = |index: usize| f64::from(sight.in_flight(index)) / sight.weight(index);
     let open = (0..sight.len()).filter(|index| sight.is_open(*index));
-    let least = open.map(key).min_by(f64::total_cmp)?;
-    smooth.pick(|index| sight.is_open(index) && key(index) <= least)
+    let least = open
+        .map(|index| sight.weighted_load(index))
+        .min_by(f64::total_cmp)?;
+    smooth.pick(|index| sight.is_open(index) && sight.weighted_load(index) <= least)
 }
