@@ -231,7 +231,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.listener }} on {{ $labels.instance }} cannot accept connections"
-          action: "The process or the kernel is out of descriptors or memory: compare process_open_fds with process_max_fds, and run tuning/check."
+          action: "The process or the kernel is out of descriptors or memory: compare process_open_fds with process_max_fds, and run weir check --machine."
       - alert: WeirStrangers
         expr: >-
           sum by (instance, reason) (rate(weir_heartbeats_rejected_total[5m])) > 0.1
