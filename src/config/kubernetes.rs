@@ -15,10 +15,10 @@ use super::units::Refusal;
 use super::value::Value;
 
 section! {
-    /// Serve the Gateways, routes and Ingresses of a Kubernetes cluster; see kubernetes.md. They
-    /// become listeners, sites, groups, shard rules and certificates whose names begin with "k8s.",
-    /// beside those of this file. Every replica watches the API server, and one of them writes the
-    /// statuses. Such a node has no [store], and is replaced instead of upgraded.
+    /// Serve the Gateways, routes and Ingresses of a Kubernetes cluster; see docs/kubernetes.md.
+    /// They become listeners, sites, groups, shard rules and certificates whose names begin with
+    /// "k8s.", beside those of this file. Every replica watches the API server, and one of them
+    /// writes the statuses. Such a node has no [store], and is replaced instead of upgraded.
     pub struct KubernetesConfig {
         /// A kubeconfig file with a token or a client certificate; its current context is used.
         /// Default: the service account of the pod.
