@@ -6,11 +6,11 @@
 //! on how the form is split, and if there is a key, the parser of queries finds no other value.
 //! Client hello: later bytes never change a final result.
 
-use super::shard::form::FormScanner;
-use super::shard::json::{Scan, Scanner};
-use super::shard::key::{Extracted, parameter_values};
-use super::shard::pointer::Pointer;
-use super::sni::{ClientHello, read_client_hello};
+use crate::route::shard::form::FormScanner;
+use crate::route::shard::json::{Scan, Scanner};
+use crate::route::shard::key::{Extracted, parameter_values};
+use crate::route::shard::pointer::Pointer;
+use crate::route::sni::{ClientHello, read_client_hello};
 
 /// A JSON pointer to a value that hardly any document has.
 const NOWHERE: &str = "/is nowhere";

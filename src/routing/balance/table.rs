@@ -31,29 +31,31 @@ use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};
 use weir_tls::{Challenges, ClientTls, ServerTls, VerifiedName};
 use weir_trial::LiveTrial;
 
-use crate::access::{AccessRules, ClientConnections, DeniedBy};
-use crate::availability::{Availability, AvailabilityBits, BackendAvailability, GroupStanding};
-use crate::breaker::CircuitBreaker;
-use crate::client_limits::ClientLimits;
-use crate::connection_settings::ConnectionSettings;
-use crate::handshake::{TlsBySite, WithheldHosts};
-use crate::hosts::HostMap;
-use crate::latency::GroupNorm;
-use crate::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
-use crate::load::BackendLoad;
-use crate::matcher::Destination;
-use crate::network_set::NetworkSet;
-use crate::path_guard::PathGuard;
-use crate::policy::{Policy, Shadow};
-use crate::redirect::HttpsRedirects;
-use crate::retry::RetryAllowance;
+use crate::admission::access::{AccessRules, ClientConnections, DeniedBy};
+use crate::admission::client_limits::ClientLimits;
+use crate::admission::network_set::NetworkSet;
+use crate::backends::availability::{
+    Availability, AvailabilityBits, BackendAvailability, GroupStanding,
+};
+use crate::backends::breaker::CircuitBreaker;
+use crate::backends::connection_settings::ConnectionSettings;
+use crate::backends::latency::GroupNorm;
+use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
+use crate::backends::load::BackendLoad;
+use crate::backends::policy::{Policy, Shadow};
+use crate::backends::retry_budget::RetryAllowance;
+use crate::backends::sticky::Sticky;
+use crate::route::handshake::{TlsBySite, WithheldHosts};
+use crate::route::hosts::HostMap;
+use crate::route::matcher::Destination;
+use crate::route::path_guard::PathGuard;
+use crate::route::shard::ShardRule;
+use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
+use crate::route::site::{Route, RouteAccount, RoutePosition, Site};
+use crate::route::trial::ListenerTrial;
 use crate::rules::MessageRules;
 use crate::rules::path::PathChange;
-use crate::shard::ShardRule;
-use crate::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
-use crate::site::{Route, RouteAccount, RoutePosition, Site};
-use crate::sticky::Sticky;
-use crate::trial::ListenerTrial;
+use crate::rules::redirect::HttpsRedirects;
 
 /// The routing table of one epoch; empty by default.
 #[derive(Default)]

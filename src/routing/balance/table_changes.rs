@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use weir_config::ObjectList;
 
-use crate::site::Site;
+use crate::route::site::Site;
 use crate::table::{Group, Table};
 
 static NO_GROUPS: ObjectList<Group> = ObjectList::new();

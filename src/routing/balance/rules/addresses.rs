@@ -15,7 +15,7 @@ use weir_config::{
 use super::head::{FieldEdit, HeadText};
 use super::path::{with_single_root, write_encoded};
 use super::{MessageRules, Variables, is_field_value};
-use crate::redirect::without_port;
+use crate::rules::redirect::without_port;
 
 /// The replacements of one level, in the order of [`AddressKind`]; `None` where it has no key.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weir_config::{Cors, OriginPattern};
 
 use super::head::{FieldEdit, HeadText, add_field, add_vary};
-use crate::shard::key::RequestView;
+use crate::route::shard::key::RequestView;
 
 /// The status of the response to a preflight.
 pub const PREFLIGHT_STATUS: u16 = 204;

@@ -16,8 +16,8 @@ use std::ops::Range;
 use regex::bytes::{Captures, Regex};
 use weir_config::{PathPart, PathReplacement, compile_regex};
 
-use crate::matcher::{Prepared, close_segment, decode_first, prepare};
-use crate::path_guard::has_parent_segment;
+use crate::route::matcher::{Prepared, close_segment, decode_first, prepare};
+use crate::route::path_guard::has_parent_segment;
 
 /// A compiled replacement.
 #[derive(Debug)]

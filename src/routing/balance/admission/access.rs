@@ -1,0 +1,430 @@
+//! Access rules: which clients may use a listener or a route, and how much.
+//!
+//! The rules of the listener apply first, then those of the route. On each level `deny` comes
+//! first, then `allow`, then the rate limits. No rule applies to `monitor_path`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::fault::Fault;
+use weir_base::limits::SHARD_KEY_BYTES_MAX;
+use weir_config::{Network, RateLimit};
+use weir_hashing::hash_key;
+
+use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
+use super::network_set::NetworkSet;
+use super::own_rates::RateCounter;
+use super::rate_table::Pace;
+use crate::backends::limit::LimitReached;
+use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
+
+/// The access rules of a listener or a route.
+pub struct AccessRules {
+    /// `None` if all clients may pass.
+    allow: Option<NetworkSet>,
+    deny: NetworkSet,
+    rates: Box<[ClientRate]>,
+}
+
+/// Why a client may not pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denial {
+    Address,
+    /// The client has used up its rate, and may send again after this number of seconds.
+    Rate(u32),
+}
+
+impl Denial {
+    #[must_use]
+    pub fn fault(self) -> Fault {
+        match self {
+            Denial::Address => Fault::Denied,
+            Denial::Rate(_) => Fault::RateLimited,
+        }
+    }
+
+    /// Returns the value of `Retry-After` in seconds.
+    #[must_use]
+    pub fn retry_after(self) -> Option<u32> {
+        match self {
+            Denial::Address => None,
+            Denial::Rate(seconds) => Some(seconds),
+        }
+    }
+}
+
+/// A denial with its cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeniedBy {
+    pub denial: Denial,
+    /// The counter that is used up, if a rate limit denies.
+    pub counter: Option<RateCounter>,
+}
+
+impl AccessRules {
+    /// Creates rules; returns `None` if every client may pass.
+    #[must_use]
+    pub fn new(
+        allow: &[Network],
+        deny: &[Network],
+        rates: impl Iterator<Item = ClientRate>,
+    ) -> Option<AccessRules> {
+        let rules = AccessRules {
+            allow: (!allow.is_empty()).then(|| NetworkSet::new(allow)),
+            deny: NetworkSet::new(deny),
+            rates: rates.collect(),
+        };
+        (rules.refuses_addresses() || !rules.rates.is_empty()).then_some(rules)
+    }
+
+    /// Reports whether a client with this address may pass.
+    #[must_use]
+    pub fn admits(&self, client: IpAddr) -> bool {
+        let is_allowed = self.allow.as_ref().is_none_or(|it| it.contains(client));
+        is_allowed && !self.deny.contains(client)
+    }
+
+    /// Reports whether some addresses may not pass.
+    #[must_use]
+    pub fn refuses_addresses(&self) -> bool {
+        self.allow.is_some() || !self.deny.is_empty()
+    }
+
+    /// Returns the rate limits, in the order of the configuration.
+    #[must_use]
+    pub fn rates(&self) -> &[ClientRate] {
+        &self.rates
+    }
+
+    /// Checks whether the client of a request may pass, and counts the request for the rate limits.
+    ///
+    /// # Errors
+    /// If the client may not pass.
+    pub fn check<R: RequestView>(&self, request: &R, now_micros: u64) -> Result<(), DeniedBy> {
+        self.check_with(request.client(), now_micros, |rate| rate.hash_of(request))
+    }
+
+    /// Checks whether a client may connect, and counts the connection for the rate limits.
+    ///
+    /// # Errors
+    /// If the client may not pass.
+    pub fn check_connection(&self, client: IpAddr, now_micros: u64) -> Result<(), DeniedBy> {
+        self.check_with(Some(client), now_micros, |_| None)
+    }
+
+    fn check_with(
+        &self,
+        client: Option<IpAddr>,
+        now_micros: u64,
+        hash_of: impl Fn(&ClientRate) -> Option<u64>,
+    ) -> Result<(), DeniedBy> {
+        // A connection that has already ended has no address.
+        let client = client
+            .filter(|client| self.admits(*client))
+            .ok_or(DeniedBy {
+                denial: Denial::Address,
+                counter: None,
+            })?;
+        let mut rates = self.rates.iter().filter(|rate| rate.counts(client));
+        rates.try_for_each(|rate| {
+            let hash = hash_of(rate).unwrap_or_else(|| hash_of_client(rate.seed, client));
+            rate.take(rate.counter(hash), now_micros)
+        })
+    }
+}
+
+/// A rate limit.
+pub struct ClientRate {
+    /// Identifies the limit in all tables, and for operators.
+    pub name: Box<str>,
+    /// The rate in words.
+    pub rule: Box<str>,
+    /// `None` if the rate is limited by client address.
+    key: Option<KeySource>,
+    exempt: NetworkSet,
+    seed: u64,
+    pace: Pace,
+    limits: Arc<ClientLimits>,
+}
+
+impl ClientRate {
+    /// Creates a limit; `name` identifies it in all tables.
+    #[must_use]
+    pub fn new(
+        limit: &RateLimit,
+        key: Option<KeySource>,
+        name: &str,
+        limits: &Arc<ClientLimits>,
+    ) -> ClientRate {
+        // The memory is allocated now and not by the first request.
+        limits.rates();
+        ClientRate {
+            name: name.into(),
+            rule: limit.to_string().into(),
+            key: key.filter(|key| *key != KeySource::ClientAddress),
+            exempt: NetworkSet::new(&limit.exempt),
+            seed: limits.seed_of(name),
+            pace: Pace::new(limit.requests, limit.per, limit.burst),
+            limits: Arc::clone(limits),
+        }
+    }
+
+    /// Reports whether the limit applies to a client.
+    #[must_use]
+    pub fn counts(&self, client: IpAddr) -> bool {
+        !self.exempt.contains(client)
+    }
+
+    /// Returns the hash of a request's key; `None` if the request has no key.
+    fn hash_of<R: RequestView>(&self, request: &R) -> Option<u64> {
+        let mut room = KeyRoom::default();
+        let key = self.key.as_ref()?;
+        match key.extract(request, SHARD_KEY_BYTES_MAX, &mut room) {
+            Extracted::Key(key) => Some(self.hash_of_key(key)),
+            _ => None,
+        }
+    }
+
+    /// Returns the number that identifies the limit in a [`RateCounter`].
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.seed
+    }
+
+    fn counter(&self, hash: u64) -> RateCounter {
+        let limit = self.seed;
+        RateCounter { limit, hash }
+    }
+
+    /// Returns the counter for the requests of a client that have no key.
+    #[must_use]
+    pub fn counter_of_client(&self, client: IpAddr) -> RateCounter {
+        self.counter(hash_of_client(self.seed, client))
+    }
+
+    /// Returns the counter for the requests with a key; `None` if the limit is by address.
+    #[must_use]
+    pub fn counter_of_key(&self, key: &[u8]) -> Option<RateCounter> {
+        self.key.as_ref()?;
+        Some(self.counter(self.hash_of_key(key)))
+    }
+
+    fn hash_of_key(&self, key: &[u8]) -> u64 {
+        // A key of four or eight bytes must not be taken for an address.
+        hash_key(!self.seed, key)
+    }
+
+    fn pace_of(&self, counter: RateCounter, now_micros: u64) -> Pace {
+        let own = self.limits.own_rates().pace_of(counter, now_micros);
+        own.unwrap_or(self.pace)
+    }
+
+    fn take(&self, counter: RateCounter, now_micros: u64) -> Result<(), DeniedBy> {
+        let pace = self.pace_of(counter, now_micros);
+        let taken = self.limits.take(counter.hash, pace, now_micros);
+        taken.map_err(|wait| DeniedBy {
+            denial: Denial::Rate(whole_seconds(wait)),
+            counter: Some(counter),
+        })
+    }
+
+    /// Returns how many requests a client may send at once to this node, and the time until it may
+    /// send one.
+    #[must_use]
+    pub fn allowance(&self, counter: RateCounter, now_micros: u64) -> (u64, Duration) {
+        let pace = self.limits.pace_here(self.pace_of(counter, now_micros));
+        let rates = self.limits.rates();
+        let wait = rates.check(counter.hash, pace, now_micros).err();
+        let remaining = rates.remaining(counter.hash, pace, now_micros);
+        (remaining, wait.unwrap_or_default())
+    }
+
+    /// Forgets the requests of a client, so that it has its whole burst again.
+    pub fn clear(&self, counter: RateCounter) {
+        self.limits.rates().clear(counter.hash);
+    }
+
+    /// Counts a wrong password of a client, for the client and for the client with this user name,
+    /// unless they have already reached the limit. The limit holds for each node, and is not
+    /// divided among them.
+    pub fn count_attempt(&self, client: IpAddr, user: &str, now_micros: u64) {
+        for hash in [None, Some(user)].map(|user| self.hash_of_attempt(client, user)) {
+            let _ = self.limits.rates().take(hash, self.pace, now_micros);
+        }
+    }
+
+    /// Checks whether a client with this user name, or with any name, has reached the limit of
+    /// [`ClientRate::count_attempt`].
+    ///
+    /// # Errors
+    /// If the limit is reached.
+    pub fn check_attempt(
+        &self,
+        client: IpAddr,
+        user: Option<&str>,
+        now_micros: u64,
+    ) -> Result<(), Denial> {
+        let hash = self.hash_of_attempt(client, user);
+        let checked = self.limits.rates().check(hash, self.pace, now_micros);
+        checked.map_err(|wait| Denial::Rate(whole_seconds(wait)))
+    }
+
+    fn hash_of_attempt(&self, client: IpAddr, user: Option<&str>) -> u64 {
+        let hash = hash_of_client(self.seed, client);
+        user.map_or(hash, |user| hash_key(hash, user.as_bytes()))
+    }
+}
+
+fn whole_seconds(wait: Duration) -> u32 {
+    let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
+    u32::try_from(seconds).unwrap_or(u32::MAX).max(1)
+}
+
+/// A limit on the open connections of each client.
+pub struct ClientConnections {
+    max: u32,
+    seed: u64,
+    limits: Arc<ClientLimits>,
+}
+
+impl ClientConnections {
+    /// Creates a limit; `name` identifies it in all tables.
+    #[must_use]
+    pub fn new(max: u32, name: &str, limits: &Arc<ClientLimits>) -> ClientConnections {
+        limits.connections();
+        ClientConnections {
+            max,
+            seed: limits.seed_of(name),
+            limits: Arc::clone(limits),
+        }
+    }
+
+    /// Counts a connection.
+    ///
+    /// # Errors
+    /// If the client has too many connections.
+    pub fn take(&self, client: IpAddr) -> Result<ClientPermit, LimitReached> {
+        let hash = hash_of_client(self.seed, client);
+        self.limits.connections().take(hash, self.max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Sketch {
+        client: [u8; 4],
+        key: &'static [u8],
+    }
+
+    impl RequestView for Sketch {
+        fn client(&self) -> Option<IpAddr> {
+            Some(self.client.into())
+        }
+
+        fn fields_named<'r>(&'r self, _: &str) -> impl Iterator<Item = &'r [u8]> {
+            Some(self.key).filter(|key| !key.is_empty()).into_iter()
+        }
+
+        fn host(&self) -> &[u8] {
+            b""
+        }
+
+        fn method(&self) -> &[u8] {
+            b""
+        }
+
+        fn path(&self) -> &[u8] {
+            b"/"
+        }
+
+        fn target(&self) -> &[u8] {
+            b"/"
+        }
+    }
+
+    fn network(address: [u8; 4], bits: u8) -> Network {
+        Network {
+            address: address.into(),
+            bits,
+        }
+    }
+
+    #[test]
+    fn denied_network_counts_before_an_allowed_one() {
+        let (all, one) = (network([10, 0, 0, 0], 8), network([10, 0, 0, 7], 32));
+        let rules = AccessRules::new(&[all], &[one], std::iter::empty()).unwrap();
+        let admits = |last| rules.admits([10, 0, 0, last].into());
+        assert!(admits(6) && !admits(7) && !rules.admits([11, 0, 0, 1].into()));
+        let rules = AccessRules::new(&[], &[one], std::iter::empty()).unwrap();
+        assert!(rules.admits([11, 0, 0, 1].into()) && !rules.admits([10, 0, 0, 7].into()));
+        assert!(AccessRules::new(&[], &[], std::iter::empty()).is_none());
+    }
+
+    #[test]
+    fn rate_of_one_client_is_seen_cleared_and_replaced_for_a_time() {
+        let limits = Arc::new(ClientLimits::new(1));
+        let per_minute = |requests| RateLimit {
+            requests,
+            burst: requests,
+            per: Duration::from_secs(60),
+            ..RateLimit::default()
+        };
+        let rate = ClientRate::new(&per_minute(3), None, "web/0", &limits);
+        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let (rate, one, other) = (
+            &rules.rates()[0],
+            [10, 0, 0, 1].into(),
+            [10, 0, 0, 2].into(),
+        );
+        let passed = |client, now| {
+            let tries = (0..20).filter(|_| rules.check_connection(client, now).is_ok());
+            tries.count()
+        };
+        let counter = rate.counter_of_client(one);
+        assert_eq!(rate.allowance(counter, 5), (3, Duration::ZERO));
+        assert_eq!((passed(one, 5), passed(other, 5)), (3, 3));
+        assert_eq!(rate.allowance(counter, 5), (0, Duration::from_secs(20)));
+        assert_eq!(
+            rules.check_connection(one, 5).unwrap_err().counter,
+            Some(counter)
+        );
+        rate.clear(counter);
+        let own = crate::admission::own_rates::OwnRate {
+            client: None,
+            rule: per_minute(10),
+            until_micros: 100,
+        };
+        assert!(limits.own_rates().set(counter, own, 5).is_ok());
+        assert_eq!((passed(one, 5), passed(other, 5)), (10, 0));
+        rate.clear(counter);
+        assert_eq!(passed(one, 100), 3);
+    }
+
+    #[test]
+    fn requests_without_the_key_of_a_limit_count_for_their_address() {
+        let limits = Arc::new(ClientLimits::new(1));
+        let limit = RateLimit {
+            requests: 1,
+            burst: 1,
+            ..RateLimit::default()
+        };
+        let key = Some(KeySource::Header("x-key".into()));
+        let rate = ClientRate::new(&limit, key, "web/0", &limits);
+        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let check = |last, key| {
+            let client = [10, 0, 0, last];
+            rules
+                .check(&Sketch { client, key }, 5)
+                .map_err(|by| by.denial)
+        };
+        assert_eq!(check(1, b"a"), Ok(()));
+        assert_eq!(check(2, b"a"), Err(Denial::Rate(1)));
+        assert_eq!(check(1, b"b"), Ok(()));
+        assert_eq!([check(1, b""), check(2, b"")], [Ok(()), Ok(())]);
+        assert_eq!(check(1, b""), Err(Denial::Rate(1)));
+        assert_eq!(check(3, &[10, 0, 0, 2]), Ok(()));
+    }
+}

@@ -1,0 +1,680 @@
+//! Attempts: which backend a request is sent to, and whether another attempt follows a failure.
+//!
+//! HTTP requests, relayed connections, hedges and the simulator choose their backends here.
+//! [`Attempts`] belongs to one request or connection and opens nothing. [`Attempts::next`] returns
+//! a backend with the permits for it. The caller connects, and reports the result:
+//!
+//! - [`sent`](Attempts::sent): the attempt is being made, over an idle or a new connection;
+//! - [`failed`](Attempts::failed): it has failed, so the next attempt is a retry;
+//! - [`skip`](Attempts::skip): this node could not start a connection to the backend.
+//!
+//! Every attempt passes these checks, in this order:
+//!
+//! 1. the circuit breaker of the group, once, and again after waiting in the queue;
+//! 2. for a retry: the number of retries;
+//! 3. the choice: the backend the client sticks to, else the pick of the policy. Both pass over
+//!    backends that were tried, are unavailable or are full. A backend that has failed is tried
+//!    again only if the group has no other;
+//! 4. if the backend is ejected: a half-open permit, or panic mode;
+//! 5. permits for the request and, without an idle connection, for a new one;
+//! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
+//!
+//! If another worker takes the last permit before step 4 or 5, the next backend is chosen. A retry
+//! is counted and charged to the budget when it is sent, not before. Permits return when they are
+//! dropped.
+
+use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
+use weir_base::fault::Fault;
+use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
+
+use super::availability::{
+    ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
+};
+use super::limit::{LimitReached, Permit};
+use super::policy::{
+    AttemptedBackends, NoPick, PickRequest, PickState, ShadowState, TRIED_MAX, pick, sticky_pick,
+};
+use super::restart::may_accept;
+use super::retry_budget::RetryBudget;
+use super::sticky::Sticky;
+use crate::failure::FailedRequests;
+use crate::table::{Backend, Group};
+
+/// The state that one worker keeps for a group between requests.
+#[derive(Clone, Debug)]
+pub struct LocalGroup {
+    /// Selects the next source address.
+    pub source_turn: u32,
+    worker: WorkerId,
+    picks: PickState,
+    shadow: ShadowState,
+    budget: RetryBudget,
+}
+
+impl LocalGroup {
+    /// Creates the initial state; `seed` is the random seed of the node.
+    #[must_use]
+    pub fn new(seed: u64, worker: WorkerId, group: GroupSlot) -> LocalGroup {
+        LocalGroup {
+            source_turn: u32::from(worker.0),
+            worker,
+            picks: PickState::new(seed, worker, group),
+            shadow: ShadowState::new(seed, worker, group),
+            budget: RetryBudget::default(),
+        }
+    }
+}
+
+/// The preference of a request for one of the backends of its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Affinity {
+    /// The backend that the client sticks to.
+    pub preferred: Option<BackendIndex>,
+    /// The hash by which a backend is chosen: that of the client's address if clients stick by
+    /// address, else that of the request's key if the policy needs one.
+    pub place: Option<u64>,
+}
+
+/// The parameters of one attempt.
+pub struct AttemptRequest<'a> {
+    pub group: &'a Group,
+    /// The time, on a clock that all workers share.
+    pub now_micros: u64,
+    pub affinity: Affinity,
+    pub retries_max: u32,
+    /// Returns whether the calling worker has an idle connection to a backend.
+    pub has_idle: &'a dyn Fn(BackendSlot) -> bool,
+}
+
+/// The permits of a backend that an attempt holds until it ends.
+#[derive(Default)]
+pub struct BackendPermits {
+    /// The permit for a request, if requests are limited.
+    pub request: Option<Permit>,
+    /// Set if the backend is ejected and this attempt tests it.
+    pub probe: HalfOpenProbe,
+}
+
+/// The permits that a connection holds until it is closed: one of its backend and one of the group,
+/// if these limit connections.
+pub type ConnectionPermits = [Option<Permit>; 2];
+
+/// An attempt that may be made now.
+pub struct Attempt {
+    pub backend: BackendIndex,
+    pub reason: SelectionReason,
+    pub permits: BackendPermits,
+    /// The permits for a new connection; `None` if the attempt must use an idle one.
+    pub connection: Option<ConnectionPermits>,
+}
+
+impl Attempt {
+    /// Repeats an attempt at `backend`, because the connection was dead or the backend did not
+    /// process the request. The repetition does not count as a retry. It uses an open HTTP/2
+    /// connection if `is_open` is true, else a new connection.
+    ///
+    /// # Errors
+    /// [`Fault::GroupFull`] if no further connection is permitted.
+    pub fn reconnect(
+        group: &Group,
+        backend: BackendIndex,
+        reason: SelectionReason,
+        permits: BackendPermits,
+        is_open: bool,
+    ) -> Result<Attempt, Fault> {
+        let connection = (!is_open)
+            .then(|| group.take_connection(&group.backends[backend.index()]))
+            .transpose();
+        Ok(Attempt {
+            backend,
+            reason,
+            permits,
+            connection: connection.map_err(|_| Fault::GroupFull)?,
+        })
+    }
+}
+
+/// The attempts of one request or relayed connection at the backends of its group.
+#[derive(Debug, Default)]
+pub struct Attempts {
+    /// The permit of the group, if it limits requests.
+    permit: Option<Permit>,
+    /// The backend of the last attempt.
+    last: Option<BackendIndex>,
+    /// `None` while one attempt is enough.
+    more: Option<Box<FurtherAttempts>>,
+    /// True if the request was admitted to the group; false while it waits in the queue.
+    admitted: bool,
+    /// True if the retry budget has counted the request.
+    counted: bool,
+    /// True if the request has been in the queue.
+    has_waited: bool,
+}
+
+/// The state of a request for which one attempt is not enough.
+#[derive(Debug, Default)]
+struct FurtherAttempts {
+    /// The backends that were tried before the last one, and those to which this node could not
+    /// connect.
+    tried: AttemptedBackends,
+    /// The backend that failed and its fault, if the next attempt is a retry.
+    failure: Option<(BackendIndex, Fault)>,
+    retries: u8,
+    /// The permit for retries, if the group limits them.
+    permit: Option<Permit>,
+    /// True if this node could not connect for lack of a local resource, such as ports.
+    lacking: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    First,
+    Retry,
+    Hedge,
+}
+
+impl Attempts {
+    /// Returns the next attempt: the first one, or a retry after a failure.
+    ///
+    /// # Errors
+    /// The fault to report to the client. After a failed attempt it is the fault of that attempt,
+    /// unless the remaining backends are full or this node lacks a resource. After
+    /// [`Fault::GroupFull`] the request may [`wait`](Self::wait) and try again.
+    #[inline]
+    pub fn next(
+        &mut self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+    ) -> Result<Attempt, Fault> {
+        self.next_with(request, local, |kind, tried, local| {
+            by_policy(request, local, tried, kind)
+        })
+    }
+
+    /// Does the same as [`next`](Self::next), but `choose` picks the backend instead of the group's
+    /// policy.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    pub fn next_by(
+        &mut self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+        mut choose: impl FnMut(&AttemptedBackends) -> Result<BackendIndex, NoPick>,
+    ) -> Result<Attempt, Fault> {
+        self.next_with(request, local, |_, tried, _| choose(tried))
+    }
+
+    #[inline(always)]
+    fn next_with(
+        &mut self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+        pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
+    ) -> Result<Attempt, Fault> {
+        let group = request.group;
+        if !self.admitted {
+            if !std::mem::replace(&mut self.counted, true) {
+                local.budget.enter(second(request.now_micros));
+            }
+            self.permit = group.breaker.admit(&group.standing, self.has_waited)?;
+            self.admitted = true;
+        }
+        match unlikely(self.failure()) {
+            None => self
+                .find(request, local, Kind::First, pick)
+                .map_err(|why| self.fault(why, Fault::NoBackend)),
+            Some((_, fault)) => self.retry(request, local, fault, pick),
+        }
+    }
+
+    #[cold]
+    fn retry(
+        &mut self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+        fault: Fault,
+        pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
+    ) -> Result<Attempt, Fault> {
+        // If no backend is in rotation, one was tried that may have returned.
+        let is_down = !request.group.backends.iter().any(Backend::is_in_rotation);
+        let fault = match fault {
+            Fault::ConnectFailed if is_down => Fault::NoBackend,
+            _ => fault,
+        };
+        if u32::from(self.retries()) >= request.retries_max {
+            return Err(fault);
+        }
+        if !self.may_retry_same(request.group) {
+            self.exclude_last();
+        }
+        let attempt = self
+            .find(request, local, Kind::Retry, pick)
+            .map_err(|why| self.fault(why, fault))?;
+        if self.may_repeat(request, local, attempt.backend) {
+            Ok(attempt)
+        } else {
+            Err(fault)
+        }
+    }
+
+    /// Returns a hedge: an attempt beside the current one, at another healthy backend. `None` if
+    /// there is no such backend, not counting backups, or no retry is permitted.
+    #[cold]
+    pub fn hedge(
+        &mut self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+    ) -> Option<Attempt> {
+        self.exclude_last();
+        let attempt = self
+            .find(request, local, Kind::Hedge, |kind, tried, local| {
+                by_policy(request, local, tried, kind)
+            })
+            .ok()?;
+        if request.group.backends[attempt.backend.index()].backup {
+            return None;
+        }
+        let permitted = self.may_repeat(request, local, attempt.backend);
+        permitted.then_some(attempt)
+    }
+
+    /// Records that `attempt` is being made.
+    #[inline]
+    pub fn sent(
+        &mut self,
+        group: &Group,
+        local: &mut LocalGroup,
+        attempt: &Attempt,
+        now_micros: u64,
+    ) {
+        self.last = Some(attempt.backend);
+        if let Some(more) = unlikely(self.more.as_deref_mut()) {
+            if attempt.reason == SelectionReason::Hedge {
+                let backend = &group.backends[attempt.backend.index()];
+                backend.stats.of(local.worker).hedges.inc();
+            } else if let Some((failed, _)) = more.failure.take() {
+                more.retries = more.retries.saturating_add(1);
+                let backend = &group.backends[failed.index()];
+                backend.stats.of(local.worker).retries.inc();
+            } else {
+                return;
+            }
+            local.budget.charge(second(now_micros));
+        }
+    }
+
+    /// Records that the attempt at `backend` failed with `fault`, so the next one is a retry.
+    #[cold]
+    pub fn failed(&mut self, backend: BackendIndex, fault: Fault) {
+        self.more.get_or_insert_default().failure = Some((backend, fault));
+    }
+
+    /// Passes over `backend`, to which this node cannot connect for lack of a resource. This does
+    /// not count as a failed attempt.
+    #[cold]
+    pub fn skip(&mut self, backend: BackendIndex) {
+        let more = self.more.get_or_insert_default();
+        more.lacking = true;
+        more.tried.insert(backend);
+    }
+
+    /// Gives back the permit of the group while the request waits in its queue.
+    pub fn wait(&mut self) {
+        if let Some(permit) = self.permit.take() {
+            permit.return_unused();
+        }
+        self.leave_group();
+        self.has_waited = true;
+    }
+
+    fn leave_group(&mut self) {
+        self.permit = None;
+        self.admitted = false;
+        if let Some(more) = &mut self.more {
+            more.permit = None;
+        }
+    }
+
+    /// Returns whether the last attempt has failed because its backend refuses connections.
+    #[must_use]
+    pub fn was_refused(&self, group: &Group) -> bool {
+        self.failure().is_some_and(|(backend, fault)| {
+            let standing = &group.backends[backend.index()].standing;
+            fault == Fault::ConnectFailed && standing.refusing_since().is_some()
+        })
+    }
+
+    /// Forgets which backends were tried, so that the next attempt is like a first one. The retries
+    /// made so far still count.
+    pub fn start_over(&mut self) {
+        self.last = None;
+        if let Some(more) = &mut self.more {
+            **more = FurtherAttempts {
+                retries: more.retries,
+                ..FurtherAttempts::default()
+            };
+        }
+    }
+
+    /// Continues with the group of a newer table; `find` returns the index that a backend has
+    /// there. If the backend that has failed is gone, the next attempt is like a first one, because
+    /// the failure says nothing about the new backends.
+    pub fn move_to(&mut self, find: impl Fn(BackendIndex) -> Option<BackendIndex>) {
+        self.leave_group();
+        self.last = self.last.and_then(&find);
+        let Some(more) = &mut self.more else {
+            return;
+        };
+        let tried = std::mem::take(&mut more.tried);
+        for backend in tried.iter().filter_map(&find) {
+            more.tried.insert(backend);
+        }
+        if let Some((failed, fault)) = more.failure {
+            match find(failed) {
+                Some(failed) => more.failure = Some((failed, fault)),
+                None => self.start_over(),
+            }
+        }
+    }
+
+    /// Passes over the backends that refuse connections, if another one may accept them.
+    pub fn avoid_refusing(&mut self, group: &Group) {
+        if !group.backends.iter().any(may_accept) {
+            return;
+        }
+        let tried = &mut self.more.get_or_insert_default().tried;
+        let backends = (0..).map(BackendIndex).zip(&group.backends);
+        let refusing = backends.filter(|(_, it)| it.is_in_rotation() && !may_accept(it));
+        // A full set would permit no attempt.
+        for (index, _) in refusing.take(TRIED_MAX - 1) {
+            tried.insert(index);
+        }
+    }
+
+    /// Returns whether the next attempt is a retry.
+    #[inline]
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        unlikely(self.failure()).is_some()
+    }
+
+    /// Returns the backend that has failed and its fault, if the next attempt is a retry.
+    #[inline]
+    #[must_use]
+    pub fn failure(&self) -> Option<(BackendIndex, Fault)> {
+        self.more.as_ref()?.failure
+    }
+
+    /// Returns the number of retries made.
+    #[must_use]
+    pub fn retries(&self) -> u8 {
+        self.more.as_ref().map_or(0, |more| more.retries)
+    }
+
+    /// Returns the number of backends tried or skipped.
+    #[must_use]
+    pub fn tried(&self) -> usize {
+        let before = self.more.as_ref().map_or(0, |more| more.tried.len());
+        before + usize::from(self.last.is_some())
+    }
+
+    /// Chooses backends until one admits the attempt.
+    #[inline(always)]
+    fn find(
+        &self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+        kind: Kind,
+        pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
+    ) -> Result<Attempt, NoPick> {
+        let mut pick = pick;
+        let tried = match unlikely(self.more.as_deref()) {
+            Some(more) => &more.tried,
+            None => &AttemptedBackends::NONE,
+        };
+        let mut passed = None::<AttemptedBackends>;
+        let mut full = false;
+        loop {
+            let index = match pick(kind, passed.as_ref().unwrap_or(tried), local) {
+                Ok(index) => index,
+                Err(why) => return Err(if full { NoPick::Full } else { why }),
+            };
+            match admit(request, index, kind) {
+                Ok(attempt) => return Ok(attempt),
+                Err(why) => full |= why == NoPick::Full,
+            }
+            // Another worker took the last permit. The backend is skipped for now, but does not
+            // count as tried.
+            passed.get_or_insert(*tried).insert(index);
+        }
+    }
+
+    /// Returns whether the request may be sent to another backend. Takes a permit if the group
+    /// limits concurrent retries.
+    fn may_repeat(
+        &mut self,
+        request: &AttemptRequest<'_>,
+        local: &mut LocalGroup,
+        backend: BackendIndex,
+    ) -> bool {
+        let group = request.group;
+        let second = second(request.now_micros);
+        let permit = &mut self.more.get_or_insert_default().permit;
+        let permitted = local.budget.has_left(second, group.retry_allowance)
+            && (permit.is_some() || group.breaker.take_retry().map(|new| *permit = new).is_ok());
+        if !permitted {
+            let stats = &group.backends[backend.index()].stats;
+            stats.of(local.worker).retries_refused.inc();
+        }
+        permitted
+    }
+
+    /// Returns whether a retry may go to the backend that has just failed. One that could not be
+    /// connected to would fail in the same way.
+    fn may_retry_same(&self, group: &Group) -> bool {
+        let Some((failed, fault)) = self.failure() else {
+            return false;
+        };
+        let mut backends = group.backends.iter().enumerate();
+        group.retry.same_backend
+            && !matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout)
+            && !backends.any(|(at, backend)| at != failed.index() && may_accept(backend))
+    }
+
+    fn exclude_last(&mut self) {
+        if let Some(last) = self.last.take() {
+            self.more.get_or_insert_default().tried.insert(last);
+        }
+    }
+
+    /// Returns the fault to report if no backend was picked: `otherwise`, unless all are full or
+    /// this node lacks a resource.
+    fn fault(&self, why: NoPick, otherwise: Fault) -> Fault {
+        match why {
+            _ if self.more.as_ref().is_some_and(|more| more.lacking) => Fault::Overload,
+            NoPick::Full => Fault::GroupFull,
+            NoPick::Nobody => otherwise,
+        }
+    }
+}
+
+fn second(micros: u64) -> u64 {
+    micros / 1_000_000
+}
+
+/// Returns the backend the client sticks to, or else the pick of the group's policy.
+#[inline(always)]
+fn by_policy(
+    request: &AttemptRequest<'_>,
+    local: &mut LocalGroup,
+    tried: &AttemptedBackends,
+    kind: Kind,
+) -> Result<BackendIndex, NoPick> {
+    let group = request.group;
+    let ask = PickRequest {
+        key: request.affinity.place,
+        tried,
+        now_micros: request.now_micros,
+        has_idle: match kind {
+            Kind::Retry if group.http2.is_none() => &|_| false,
+            Kind::First | Kind::Hedge | Kind::Retry => request.has_idle,
+        },
+    };
+    if request.affinity.preferred.is_some()
+        && kind != Kind::Hedge
+        && let Some(index) = sticky_pick(group, &request.affinity, &ask)
+    {
+        return Ok(index);
+    }
+    let before = local.picks;
+    let found = pick(group, &mut local.picks, &ask);
+    if unlikely(kind != Kind::First) {
+        local.picks.return_turn(before);
+    } else if let (Some(shadow), Ok(served)) = (unlikely(group.shadow.as_ref()), found)
+        && local.shadow.is_due(shadow)
+    {
+        let chosen = local.shadow.pick(group, shadow, &ask);
+        group.compare(local.worker, served, chosen, request.now_micros);
+    }
+    found
+}
+
+/// Takes the permits for an attempt at a backend. The error shows whether a limit is the reason.
+#[inline(always)]
+fn admit(request: &AttemptRequest<'_>, index: BackendIndex, kind: Kind) -> Result<Attempt, NoPick> {
+    let group = request.group;
+    let backend = &group.backends[index.index()];
+    let probe = if unlikely(backend.standing.word().is_ejected()) {
+        enter_ejected(group, backend, kind)?
+    } else {
+        HalfOpenProbe::default()
+    };
+    // A retry does not use an idle connection, because that may be dead. With HTTP/2 it does,
+    // because most retries would otherwise open a connection each.
+    let may_reuse = kind != Kind::Retry || group.http2.is_some();
+    let pooled = may_reuse && (request.has_idle)(backend.slot);
+    let connection = if pooled {
+        None
+    } else {
+        Some(group.take_connection(backend)?)
+    };
+    let permits = BackendPermits {
+        request: backend.take_request()?,
+        probe,
+    };
+    let reason = match kind {
+        Kind::Hedge => SelectionReason::Hedge,
+        _ if permits.probe.is_some() => SelectionReason::HalfOpenProbe,
+        _ if request.affinity.preferred == Some(index) => SelectionReason::Sticky,
+        Kind::Retry => SelectionReason::Retry,
+        Kind::First if matches!(group.sticky, Some(Sticky::Source(_))) => SelectionReason::Sticky,
+        Kind::First if group.needs_key() => SelectionReason::Key,
+        Kind::First => SelectionReason::Policy,
+    };
+    Ok(Attempt {
+        backend: index,
+        reason,
+        permits,
+        connection,
+    })
+}
+
+/// Admits an attempt at an ejected backend as a half-open probe or in panic mode. A half-open
+/// permit is used in panic mode too: only the results of probes readmit a backend, so without them
+/// a panic in which all backends are half-open would never end.
+#[cold]
+fn enter_ejected(group: &Group, backend: &Backend, kind: Kind) -> Result<HalfOpenProbe, NoPick> {
+    let probe = match kind {
+        Kind::First | Kind::Retry => backend.standing.take_half_open_permit(),
+        Kind::Hedge => HalfOpenProbe::default(),
+    };
+    if probe.is_some() || group.is_usable(backend.standing.word()) {
+        Ok(probe)
+    } else {
+        Err(NoPick::Nobody)
+    }
+}
+
+impl From<LimitReached> for NoPick {
+    fn from(_: LimitReached) -> NoPick {
+        NoPick::Full
+    }
+}
+
+/// A report of a worker to the health tracker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HealthReport {
+    /// The backend failed too often in a row, and this worker has ejected it.
+    Ejected {
+        backend: BackendSlot,
+        cause: EjectionCause,
+    },
+    /// Requests have failed since the last report.
+    Failed(FailedRequests),
+    /// A half-open probe of an ejected backend ended.
+    Probed { backend: BackendSlot, passed: bool },
+}
+
+impl Group {
+    /// Takes the permits for a new connection to `backend`.
+    ///
+    /// # Errors
+    /// If the connection limit of the backend or the group is reached.
+    pub fn take_connection(&self, backend: &Backend) -> Result<ConnectionPermits, LimitReached> {
+        // The permit of the group is taken first, because only the limit of the backend was checked
+        // before. In the other order, a full group would return the permit of the backend, and each
+        // returned permit wakes a waiting request.
+        let of_group = self.breaker.take_connection()?;
+        Ok([backend.take_connection()?, of_group])
+    }
+
+    /// Records the result of an attempt by `worker`, and ends the half-open probe if the attempt
+    /// was one. If it failed, `client` returns the client that saw it. There is at most one report:
+    /// a backend that is being probed is ejected already, so the same result cannot eject it.
+    #[inline(always)]
+    pub fn record_result(
+        &self,
+        index: BackendIndex,
+        worker: WorkerId,
+        result: ExchangeResult,
+        client: impl FnOnce() -> ClientMark,
+        probe: &mut HalfOpenProbe,
+        now_micros: u64,
+    ) -> Option<HealthReport> {
+        let success = result.is_success();
+        if unlikely(!success) {
+            self.failed(index, now_micros);
+        }
+        let cause = self.conclude(index, worker, result, client);
+        let backend = &self.backends[index.index()];
+        if unlikely(probe.is_some()) {
+            return self.end_probe(backend, probe, success);
+        }
+        unlikely(cause).map(|cause| HealthReport::Ejected {
+            backend: backend.slot,
+            cause,
+        })
+    }
+
+    /// Ends a half-open probe. Its failure counts once enough clients have seen one: otherwise a
+    /// client that asks for a URL that always fails could keep the backend ejected.
+    #[cold]
+    fn end_probe(
+        &self,
+        backend: &Backend,
+        probe: &mut HalfOpenProbe,
+        passed: bool,
+    ) -> Option<HealthReport> {
+        let limits = ConsecutiveLimits::from(&self.outlier);
+        let counts = passed || backend.standing.failures_in_row(&limits) > 0;
+        (counts && probe.spend()).then_some(HealthReport::Probed {
+            backend: backend.slot,
+            passed,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

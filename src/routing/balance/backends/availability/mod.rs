@@ -1,0 +1,570 @@
+//! The current health of each backend, kept beside the table.
+//!
+//! Health changes faster than tables are built. So each backend slot has one atomic word, set by
+//! the control thread and read by every pick without a lock. The words are stored densely and apart
+//! from the counters, like the loads of [`super::load`]. A word of zeros means a healthy backend,
+//! so most picks cost one read and one comparison.
+//!
+//! Any worker may *eject* a backend as soon as its own traffic shows that the backend failed; only
+//! the control thread readmits it. Consecutive failures are counted over all workers together,
+//! because sixteen workers that count to five each would send eighty requests to a dead backend. A
+//! success costs a read, and writes only after a failure.
+//!
+//! An ejected backend may get *half-open permits*: a limited number of live exchanges, over all
+//! workers together, may go to it, and their results are reported to the control thread.
+
+mod account;
+mod clients;
+mod group;
+mod half_open;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{AcqRel, Relaxed, SeqCst};
+
+pub use account::FailureRun;
+use account::{Account, settle};
+pub use clients::ClientMark;
+pub use group::{BreakerState, GroupStanding, Results, Return};
+pub use half_open::HalfOpenProbe;
+
+use crate::table::BackendState;
+
+/// Number of backend slots in a chunk, which has 2 KiB of words and 36 KiB of accounts.
+const CHUNK_SLOTS: usize = 256;
+
+/// The ramp, in percent, of a backend that gets its full share.
+pub const RAMP_FULL: u8 = 100;
+
+/// The bits of a word. The lower 32 hold the reported capacity, if `CAPACITY` is set. The ramp is
+/// stored as the difference to 100 percent, so that a healthy backend has a word of zeros. `DOWN`
+/// means unavailable, `EJECTED` ejected; `DRAIN` and `MAINT` are the state that the agent
+/// requests.
+const CAPACITY: u64 = 1 << 32;
+const RAMP_SHIFT: u32 = 33;
+const RAMP_MASK: u64 = 0x7f << RAMP_SHIFT;
+const DOWN: u64 = 1 << 40;
+const EJECTED: u64 = 1 << 41;
+const DRAIN: u64 = 1 << 42;
+const MAINT: u64 = 1 << 43;
+/// The backend has been given half-open permits since it was ejected.
+const HALF_OPEN: u64 = 1 << 44;
+/// The drain time of the backend is over, so sticky clients move to other backends.
+const RELEASED: u64 = 1 << 45;
+/// The backend is ejected because connections to it fail.
+const UNREACHABLE: u64 = 1 << 46;
+/// Its last check was refused: see [`Availability::refused`].
+const REFUSED: u64 = 1 << 47;
+/// The position of [`Availability::others`] in a word.
+const OTHERS_SHIFT: u32 = 48;
+/// All bits that belong to an ejection.
+const EJECTION: u64 = EJECTED | HALF_OPEN | UNREACHABLE;
+
+/// The state of a backend as set by the control thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Availability {
+    /// True if the backend may get new exchanges.
+    pub available: bool,
+    /// True if only a refused connection makes the backend unavailable. A request to it then shows
+    /// as much as a check.
+    pub refused: bool,
+    /// The state that the backend's agent requests; panic mode does not override it.
+    pub state: BackendState,
+    /// True if the backend has drained for so long that sticky clients are released.
+    pub released: bool,
+    /// The backend's share in percent, from 1 to [`RAMP_FULL`]: less during slow start.
+    pub ramp: u8,
+    /// The number of concurrent requests that the backend reports it can take; tightens the
+    /// configured limit.
+    pub capacity: Option<u32>,
+    /// Requests in flight that the backend reports and that this cluster has not sent.
+    pub others: u16,
+}
+
+impl Default for Availability {
+    fn default() -> Self {
+        Availability {
+            available: true,
+            refused: false,
+            state: BackendState::Ready,
+            released: false,
+            ramp: RAMP_FULL,
+            capacity: None,
+            others: 0,
+        }
+    }
+}
+
+/// The availability of a backend as read at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AvailabilityBits(u64);
+
+impl AvailabilityBits {
+    /// Returns true if the backend is available, at its full share and without reported load.
+    #[inline]
+    #[must_use]
+    pub(crate) fn is_plain(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns true if the backend is neither unavailable nor ejected.
+    #[inline]
+    #[must_use]
+    pub fn is_up(self) -> bool {
+        self.0 & (DOWN | EJECTED) == 0
+    }
+
+    /// Returns whether panic mode may use the backend. Failed responses do not exclude it; failed
+    /// connects do, and so does a health check or heartbeat that reports it as down.
+    #[must_use]
+    pub fn is_usable_in_panic(self) -> bool {
+        self.0 & (DOWN | UNREACHABLE) == 0
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn is_ejected(self) -> bool {
+        self.0 & EJECTED != 0
+    }
+
+    /// Returns whether a request may find out if the backend accepts connections again.
+    #[must_use]
+    pub(crate) fn may_have_returned(self) -> bool {
+        self.0 & (REFUSED | EJECTED | DRAIN | MAINT) == REFUSED
+    }
+
+    /// Returns the state of the backend's circuit breaker; an ejection is an open breaker.
+    #[must_use]
+    pub fn breaker(self) -> BreakerState {
+        match self.0 & (EJECTED | HALF_OPEN) {
+            EJECTED => BreakerState::Open,
+            both if both & EJECTED != 0 => BreakerState::HalfOpen,
+            _ => BreakerState::Closed,
+        }
+    }
+
+    /// Returns the state as set by the control thread.
+    #[must_use]
+    pub fn standing(self) -> Availability {
+        Availability {
+            available: self.0 & DOWN == 0,
+            refused: self.0 & REFUSED != 0,
+            state: self.state(),
+            released: self.is_drain_over(),
+            ramp: self.ramp(),
+            capacity: self.capacity(),
+            others: self.others(),
+        }
+    }
+
+    /// Returns the state that the backend's agent requests.
+    #[inline]
+    #[must_use]
+    pub fn state(self) -> BackendState {
+        match self.0 & (DRAIN | MAINT) {
+            0 => BackendState::Ready,
+            DRAIN => BackendState::Drain,
+            _ => BackendState::Maint,
+        }
+    }
+
+    /// Returns whether sticky clients are released.
+    #[inline]
+    #[must_use]
+    pub(crate) fn is_drain_over(self) -> bool {
+        self.0 & RELEASED != 0
+    }
+
+    /// Returns the backend's share in percent.
+    #[inline]
+    #[must_use]
+    pub fn ramp(self) -> u8 {
+        RAMP_FULL - ((self.0 & RAMP_MASK) >> RAMP_SHIFT) as u8
+    }
+
+    /// Returns the number of concurrent requests that the backend reports it can take.
+    #[inline]
+    #[must_use]
+    pub fn capacity(self) -> Option<u32> {
+        (self.0 & CAPACITY != 0).then_some(self.0 as u32)
+    }
+
+    /// Returns [`Availability::others`].
+    #[inline]
+    #[must_use]
+    pub fn others(self) -> u16 {
+        (self.0 >> OTHERS_SHIFT) as u16
+    }
+
+    /// Returns `in_flight` divided by the backend's share: at a ramp of 50 percent, 5 requests
+    /// count like 10.
+    #[inline]
+    #[must_use]
+    pub(crate) fn scaled(self, in_flight: u32) -> u32 {
+        if self.0 & RAMP_MASK == 0 {
+            return in_flight;
+        }
+        let felt = u64::from(in_flight) * u64::from(RAMP_FULL) / u64::from(self.ramp());
+        u32::try_from(felt).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the load of the backend: the `in_flight` requests of this node and the reported ones
+    /// of direct clients, divided by the backend's share.
+    #[inline]
+    #[must_use]
+    pub(crate) fn felt(self, in_flight: u32) -> u32 {
+        self.scaled(in_flight.saturating_add(u32::from(self.others())))
+    }
+}
+
+/// The result of an exchange, as far as it concerns the backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExchangeResult {
+    /// A response that does not count as a failure.
+    Answered,
+    /// The response broke off or became invalid after its head.
+    BrokeOff,
+    /// The connection could not be established.
+    ConnectFailed,
+    /// The connection was established.
+    Connected,
+    /// The response had status 502, 503 or 504.
+    GatewayFailed,
+    /// The connection broke off before a response, or no valid one arrived in time.
+    NoAnswer,
+    /// The response had another status of 500 and above.
+    ServerFailed,
+    /// The response is complete.
+    Whole,
+}
+
+impl ExchangeResult {
+    /// Returns whether the result shows that the backend works.
+    #[inline]
+    #[must_use]
+    pub fn is_success(self) -> bool {
+        matches!(
+            self,
+            ExchangeResult::Answered | ExchangeResult::Connected | ExchangeResult::Whole
+        )
+    }
+}
+
+/// Why a worker ejects a backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EjectionCause {
+    /// Too many consecutive responses broke off.
+    BrokenAnswers,
+    /// Too many consecutive connects failed.
+    ConnectFailures,
+    /// Too many consecutive gateway failures.
+    GatewayFailures,
+    /// Too many consecutive requests without a response.
+    NoAnswers,
+    /// Too many consecutive requests that got a status of 500 and above, or no response.
+    ServerFailures,
+}
+
+impl EjectionCause {
+    /// Returns the name used in logs and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            EjectionCause::BrokenAnswers => "consecutive_broken_answers",
+            EjectionCause::ConnectFailures => "consecutive_connect_failures",
+            EjectionCause::GatewayFailures => "consecutive_gateway_failure",
+            EjectionCause::NoAnswers => "consecutive_no_response",
+            EjectionCause::ServerFailures => "consecutive_5xx",
+        }
+    }
+}
+
+/// The numbers of consecutive failures that eject a backend; 0 turns a limit off. Except for failed
+/// connects, the failures of the `few_clients` clients that saw most do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsecutiveLimits {
+    /// Responses with a status of 500 and above, and requests without a response.
+    pub server: u32,
+    /// Gateway failures.
+    pub gateway: u32,
+    /// Failed connects.
+    pub connect: u32,
+    /// Responses that broke off.
+    pub broken: u32,
+    pub few_clients: usize,
+}
+
+/// The availability of the slots of one chunk. It is aligned so that it shares no cache line with
+/// the accounts: every pick reads the words, and every failure writes to an account.
+#[repr(align(128))]
+struct SlotWords([AtomicU64; CHUNK_SLOTS]);
+
+struct Cells {
+    words: SlotWords,
+    accounts: [Account; CHUNK_SLOTS],
+}
+
+impl Default for Cells {
+    fn default() -> Self {
+        Cells {
+            words: SlotWords(std::array::from_fn(|_| AtomicU64::new(0))),
+            accounts: std::array::from_fn(|_| Account::default()),
+        }
+    }
+}
+
+type Chunk = Arc<Cells>;
+
+/// The availability of all slots. A clone shares them.
+#[derive(Clone, Default)]
+pub struct AvailabilityBoard {
+    chunks: Arc<[Chunk]>,
+}
+
+impl AvailabilityBoard {
+    /// Returns the handle of `slot`, reset to healthy. The board grows to hold it.
+    pub fn claim(&mut self, slot: u32) -> BackendAvailability {
+        let (chunk, at) = place(slot);
+        if chunk >= self.chunks.len() {
+            let more = (self.chunks.len()..=chunk).map(|_| Chunk::default());
+            self.chunks = self.chunks.iter().cloned().chain(more).collect();
+        }
+        let cells = Arc::clone(&self.chunks[chunk]);
+        cells.words.0[at].store(0, Relaxed);
+        cells.accounts[at].forget();
+        cells.accounts[at].refusing_since.store(0, Relaxed);
+        BackendAvailability { cells, at }
+    }
+
+    /// Returns the availability of `slot`; a slot that was never claimed is healthy.
+    #[inline]
+    #[must_use]
+    pub fn word(&self, slot: u32) -> AvailabilityBits {
+        let (chunk, at) = place(slot);
+        let found = self.chunks.get(chunk);
+        AvailabilityBits(found.map_or(0, |cells| cells.words.0[at].load(Relaxed)))
+    }
+
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.chunks.len() * (size_of::<Cells>() + size_of::<Chunk>())
+    }
+}
+
+fn place(slot: u32) -> (usize, usize) {
+    let slot = slot as usize;
+    (slot / CHUNK_SLOTS, slot % CHUNK_SLOTS)
+}
+
+/// The availability of one backend slot. A clone refers to the same slot.
+#[derive(Clone)]
+pub struct BackendAvailability {
+    cells: Chunk,
+    at: usize,
+}
+
+impl BackendAvailability {
+    /// Reads the current availability.
+    #[inline]
+    #[must_use]
+    pub fn word(&self) -> AvailabilityBits {
+        AvailabilityBits(self.bits().load(Relaxed))
+    }
+
+    /// Returns the state as set by the control thread.
+    #[must_use]
+    pub fn get(&self) -> Availability {
+        self.word().standing()
+    }
+
+    /// Sets the state, and returns whether it has changed. Workers must not call it. An
+    /// ejection by a worker stays in force.
+    pub fn set(&self, standing: Availability) -> bool {
+        let ramp = standing.ramp.clamp(1, RAMP_FULL);
+        let mut word = u64::from(RAMP_FULL - ramp) << RAMP_SHIFT;
+        word |= u64::from(standing.others) << OTHERS_SHIFT;
+        if let Some(capacity) = standing.capacity {
+            word |= CAPACITY | u64::from(capacity);
+        }
+        if !standing.available {
+            word |= DOWN;
+        }
+        if standing.refused {
+            word |= REFUSED;
+        }
+        if standing.released {
+            word |= RELEASED;
+        }
+        word |= match standing.state {
+            BackendState::Drain => DRAIN,
+            BackendState::Maint => MAINT,
+            BackendState::Ready => 0,
+        };
+        // An update that collides with another one is repeated, which is rare: workers change only
+        // the ejection bits. An unchanged word is not written, because each write takes the cache
+        // line from all workers that read it.
+        let changed = self.bits().fetch_update(AcqRel, Relaxed, |held| {
+            let updated = held & EJECTION | word;
+            (updated != held).then_some(updated)
+        });
+        changed.is_ok()
+    }
+
+    /// Reads the availability in the same total order (`SeqCst`) as the ejections of all workers.
+    pub(crate) fn latest_word(&self) -> AvailabilityBits {
+        AvailabilityBits(self.bits().load(SeqCst))
+    }
+
+    /// Returns whether a worker has ejected the backend.
+    #[must_use]
+    pub fn is_ejected(&self) -> bool {
+        self.latest_word().is_ejected()
+    }
+
+    /// Ejects the backend; returns false if it was ejected already. `Group::eject` also checks how
+    /// many backends may be ejected.
+    pub fn eject(&self) -> bool {
+        // `SeqCst`: if two workers eject two backends of a group at once, at least one must see
+        // both.
+        self.bits().fetch_or(EJECTED, SeqCst) & EJECTED == 0
+    }
+
+    /// Keeps panic mode from using the backend until it is readmitted, because connections to it
+    /// fail.
+    pub fn set_unreachable(&self) {
+        self.bits().fetch_or(UNREACHABLE, AcqRel);
+    }
+
+    /// Reverts an ejection that left too few backends.
+    pub(super) fn undo_eject(&self) {
+        self.bits().fetch_and(!EJECTED, SeqCst);
+    }
+
+    /// Ends an ejection and resets the failure counts and half-open permits. Workers must
+    /// not call it.
+    pub fn readmit(&self) {
+        self.account().forget();
+        self.bits().fetch_and(!EJECTION, SeqCst);
+    }
+
+    /// Returns the number of consecutive failed requests that count, or of failed connects,
+    /// whichever is larger.
+    #[must_use]
+    pub(crate) fn failures_in_row(&self, limits: &ConsecutiveLimits) -> u32 {
+        let account = self.account();
+        let failed = account.failed_weight(limits.few_clients);
+        failed.max(account.connect.load(Relaxed))
+    }
+
+    /// Returns whether the backend has reached the limit of consecutive failed connects, or that of
+    /// consecutive requests without a response.
+    #[must_use]
+    pub fn is_unresponsive(&self, limits: &ConsecutiveLimits) -> bool {
+        let account = self.account();
+        let unanswered = account.unanswered_weight(limits.few_clients);
+        let rows = [
+            (account.connect.load(Relaxed), limits.connect),
+            (unanswered, limits.server),
+        ];
+        rows.into_iter().any(|(row, most)| most > 0 && row >= most)
+    }
+
+    /// Returns when the backend began to refuse connections, in microseconds since 1970.
+    #[inline]
+    #[must_use]
+    pub fn refusing_since(&self) -> Option<u64> {
+        Some(self.account().refusing_since.load(Relaxed)).filter(|since| *since != 0)
+    }
+
+    /// Records that the backend has refused a connection.
+    pub fn begin_refusing(&self, unix_micros: u64) {
+        let since = &self.account().refusing_since;
+        let _ = since.compare_exchange(0, unix_micros.max(1), Relaxed, Relaxed);
+    }
+
+    /// Records that the backend has accepted a connection; returns true if it refused them before.
+    #[inline]
+    #[must_use]
+    pub fn end_refusing(&self) -> bool {
+        self.refusing_since().is_some() && self.account().refusing_since.swap(0, Relaxed) != 0
+    }
+
+    /// Resets the counts of consecutive failures, because earlier results no longer apply.
+    pub fn forget_rows(&self) {
+        self.account().forget_rows();
+    }
+
+    /// Lets `count` exchanges go to the ejected backend; replaces any permits left, and forgets
+    /// earlier failures. Workers must not call it.
+    pub fn grant_half_open_permits(&self, count: u32) {
+        self.forget_rows();
+        self.account().half_open_permits.store(count, Relaxed);
+        match count {
+            0 => self.bits().fetch_and(!HALF_OPEN, AcqRel),
+            _ => self.bits().fetch_or(HALF_OPEN, AcqRel),
+        };
+    }
+
+    /// Returns whether a half-open permit is left.
+    #[must_use]
+    pub fn has_half_open_permits(&self) -> bool {
+        self.account().half_open_permits.load(Relaxed) > 0
+    }
+
+    /// Takes a half-open permit, if one is left.
+    #[must_use]
+    pub fn take_half_open_permit(&self) -> HalfOpenProbe {
+        HalfOpenProbe::take(self)
+    }
+
+    /// Ends the run of failures that the success of an exchange contradicts. Failures have no
+    /// effect.
+    #[inline]
+    pub fn succeeded(&self, outcome: ExchangeResult) {
+        let account = self.account();
+        match outcome {
+            ExchangeResult::Answered => {
+                settle(&account.server);
+                settle(&account.gateway);
+                settle(&account.unanswered);
+            }
+            ExchangeResult::Whole => settle(&account.broken),
+            ExchangeResult::Connected => settle(&account.connect),
+            ExchangeResult::BrokeOff
+            | ExchangeResult::ConnectFailed
+            | ExchangeResult::GatewayFailed
+            | ExchangeResult::NoAnswer
+            | ExchangeResult::ServerFailed => {}
+        }
+    }
+
+    /// Records a failure that a client saw. Returns the run of failures each time its weight is a
+    /// multiple of the limit, so that a backend that could not be ejected is considered again.
+    /// `group` is the state of its group.
+    #[cold]
+    pub fn failed(
+        &self,
+        result: ExchangeResult,
+        client: ClientMark,
+        limits: &ConsecutiveLimits,
+        group: &GroupStanding,
+    ) -> Option<FailureRun> {
+        self.account().fail(result, client, limits, group)
+    }
+
+    /// Returns how many more failures do not count in percentages, now that a client saw one.
+    pub(super) fn discount(&self, client: ClientMark, limits: &ConsecutiveLimits) -> i32 {
+        self.account().discount(client, limits.few_clients)
+    }
+
+    fn bits(&self) -> &AtomicU64 {
+        &self.cells.words.0[self.at]
+    }
+
+    fn account(&self) -> &Account {
+        &self.cells.accounts[self.at]
+    }
+}
+
+#[cfg(test)]
+mod tests;

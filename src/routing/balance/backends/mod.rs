@@ -1,0 +1,28 @@
+//! Chooses the backend of a group that serves a request.
+//!
+//! Each [`attempt`] asks the group's balancing [`policy`] for a backend. The policy considers the
+//! [`availability`] and the [`load`] of each one. If all have reached their [`limit`], the request
+//! waits in the group's [`queue`].
+
+// `queue.rs` imports its locks and atomics from its parent module, so that `tests/queue_model.rs`
+// can replace them.
+use std::sync;
+
+pub mod attempt;
+pub mod availability;
+pub mod breaker;
+pub mod connection_settings;
+pub mod latency;
+pub mod limit;
+pub mod load;
+pub mod outlier;
+pub mod policy;
+pub mod queue;
+pub mod restart;
+pub mod retry_after;
+pub mod retry_budget;
+pub mod shared_limits;
+pub mod source_addresses;
+pub mod sticky;
+#[cfg(test)]
+mod tests;

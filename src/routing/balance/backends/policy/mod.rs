@@ -1,0 +1,594 @@
+//! Policies: which backend of a group serves one exchange.
+//!
+//! A policy is built with the table and immutable: it has the ready backends, their weights as a
+//! cycle or an alias table, and a handle of the load board. The little state that changes with each
+//! pick is kept by each worker, outside the table and by group slot, so it survives every new
+//! table, even one with another policy. A pick neither waits nor allocates. Each worker begins at
+//! its own seeded position: if all began at the first backend, each would send it a burst.
+//!
+//! A backend is eligible if it passes these checks, in this order: it is ready, has a weight and
+//! was not tried for this exchange; its agent does not request drain or maintenance; it is
+//! available and not ejected, unless its group is in panic mode; it is below its hard limits and
+//! its reported capacity. Readiness and weight are known when the table is built. A policy that
+//! finds no eligible backend by its own rule checks all other backends, so an error means that none
+//! is eligible. A pick takes constant time while few backends are full or tried, and linear time
+//! when nearly all are. The error shows whether limits are the reason, so that waiting may help.
+//!
+//! Backup backends have a policy of their own. It is used only if no regular backend is available.
+//! If the regular ones are merely full, requests wait for them.
+//!
+//! During slow start a backend is skipped at random, in proportion to the share it still lacks, and
+//! its requests in flight count for more. If that leaves no backend, none is skipped. With
+//! placement by a key, the key decides instead of chance: each key returns to its backend at some
+//! point of the ramp and then stays there.
+
+mod adaptive;
+mod alias;
+mod attempted;
+mod external_load;
+pub(super) mod hashed;
+mod least_load;
+pub mod response_observer;
+mod sample;
+mod settings;
+mod shadow;
+mod state;
+#[cfg(test)]
+pub(super) mod tests;
+mod weighted_schedule;
+
+use std::cell::Cell;
+
+pub use adaptive::{Estimate, estimate};
+pub use attempted::{AttemptedBackends, TRIED_MAX};
+pub use settings::PolicySettings;
+pub use shadow::{Shadow, ShadowState};
+pub use state::PickState;
+use weir_base::id::{BackendIndex, BackendSlot};
+use weir_config::PolicyKind;
+use weir_hashing::{HashAlgorithm, PlacementCache};
+
+use self::alias::{Alias, below};
+use self::hashed::Places;
+use self::least_load::ReadyBackends;
+use self::sample::CHOICES_MAX;
+use self::weighted_schedule::Cycle;
+use crate::backends::attempt::Affinity;
+use crate::backends::availability::{AvailabilityBits, AvailabilityBoard, RAMP_FULL};
+use crate::backends::load::LoadBoard;
+use crate::backends::sticky::Sticky;
+use crate::table::{Backend, BackendState, Group};
+
+/// The parameters of one pick.
+pub struct PickRequest<'a> {
+    /// The hash of the exchange's key, for policies that place exchanges by a key.
+    pub key: Option<u64>,
+    /// The backends that must not be chosen again.
+    pub tried: &'a AttemptedBackends,
+    /// The time, on a clock that all workers share.
+    pub now_micros: u64,
+    /// Returns whether the calling worker has an idle connection to a backend. Such a backend can
+    /// be chosen even if it has reached its connection limit.
+    pub has_idle: &'a dyn Fn(BackendSlot) -> bool,
+}
+
+impl<'a> PickRequest<'a> {
+    /// Creates a request without a key and without idle connections.
+    #[must_use]
+    pub fn new(tried: &'a AttemptedBackends, now_micros: u64) -> Self {
+        PickRequest {
+            key: None,
+            tried,
+            now_micros,
+            has_idle: &|_| false,
+        }
+    }
+}
+
+/// Why no backend was chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoPick {
+    /// An otherwise eligible backend is at a hard limit: waiting may help.
+    Full,
+    /// No backend is left to try.
+    Nobody,
+}
+
+/// The policy of one group.
+pub struct Policy {
+    settings: PolicySettings,
+    /// All backends, by index.
+    candidates: Box<[Candidate]>,
+    /// The indices of the backends that get new traffic, in order.
+    ready: Box<[u32]>,
+    rule: Rule,
+    board: LoadBoard,
+    standings: AvailabilityBoard,
+    /// The same policy for the backup backends, if there are any.
+    backups: Option<Box<Policy>>,
+}
+
+/// The data that most picks read about a backend, packed so that a thousand fit the fast caches.
+struct Candidate {
+    slot: u32,
+    weight: u16,
+    /// True if the backend has a hard limit.
+    limited: bool,
+    /// True if the backend gets new traffic.
+    ready: bool,
+}
+
+/// The data structure built from the weights.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one for each group, and every pick reads it"
+)]
+enum Rule {
+    Adaptive(adaptive::AdaptiveRule),
+    Draw { lottery: Lottery, choices: usize },
+    LeastConnections(Cycle, ReadyBackends),
+    PeakEwma(Lottery),
+    Place(Places),
+    RoundRobin(Cycle),
+}
+
+/// A random choice among the ready backends: uniform if the weights are equal.
+enum Lottery {
+    Even,
+    Weighted(Alias),
+}
+
+impl Policy {
+    /// Creates the policy of a group of `backends`, whose loads are on `board`.
+    #[must_use]
+    pub fn new(
+        settings: PolicySettings,
+        backends: &[Backend],
+        board: &LoadBoard,
+        standings: &AvailabilityBoard,
+        placements: &mut PlacementCache,
+    ) -> Policy {
+        let boards = (board, standings);
+        let has_backups = backends.iter().any(|backend| backend.backup);
+        let backups = has_backups.then(|| {
+            Box::new(Policy::among(
+                settings,
+                (backends, true),
+                boards,
+                placements,
+            ))
+        });
+        Policy {
+            backups,
+            ..Policy::among(settings, (backends, false), boards, placements)
+        }
+    }
+
+    /// Creates a policy that chooses among the backup backends, or among the others.
+    fn among(
+        settings: PolicySettings,
+        (backends, backup): (&[Backend], bool),
+        (board, standings): (&LoadBoard, &AvailabilityBoard),
+        placements: &mut PlacementCache,
+    ) -> Policy {
+        // Backends in maintenance or draining are skipped by their availability, so that keys are
+        // placed alike on every node, whenever its table was made.
+        let is_ready = |backend: &Backend| backend.backup == backup && backend.weight > 0;
+        let candidates = backends.iter().map(|backend| Candidate {
+            slot: backend.slot.0,
+            weight: backend.weight,
+            limited: backend.requests_max.is_some() || backend.connections_max.is_some(),
+            ready: is_ready(backend),
+        });
+        let ready: Box<[u32]> = (0_u32..)
+            .zip(backends)
+            .filter(|(_, backend)| is_ready(backend))
+            .map(|(index, _)| index)
+            .collect();
+        let weights: Vec<u16> = ready
+            .iter()
+            .map(|index| backends[*index as usize].weight)
+            .collect();
+        Policy {
+            settings,
+            candidates: candidates.collect(),
+            rule: Rule::new(
+                &settings,
+                (backends, backup),
+                (&ready, &weights),
+                placements,
+            ),
+            ready,
+            board: board.clone(),
+            standings: standings.clone(),
+            backups: None,
+        }
+    }
+
+    #[must_use]
+    pub fn kind(&self) -> PolicyKind {
+        self.settings.kind
+    }
+
+    #[must_use]
+    pub fn settings(&self) -> &PolicySettings {
+        &self.settings
+    }
+
+    /// Returns whether the weights had to be scaled to keep the cycle short.
+    #[must_use]
+    pub fn has_scaled_weights(&self) -> bool {
+        let backups = self.backups.as_ref();
+        let is_scaled = match &self.rule {
+            Rule::LeastConnections(cycle, _) | Rule::RoundRobin(cycle) => cycle.scaled,
+            Rule::Adaptive(rule) => rule.cycle.scaled,
+            _ => false,
+        };
+        is_scaled || backups.is_some_and(|policy| policy.has_scaled_weights())
+    }
+
+    /// Returns the memory of the policy in bytes, without loads and availability.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let rule = match &self.rule {
+            Rule::Adaptive(rule) => rule.lottery.memory_bytes() + rule.cycle.memory_bytes(),
+            Rule::Draw { lottery, .. } | Rule::PeakEwma(lottery) => lottery.memory_bytes(),
+            Rule::LeastConnections(cycle, backends) => {
+                cycle.memory_bytes() + backends.memory_bytes()
+            }
+            Rule::Place(places) => places.memory_bytes(),
+            Rule::RoundRobin(cycle) => cycle.memory_bytes(),
+        };
+        let backups = self.backups.as_ref().map_or(0, |it| it.memory_bytes());
+        rule + size_of_val(&*self.candidates) + size_of_val(&*self.ready) + backups
+    }
+
+    fn in_flight(&self, index: u32) -> u32 {
+        self.board.in_flight(self.candidates[index as usize].slot)
+    }
+
+    fn word(&self, index: u32) -> AvailabilityBits {
+        self.standings.word(self.candidates[index as usize].slot)
+    }
+
+    /// Returns the load of a backend for comparisons: its requests in flight, including those that
+    /// it reports from outside this cluster, divided by its share during slow start.
+    #[inline]
+    fn felt(&self, index: u32) -> u32 {
+        self.word(index).felt(self.in_flight(index))
+    }
+
+    fn weight(&self, index: u32) -> u16 {
+        self.candidates[index as usize].weight
+    }
+}
+
+impl Rule {
+    fn new(
+        settings: &PolicySettings,
+        (backends, backup): (&[Backend], bool),
+        (ready, weights): (&[u32], &[u16]),
+        placements: &mut PlacementCache,
+    ) -> Rule {
+        let bounded_load = settings.bounded_load;
+        let mut place = |algorithm| {
+            let members = hashed::members_of(backends, backup);
+            let places = Places::new(algorithm, bounded_load, members, weights, placements);
+            Rule::Place(places)
+        };
+        let lottery = || {
+            if weights.iter().all(|weight| *weight == weights[0]) {
+                Lottery::Even
+            } else {
+                Lottery::Weighted(Alias::new(ready, weights))
+            }
+        };
+        match settings.kind {
+            PolicyKind::Adaptive => Rule::Adaptive(adaptive::AdaptiveRule::new(
+                &settings.adaptive,
+                lottery(),
+                weights,
+            )),
+            PolicyKind::LeastConnections => {
+                Rule::LeastConnections(Cycle::new(weights), ReadyBackends::new(backends, ready))
+            }
+            PolicyKind::LeastRequest => Rule::Draw {
+                lottery: lottery(),
+                choices: usize::from(settings.choices),
+            },
+            PolicyKind::Maglev => place(HashAlgorithm::Maglev),
+            PolicyKind::PeakEwma => Rule::PeakEwma(lottery()),
+            PolicyKind::Random => Rule::Draw {
+                lottery: lottery(),
+                choices: 1,
+            },
+            PolicyKind::Rendezvous => place(HashAlgorithm::Rendezvous),
+            PolicyKind::RingHash => place(HashAlgorithm::RingHash),
+            PolicyKind::RoundRobin => Rule::RoundRobin(Cycle::new(weights)),
+        }
+    }
+}
+
+impl Lottery {
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Lottery::Even => 0,
+            Lottery::Weighted(alias) => alias.memory_bytes(),
+        }
+    }
+
+    #[inline]
+    fn draw(&self, ready: &[u32], random: u64) -> Option<u32> {
+        match self {
+            Lottery::Even => ready.get(below(random, ready.len())).copied(),
+            Lottery::Weighted(alias) => alias.draw(random),
+        }
+    }
+}
+
+/// Returns the backend that a client sticks to. With cookies it is the backend that the cookie
+/// names. With source addresses it is the first usable candidate for the address, so a client
+/// always gets the same substitute while its own backend is away. During slow start a backend gets
+/// its clients back one after the other.
+#[must_use]
+pub fn sticky_pick(
+    group: &Group,
+    affinity: &Affinity,
+    ask: &PickRequest<'_>,
+) -> Option<BackendIndex> {
+    let preferred = affinity.preferred?;
+    let (Some(Sticky::Source(placement)), Some(address)) = (&group.sticky, affinity.place) else {
+        return sticky_allowed(group, preferred, ask).then_some(preferred);
+    };
+    let mut slow = None;
+    let order = placement.candidates(address).map(BackendIndex);
+    for index in order.filter(|index| sticky_allowed(group, *index, ask)) {
+        let backend = &group.backends[index.index()];
+        let ramp = backend.standing.word().ramp();
+        if ramp == RAMP_FULL || state::lot(address ^ backend.identity) < u64::from(ramp) {
+            return Some(index);
+        }
+        slow = slow.or(Some(index));
+    }
+    slow
+}
+
+/// Returns whether a sticky client may use `backend`. A draining backend keeps its sticky clients
+/// until the drain time is over; a failed one does not, and neither does a backup once a regular
+/// backend is back.
+fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickRequest<'_>) -> bool {
+    let Some(found) = group.backends.get(backend.index()) else {
+        return false;
+    };
+    let word = found.standing.word();
+    let is_other = |backend: &Backend| !backend.backup && backend.is_in_rotation();
+    if found.backup && group.backends.iter().any(is_other) {
+        return false;
+    }
+    word.state() != BackendState::Maint
+        && !word.is_drain_over()
+        && !ask.tried.contains(backend)
+        && group.is_usable(word)
+        && !found.is_full(ask.has_idle)
+}
+
+/// Chooses a backend. An ejected backend can be chosen in panic mode or while it has half-open
+/// permits; in the second case the caller takes a permit before it sends the exchange. If the group
+/// has no other backend, one that has refused its last check can be chosen.
+///
+/// # Errors
+/// If no backend is eligible, and whether limits are the reason.
+#[inline]
+pub fn pick(
+    group: &Group,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Result<BackendIndex, NoPick> {
+    match pick_by(group, &group.policy, state, ask) {
+        Err(NoPick::Nobody) => pick_returning(group, state, ask),
+        found => found,
+    }
+}
+
+/// Chooses a backend after the policy has found none.
+#[cold]
+fn pick_returning(
+    group: &Group,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Result<BackendIndex, NoPick> {
+    match pick_refused(group, state, ask) {
+        Some(index) => Ok(index),
+        // Another thread may have put a backend back into rotation since the policy looked.
+        None => pick_by(group, &group.policy, state, ask),
+    }
+}
+
+/// Chooses a backend that may accept connections again, if none of the group is in rotation.
+#[cold]
+fn pick_refused(
+    group: &Group,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Option<BackendIndex> {
+    let backends = &group.backends;
+    if backends.iter().any(Backend::is_in_rotation) {
+        return None;
+    }
+    let may_return = |index: &BackendIndex| {
+        let backend = &backends[index.index()];
+        backend.weight > 0
+            && backend.standing.word().may_have_returned()
+            && !ask.tried.contains(*index)
+    };
+    let start = below(state.random(), backends.len()) as u32;
+    let mut order = around(start, backends.len() as u32).map(BackendIndex);
+    order.find(may_return)
+}
+
+/// Chooses a backend by `policy`, which must be built from the backends of the group.
+#[inline]
+fn pick_by(
+    group: &Group,
+    policy: &Policy,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Result<BackendIndex, NoPick> {
+    match pick_among(group, policy, state, ask) {
+        Err(NoPick::Nobody) => pick_backup(group, policy, state, ask),
+        found => found,
+    }
+}
+
+#[cold]
+fn pick_backup(
+    group: &Group,
+    policy: &Policy,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Result<BackendIndex, NoPick> {
+    let backups = policy.backups.as_ref().ok_or(NoPick::Nobody)?;
+    pick_among(group, backups, state, ask)
+}
+
+#[inline(always)]
+fn pick_among(
+    group: &Group,
+    policy: &Policy,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Result<BackendIndex, NoPick> {
+    if ask.tried.is_full() || policy.ready.is_empty() {
+        return Err(NoPick::Nobody);
+    }
+    let choice = Choice {
+        group,
+        policy,
+        ask,
+        full: Cell::new(false),
+        thins: Cell::new(true),
+        thinned: Cell::new(false),
+        dice: Cell::new(state.dice()),
+    };
+    let mut found = choice.by_rule(state);
+    if choice.thinned.get() {
+        state.random();
+        if found.is_none() {
+            choice.thins.set(false);
+            found = choice.by_rule(state);
+        }
+    }
+    found.map(BackendIndex).ok_or(if choice.full.get() {
+        NoPick::Full
+    } else {
+        NoPick::Nobody
+    })
+}
+
+/// The state of one pick.
+struct Choice<'c> {
+    group: &'c Group,
+    policy: &'c Policy,
+    ask: &'c PickRequest<'c>,
+    /// True if a backend was skipped because of a limit.
+    full: Cell<bool>,
+    /// True if backends in slow start may be skipped.
+    thins: Cell<bool>,
+    /// True if chance (`dice`) or the key has decided whether to skip a backend in slow start.
+    thinned: Cell<bool>,
+    dice: Cell<u64>,
+}
+
+impl Choice<'_> {
+    #[inline(always)]
+    fn by_rule(&self, state: &mut PickState) -> Option<u32> {
+        match &self.policy.rule {
+            Rule::Adaptive(rule) => adaptive::pick(self, state, rule),
+            Rule::Draw { lottery, choices } => {
+                sample::pick(self, state, lottery, *choices, |left, right| {
+                    least_load::is_less(self, left, right)
+                })
+            }
+            Rule::LeastConnections(cycle, backends) => {
+                least_load::pick(self, state, cycle, backends)
+            }
+            Rule::PeakEwma(lottery) => sample::pick_fastest(self, state, lottery),
+            Rule::Place(places) => hashed::pick(self, state, places),
+            Rule::RoundRobin(cycle) => self.in_turn(state, cycle),
+        }
+    }
+
+    /// Returns whether a ready backend is eligible now.
+    #[inline(always)]
+    fn is_eligible(&self, index: u32) -> bool {
+        if self.ask.tried.contains(BackendIndex(index)) {
+            return false;
+        }
+        let word = self.policy.word(index);
+        if word.is_plain() && !self.policy.candidates[index as usize].limited {
+            return true;
+        }
+        self.is_eligible_still(index, word)
+    }
+
+    /// Does the slower checks of [`is_eligible`](Self::is_eligible), for a backend that has a limit
+    /// or is not simply healthy.
+    #[inline(never)]
+    fn is_eligible_still(&self, index: u32, word: AvailabilityBits) -> bool {
+        if word.state() != BackendState::Ready {
+            return false;
+        }
+        let backend = &self.group.backends[index as usize];
+        let tried_out = || word.standing().available && backend.standing.has_half_open_permits();
+        if !self.group.is_usable(word) && !tried_out() {
+            return false;
+        }
+        if backend.is_full(self.ask.has_idle) {
+            self.full.set(true);
+            return false;
+        }
+        word.ramp() == RAMP_FULL
+            || !self.thins.get()
+            || self.lot_at(backend) < u64::from(word.ramp())
+    }
+
+    /// Returns a number below 100. With a key it is always the same for this key and backend,
+    /// otherwise it is random.
+    fn lot_at(&self, backend: &Backend) -> u64 {
+        self.thinned.set(true);
+        if let Some(key) = self.ask.key {
+            return state::lot(key ^ backend.identity);
+        }
+        let (dice, number) = state::throw(self.dice.get());
+        self.dice.set(dice);
+        number
+    }
+
+    /// Returns the first eligible backend, searching all ready ones from `start` on.
+    fn first_from(&self, start: u32) -> Option<(u32, u32)> {
+        let ready = &self.policy.ready;
+        around(start, ready.len() as u32)
+            .map(|at| (at, ready[at as usize]))
+            .find(|(_, index)| self.is_eligible(*index))
+    }
+
+    /// Picks in turn by weight. Each worker has its own cursor. A shared one would make the turns
+    /// exact over all workers, but cost a contended cache line for each request. The turn of a
+    /// backend that is not eligible is skipped, not made up for.
+    fn in_turn(&self, state: &mut PickState, cycle: &Cycle) -> Option<u32> {
+        let count = cycle.len();
+        let mut turns = around(state.start(count), count);
+        let is_eligible = |turn: &u32| {
+            let index = self.policy.ready[cycle.at(*turn) as usize];
+            self.is_eligible(index)
+        };
+        let turn = turns.find(is_eligible)?;
+        state.advance(turn, count);
+        Some(self.policy.ready[cycle.at(turn) as usize])
+    }
+}
+
+/// Returns all positions below `count`, beginning at `start` and wrapping around.
+fn around(start: u32, count: u32) -> impl Iterator<Item = u32> + Clone {
+    (start..count).chain(0..start)
+}

@@ -1,0 +1,84 @@
+//! Backup backends get nothing while another backend can be used.
+
+use super::*;
+use crate::backends::policy::response_observer::ProbedLoad;
+
+/// Creates a group of two ordinary backends and two backup ones.
+fn with_backups(policy: PolicySettings) -> Group {
+    changed(policy, &[1; 4], |index, backend| {
+        backend.backup = index >= 2;
+        backend.requests_max = Some(10);
+    })
+}
+
+fn take_down(group: &Group, backends: &[usize]) {
+    for backend in backends {
+        let down = Availability {
+            available: false,
+            ..Availability::default()
+        };
+        group.backends[*backend].standing.set(down);
+    }
+}
+
+/// Returns which backends get requests.
+fn used(group: &Group) -> [bool; 4] {
+    let counts = counts(group, &picks(group, &mut seeded(5), 400));
+    std::array::from_fn(|index| counts[index] > 0)
+}
+
+#[test]
+fn backups_share_the_requests_only_while_no_other_backend_is_up() {
+    for policy in policies() {
+        let group = with_backups(policy);
+        assert_eq!(used(&group), [true, true, false, false], "{policy:?}");
+        take_down(&group, &[0]);
+        assert_eq!(used(&group), [false, true, false, false], "{policy:?}");
+        take_down(&group, &[1]);
+        assert_eq!(used(&group), [false, false, true, true], "{policy:?}");
+        take_down(&group, &[2, 3]);
+        let found = one(&group, &mut seeded(5), &AttemptedBackends::NONE);
+        assert_eq!(found, Err(NoPick::Nobody), "{policy:?}");
+    }
+}
+
+#[test]
+fn sticky_client_leaves_a_backup_when_another_backend_is_back() {
+    let group = with_backups(PolicyKind::RoundRobin.into());
+    let ask = PickRequest::new(&AttemptedBackends::NONE, 0);
+    assert!(!sticky_allowed(&group, BackendIndex(2), &ask));
+    take_down(&group, &[0, 1]);
+    assert!(sticky_allowed(&group, BackendIndex(2), &ask));
+}
+
+#[test]
+fn probed_backups_get_nothing_while_another_backend_is_up() {
+    let group = with_backups(PolicyKind::Adaptive.into());
+    for index in (0..4).cycle().take(400) {
+        let load = ProbedLoad {
+            in_flight: if index < 2 { 60 } else { 0 },
+            latency_micros: None,
+        };
+        group.record_probe(BackendIndex(index), load, 1_000_000);
+    }
+    let mut state = seeded(5);
+    let ask = PickRequest::new(&AttemptedBackends::NONE, 1_000_000);
+    for _ in 0..100 {
+        assert!(pick(&group, &mut state, &ask).unwrap().index() < 2);
+    }
+}
+
+#[test]
+fn request_waits_for_a_full_backend_and_goes_to_a_backup_after_failures() {
+    let group = with_backups(PolicyKind::RoundRobin.into());
+    let _permits: Vec<_> = (0..20)
+        .map(|number| group.backends[number % 2].take_request().unwrap())
+        .collect();
+    let found = one(&group, &mut seeded(5), &AttemptedBackends::NONE);
+    assert_eq!(found, Err(NoPick::Full));
+    let mut tried = AttemptedBackends::NONE;
+    tried.insert(BackendIndex(0));
+    tried.insert(BackendIndex(1));
+    let found = one(&group, &mut seeded(5), &tried).unwrap();
+    assert!(found.index() >= 2);
+}

@@ -1,0 +1,358 @@
+//! Sticky sessions: a client stays with the backend that served it first.
+//!
+//! By cookie: the cookie names the backend by the hash of its id and is signed. So it stays valid
+//! after a restart, on another node and if backends are reordered, and a client cannot choose a
+//! backend by forging a cookie. It does not reveal the backend's address. Signature and text are
+//! the same for every client of a backend, so they are computed with the table and only compared on
+//! the hot path. A cookie that weir did not write, or whose backend is gone, is ignored.
+//!
+//! By source address: a rendezvous placement over the group, so there is no state and every node
+//! makes the same choice; adding or removing a backend moves only the clients that it gains or
+//! loses. While a backend cannot be used (down, at its limit, tried already), each of its clients
+//! goes to the next candidate for its address, which is always the same.
+//!
+//! A cookie is only a preference: if its backend cannot be used, the policy of the group decides,
+//! and the client gets a new cookie. A draining backend keeps its clients for a while.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+use subtle::ConstantTimeEq;
+use weir_base::id::BackendIndex;
+use weir_config::{SameSite, StickyConfig};
+use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
+
+use crate::backends::attempt::Affinity;
+use crate::backends::policy::hashed::members_of;
+use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
+use crate::table::{Backend, Group};
+
+/// Bytes of a cookie's value before it is encoded: the hash of the id, and the signature.
+const KEY_BYTES: usize = 8;
+const SIGNATURE_BYTES: usize = 16;
+
+/// The length of a cookie's encoded value.
+const VALUE_LETTERS: usize = (KEY_BYTES + SIGNATURE_BYTES) * 4 / 3;
+
+/// The seed of the hash that names a backend. It must never change, or existing cookies become
+/// invalid.
+const SEED: u64 = 0;
+
+/// The method by which clients stay with a backend.
+pub enum Sticky {
+    /// By a cookie.
+    Cookie(CookieTable),
+    /// By the client's address, which is placed on the backends of the group.
+    Source(Arc<MemberPlacement>),
+}
+
+/// The cookies of one group's backends.
+pub struct CookieTable {
+    source: KeySource,
+    /// Value and backend, sorted by value.
+    values: Box<[([u8; VALUE_LETTERS], BackendIndex)]>,
+    /// The `Set-Cookie` value of each backend.
+    fields: Box<[Box<[u8]>]>,
+}
+
+impl Sticky {
+    /// Creates cookies for the backends of `group`, given by their ids in the order of the table.
+    #[must_use]
+    pub fn by_cookie<'i>(
+        group: &str,
+        name: &str,
+        options: &StickyConfig,
+        ids: impl Iterator<Item = &'i str>,
+    ) -> Sticky {
+        let secret = options.secret.as_ref().map_or("", |secret| &*secret.0);
+        let mut values = Vec::new();
+        let mut fields = Vec::new();
+        for (index, id) in (0..).map(BackendIndex).zip(ids) {
+            let value = value(group, id, secret);
+            fields.push(field(name, options, &value));
+            values.push((value, index));
+        }
+        values.sort_unstable_by_key(|(value, index)| (*value, index.0));
+        Sticky::Cookie(CookieTable {
+            source: KeySource::Cookie(name.into()),
+            values: values.into(),
+            fields: fields.into(),
+        })
+    }
+
+    /// Creates a placement of addresses on backends.
+    #[must_use]
+    pub fn by_source(backends: &[Backend], placements: &mut PlacementCache) -> Sticky {
+        Sticky::Source(placements.get(HashAlgorithm::Rendezvous, members_of(backends, false)))
+    }
+
+    /// Returns the value of `Set-Cookie` that makes a client stay with `backend`.
+    #[must_use]
+    pub fn set_cookie(&self, backend: BackendIndex) -> Option<&[u8]> {
+        match self {
+            Sticky::Cookie(cookie) => cookie.fields.get(backend.index()).map(|field| &**field),
+            Sticky::Source(_) => None,
+        }
+    }
+}
+
+impl CookieTable {
+    fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
+        let mut room = KeyRoom::default();
+        match self.source.extract(request, VALUE_LETTERS, &mut room) {
+            Extracted::Key(value) => self.find(value),
+            _ => None,
+        }
+    }
+
+    /// Returns the backend of a cookie's value. The first part of the value names the backend and
+    /// is not secret, so it is found by binary search; the signature is compared in constant time.
+    fn find(&self, value: &[u8]) -> Option<BackendIndex> {
+        let value: &[u8; VALUE_LETTERS] = value.try_into().ok()?;
+        let name = value.first_chunk::<NAME_LETTERS>();
+        let found = self
+            .values
+            .binary_search_by(|(known, _)| known.first_chunk().cmp(&name))
+            .ok()?;
+        let (known, backend) = &self.values[found];
+        bool::from(known[..].ct_eq(&value[..])).then_some(*backend)
+    }
+}
+
+/// The characters of a value that depend only on the hash of the backend's id.
+const NAME_LETTERS: usize = KEY_BYTES * 4 / 3;
+
+/// Returns the backend that a request prefers, and the hash that places it.
+#[must_use]
+pub fn affinity<R: RequestView>(group: &Group, request: &R) -> Affinity {
+    let cookie = match &group.sticky {
+        Some(Sticky::Source(_)) => return affinity_of_client(group, request.client()),
+        Some(Sticky::Cookie(cookie)) => Some(cookie),
+        None => None,
+    };
+    Affinity {
+        preferred: cookie.and_then(|cookie| cookie.preferred(request)),
+        place: group
+            .needs_key()
+            .then(|| group.place_of_request(request))
+            .flatten(),
+    }
+}
+
+/// Returns the backend that a client prefers, and the hash that places it, if its address is enough
+/// to decide.
+#[must_use]
+pub fn affinity_of_client(group: &Group, client: Option<IpAddr>) -> Affinity {
+    let placement = match &group.sticky {
+        Some(Sticky::Source(placement)) => Some(placement),
+        _ => None,
+    };
+    let is_used = placement.is_some() || group.needs_key();
+    let place = client
+        .filter(|_| is_used)
+        .map(|client| group.place_of_client(client));
+    Affinity {
+        preferred: placement
+            .zip(place)
+            .and_then(|(placement, place)| placement.lookup(place))
+            .map(BackendIndex),
+        place,
+    }
+}
+
+fn value(group: &str, id: &str, secret: &str) -> [u8; VALUE_LETTERS] {
+    let key = hash_key(SEED, id.as_bytes()).to_be_bytes();
+    let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(secret.as_bytes())
+        .expect("HMAC takes a key of any length");
+    mac.update(group.as_bytes());
+    mac.update(&[0]);
+    mac.update(id.as_bytes());
+    let signature = mac.finalize().into_bytes();
+    let mut bytes = [0; KEY_BYTES + SIGNATURE_BYTES];
+    bytes[..KEY_BYTES].copy_from_slice(&key);
+    bytes[KEY_BYTES..].copy_from_slice(&signature[..SIGNATURE_BYTES]);
+    let mut letters = [0; VALUE_LETTERS];
+    let written = URL_SAFE_NO_PAD.encode_slice(bytes, &mut letters);
+    debug_assert_eq!(written, Ok(VALUE_LETTERS));
+    letters
+}
+
+fn field(name: &str, options: &StickyConfig, value: &[u8; VALUE_LETTERS]) -> Box<[u8]> {
+    let mut field = format!("{name}=").into_bytes();
+    field.extend_from_slice(value);
+    field.extend_from_slice(b"; Path=/; HttpOnly");
+    if let Some(ttl) = options.ttl {
+        field.extend_from_slice(format!("; Max-Age={}", ttl.as_secs()).as_bytes());
+    }
+    let same_site: &[u8] = match options.same_site {
+        SameSite::Lax => b"; SameSite=Lax",
+        SameSite::None => b"; SameSite=None",
+        SameSite::Strict => b"; SameSite=Strict",
+    };
+    field.extend_from_slice(same_site);
+    if options.secure {
+        field.extend_from_slice(b"; Secure");
+    }
+    field.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::backends::policy::tests::even;
+    use weir_config::PolicyKind;
+
+    struct Request {
+        cookies: String,
+        client: Option<IpAddr>,
+    }
+
+    impl RequestView for Request {
+        fn client(&self) -> Option<IpAddr> {
+            self.client
+        }
+        fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+            let wanted = name.eq_ignore_ascii_case("cookie") && !self.cookies.is_empty();
+            wanted.then_some(self.cookies.as_bytes()).into_iter()
+        }
+        fn host(&self) -> &[u8] {
+            b"test"
+        }
+        fn method(&self) -> &[u8] {
+            b"GET"
+        }
+        fn path(&self) -> &[u8] {
+            b"/"
+        }
+        fn target(&self) -> &[u8] {
+            b"/"
+        }
+    }
+
+    fn options(secret: &str) -> StickyConfig {
+        StickyConfig {
+            secret: Some(weir_config::Secret(secret.into())),
+            ..StickyConfig::default()
+        }
+    }
+
+    fn sticky(secret: &str, ids: &[&str]) -> Sticky {
+        Sticky::by_cookie("app", "weir", &options(secret), ids.iter().copied())
+    }
+
+    fn with_cookie(cookies: String) -> Request {
+        Request {
+            cookies,
+            client: None,
+        }
+    }
+
+    fn preferred(sticky: &Sticky, request: &Request) -> Option<BackendIndex> {
+        match sticky {
+            Sticky::Cookie(cookie) => cookie.preferred(request),
+            Sticky::Source(_) => None,
+        }
+    }
+
+    /// Returns the cookie as a client sends it back.
+    fn given(sticky: &Sticky, backend: u32) -> String {
+        let field = sticky.set_cookie(BackendIndex(backend)).expect("a cookie");
+        let text = std::str::from_utf8(field).expect("ASCII");
+        text.split(';').next().expect("a pair").to_owned()
+    }
+
+    #[test]
+    fn a_client_stays_across_adding_removing_and_reordering() {
+        let before = sticky("secret", &["a", "b", "c"]);
+        let after = sticky("secret", &["c", "new", "a"]);
+        for (backend, expected) in [(0, Some(2)), (1, None), (2, Some(0))] {
+            let request = with_cookie(format!("x=1; {}; y=2", given(&before, backend)));
+            assert_eq!(preferred(&before, &request), Some(BackendIndex(backend)));
+            assert_eq!(preferred(&after, &request), expected.map(BackendIndex));
+        }
+    }
+
+    #[test]
+    fn a_cookie_of_another_secret_group_or_hand_is_none() {
+        let ours = sticky("secret", &["a", "b"]);
+        let theirs = [
+            given(&sticky("other", &["a", "b"]), 0),
+            given(
+                &Sticky::by_cookie("api", "weir", &options("secret"), ["a", "b"].into_iter()),
+                0,
+            ),
+            "weir=".to_owned(),
+            "weir=AAAA".to_owned(),
+            format!("weir={}", "A".repeat(VALUE_LETTERS)),
+            given(&ours, 0).replace("weir=", "weird="),
+        ];
+        for cookies in theirs {
+            assert_eq!(
+                preferred(&ours, &with_cookie(cookies.clone())),
+                None,
+                "{cookies}"
+            );
+        }
+        let whole = given(&ours, 0);
+        for place in "weir=".len()..whole.len() {
+            let mut bytes = whole.clone().into_bytes();
+            bytes[place] = if bytes[place] == b'A' { b'B' } else { b'A' };
+            let cookies = String::from_utf8(bytes).expect("ASCII");
+            assert_ne!(
+                preferred(&ours, &with_cookie(cookies)),
+                Some(BackendIndex(0))
+            );
+        }
+    }
+
+    #[test]
+    fn the_attributes_are_written() {
+        let all = StickyConfig {
+            ttl: Some(Duration::from_secs(3600)),
+            secure: true,
+            same_site: SameSite::None,
+            ..options("secret")
+        };
+        let sticky = Sticky::by_cookie("app", "weir", &all, ["a"].into_iter());
+        let field = sticky.set_cookie(BackendIndex(0)).expect("a cookie");
+        let text = std::str::from_utf8(field).expect("ASCII");
+        let attributes = "; Path=/; HttpOnly; Max-Age=3600; SameSite=None; Secure";
+        assert!(text.ends_with(attributes), "{text}");
+    }
+
+    #[test]
+    fn an_address_keeps_its_backend_when_another_leaves() {
+        let group = |backends: Vec<Backend>| Group {
+            sticky: Some(Sticky::by_source(&backends, &mut PlacementCache::default())),
+            backends,
+            ..even(PolicyKind::RoundRobin, 1)
+        };
+        let ten = group(even(PolicyKind::RoundRobin, 10).backends);
+        let nine = group(ten.backends[..9].iter().rev().cloned().collect());
+        let find = |group: &Group, client| affinity_of_client(group, Some(client)).preferred;
+        let mut moved = 0;
+        for last in 0..=255_u8 {
+            let client = IpAddr::from([10, 0, 0, last]);
+            let mapped = "::ffff:10.0.0.0"
+                .parse::<std::net::Ipv6Addr>()
+                .expect("an address");
+            let mut octets = mapped.octets();
+            octets[15] = last;
+            let before = find(&ten, client).expect("a backend");
+            assert_eq!(find(&ten, octets.into()), Some(before));
+            let after = find(&nine, client).expect("a backend");
+            if before.index() == 9 {
+                moved += 1;
+            } else {
+                assert_eq!(8 - after.index(), before.index());
+            }
+        }
+        assert!((5..60).contains(&moved), "{moved}");
+    }
+}

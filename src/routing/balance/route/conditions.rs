@@ -1,0 +1,182 @@
+//! The conditions of a route besides its host and plain paths: methods, headers, parameters of the
+//! query, the client and its certificate, regular expressions for the path, and whether its
+//! redirect leads elsewhere.
+//!
+//! The matcher tests these conditions after its trees have found the route by host and path.
+//! Expressions are bounded in size and take time in proportion to their input (crate `regex`).
+
+use std::sync::Arc;
+
+use regex::bytes::Regex;
+use weir_config::{CertificateField, HeaderTest, HostPattern, compile_regex};
+
+use crate::admission::network_set::NetworkSet;
+use crate::route::matcher::{RouteRule, RouteSet};
+use crate::route::shard::key::{RequestView, parameter_values};
+use crate::rules::redirect::RedirectTarget;
+
+/// The conditions of one route, all of which must hold.
+#[derive(Debug)]
+pub(super) struct RouteConditions {
+    /// The methods that match; empty if every method does.
+    methods: Box<[Arc<str>]>,
+    headers: Box<[(Arc<str>, Test)]>,
+    certificate: Box<[(CertificateField, Test)]>,
+    /// Parameters of the query.
+    parameters: Box<[(Arc<str>, Test)]>,
+    /// The networks of the clients that match; empty if every client does.
+    clients: NetworkSet,
+    /// The server names in the TLS hello (SNI) that match; empty if every name does.
+    server_names: Box<[HostPattern]>,
+    /// The expressions, of which one must match the path; empty if every path matches.
+    paths: Box<[Expression]>,
+    /// The requests that do not match.
+    excluded: Option<RouteSet>,
+    /// The redirect of the route. A request does not match if the redirect would lead back to its
+    /// URL.
+    redirect: Option<RedirectTarget>,
+}
+
+#[derive(Debug)]
+enum Test {
+    Absent,
+    Prefix(Box<str>),
+    Present,
+    Regex(Expression),
+    Value(Box<str>),
+}
+
+/// A regular expression. If it does not compile, which the configuration rejects, it matches
+/// nothing.
+#[derive(Debug)]
+struct Expression(Option<Regex>);
+
+impl RouteConditions {
+    /// Creates the conditions of a rule, with these expressions for the path.
+    pub(super) fn new<'p>(rule: &RouteRule, paths: impl Iterator<Item = &'p str>) -> Self {
+        let headers = rule
+            .headers
+            .iter()
+            .map(|it| (it.name.clone(), Test::new(&it.test)));
+        let certificate = rule
+            .client_certificate
+            .iter()
+            .map(|it| (it.field, Test::new(&it.test)));
+        let parameters = rule
+            .query
+            .iter()
+            .map(|it| (it.name.clone(), Test::new(&it.test)));
+        RouteConditions {
+            methods: rule.methods[..].into(),
+            headers: headers.collect(),
+            certificate: certificate.collect(),
+            parameters: parameters.collect(),
+            clients: NetworkSet::new(&rule.clients),
+            server_names: rule.server_names[..].into(),
+            paths: paths.map(Expression::new).collect(),
+            excluded: (!rule.excluded.is_empty()).then(|| RouteSet::new(None, &rule.excluded)),
+            redirect: rule.redirect.as_ref().map(RedirectTarget::new),
+        }
+    }
+
+    /// Returns whether there are no conditions.
+    pub(super) fn is_empty(&self) -> bool {
+        self.methods.is_empty()
+            && self.headers.is_empty()
+            && self.certificate.is_empty()
+            && self.parameters.is_empty()
+            && self.clients.is_empty()
+            && self.server_names.is_empty()
+            && self.paths.is_empty()
+            && self.excluded.is_none()
+            && self.redirect.is_none()
+    }
+
+    /// Returns whether the path must match an expression.
+    pub(super) fn has_paths(&self) -> bool {
+        !self.paths.is_empty()
+    }
+
+    /// Returns whether all conditions hold. `path` is normalised, and empty if it was too long.
+    pub(super) fn hold<R: RequestView>(&self, request: &R, path: &[u8]) -> bool {
+        let method = request.method();
+        (self.methods.is_empty()
+            || self
+                .methods
+                .iter()
+                .any(|wanted| wanted.as_bytes() == method))
+            && (self.paths.is_empty() || self.paths.iter().any(|wanted| wanted.takes(path)))
+            && self
+                .headers
+                .iter()
+                .all(|(name, test)| test.passes(request.fields_named(name)))
+            && self
+                .parameters
+                .iter()
+                .all(|(name, test)| test.passes(parameter_values(request.target(), name)))
+            && self.hold_for_client(request)
+            && (self.excluded.as_ref()).is_none_or(|excluded| !excluded.may_match(request, path))
+            && (self.redirect.as_ref()).is_none_or(|redirect| redirect.leads_elsewhere(request))
+    }
+
+    /// Returns whether the conditions on the client and its TLS connection hold.
+    fn hold_for_client<R: RequestView>(&self, request: &R) -> bool {
+        let is_in = |networks: &NetworkSet| {
+            let client = request.client();
+            client.is_some_and(|client| networks.contains(client))
+        };
+        let has_asked_for = |names: &[HostPattern]| {
+            let asked = request.server_name();
+            asked.is_some_and(|asked| names.iter().any(|name| name.matches(asked)))
+        };
+        (self.clients.is_empty() || is_in(&self.clients))
+            && (self.server_names.is_empty() || has_asked_for(&self.server_names))
+            && self.certificate.iter().all(|(field, test)| {
+                let certificate = request.client_certificate();
+                test.passes(
+                    certificate
+                        .map(|it| it.field(*field).as_bytes())
+                        .into_iter(),
+                )
+            })
+    }
+}
+
+impl Test {
+    fn new(test: &HeaderTest) -> Test {
+        match test {
+            HeaderTest::Prefix(text) => Test::Prefix(text.as_str().into()),
+            HeaderTest::Present(true) => Test::Present,
+            HeaderTest::Present(false) => Test::Absent,
+            HeaderTest::Regex(text) => Test::Regex(Expression::new(text)),
+            HeaderTest::Value(text) => Test::Value(text.as_str().into()),
+        }
+    }
+
+    /// Returns whether one of the values passes. `Absent` passes if there is none.
+    fn passes<V: AsRef<[u8]>>(&self, mut values: impl Iterator<Item = V>) -> bool {
+        match self {
+            Test::Absent => values.next().is_none(),
+            Test::Prefix(text) => values.any(|value| value.as_ref().starts_with(text.as_bytes())),
+            Test::Present => values.next().is_some(),
+            Test::Regex(expression) => values.any(|value| expression.matches(value.as_ref())),
+            Test::Value(text) => values.any(|value| value.as_ref() == text.as_bytes()),
+        }
+    }
+}
+
+impl Expression {
+    fn new(pattern: &str) -> Self {
+        Expression(compile_regex(pattern).ok())
+    }
+
+    fn matches(&self, text: &[u8]) -> bool {
+        self.0.as_ref().is_some_and(|regex| regex.is_match(text))
+    }
+
+    /// Returns whether the path matches. An empty path was too long to be normalised and matches
+    /// nothing.
+    fn takes(&self, path: &[u8]) -> bool {
+        !path.is_empty() && self.matches(path)
+    }
+}

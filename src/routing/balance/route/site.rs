@@ -1,0 +1,173 @@
+//! Sites: which one a request belongs to, and what its routes do with it.
+//!
+//! A site is compiled once, and shared by all listeners that serve it. Its routes are tried in
+//! order. What the site does with all other requests is a route without a name.
+
+use std::sync::Arc;
+
+use weir_base::id::{GroupIndex, RouteSerial};
+use weir_base::ticks::Timeout;
+use weir_config::{
+    BufferLimit, Compression, Cors, MirrorConfig, RouteAction, RouteTimeouts, SiteConfig,
+};
+use weir_telemetry::access_log::SiteLog;
+use weir_telemetry::stats::{PerWorker, StatusCounts};
+
+use crate::admission::access::AccessRules;
+use crate::admission::authentication::AuthRules;
+use crate::route::matcher::{Destination, RouteSet};
+use crate::route::path_guard::PathGuard;
+use crate::route::shard::key::RequestView;
+use crate::rules::redirect::RedirectTarget;
+use crate::rules::{MessageRules, RequestChanges, cors};
+
+/// Everything that holds for the requests to some host names.
+pub struct Site {
+    pub config: Arc<SiteConfig>,
+    /// The routes in the order they are tried, then the one for all other requests, then the
+    /// redirect to https.
+    pub routes: Box<[Route]>,
+    /// The position of the route for all other requests.
+    pub rest: u32,
+    /// The position of the redirect to https, if requests to listeners without TLS get one.
+    pub to_https: Option<u32>,
+    /// Finds the first route that matches.
+    pub matcher: RouteSet,
+    /// The rules for all requests to this site.
+    pub rules: Option<Arc<MessageRules>>,
+    /// Removes the headers in which weir identifies clients on any route of the site. Applications
+    /// trust them on every path, so this comes before all other changes of every request.
+    pub identity_headers: Option<RequestChanges>,
+    /// True if the site or one of its routes has rules. Authentication counts as a rule, because
+    /// its result can change the heads of messages, and so does [`RouteResponses`].
+    pub has_rules: bool,
+    /// The access log for its requests.
+    pub log: SiteLog,
+    /// The clients that may use the site.
+    pub access: Option<AccessRules>,
+    /// True if the site or one of its routes has access rules or authentication, or CORS, whose
+    /// preflights are answered between the two.
+    pub has_access_rules: bool,
+    /// True if one of its routes compresses responses.
+    pub compresses: bool,
+    pub path_guard: PathGuard,
+}
+
+/// What happens to the requests that match some conditions.
+pub struct Route {
+    /// Empty for the requests that match no other route.
+    pub name: Arc<str>,
+    /// `None` if they get 404.
+    pub action: Option<RouteAction>,
+    pub destination: Option<Destination>,
+    /// The target, if the route redirects.
+    pub redirect: Option<RedirectTarget>,
+    pub rules: Option<Arc<MessageRules>>,
+    pub responses: RouteResponses,
+    pub limits: Option<RouteLimits>,
+    pub mirrors: Box<[Mirror]>,
+    /// True if a complete request goes on after its client has left.
+    pub ignores_client_abort: bool,
+    /// Maximum size of a request body.
+    pub body_bytes_max: u64,
+    /// Longest pause in the body of a message, on the side of the client.
+    pub body_timeout: Timeout,
+    /// The setting of the route or its site; `None` if that of the group applies.
+    pub request_buffering: Option<BufferLimit>,
+    /// The setting of the route or its site; `None` if that of the group applies.
+    pub response_buffering: Option<BufferLimit>,
+    pub access: Option<AccessRules>,
+    pub authentication: Option<Arc<AuthRules>>,
+    pub account: RouteAccount,
+}
+
+/// The group that gets copies of the requests of a route.
+#[derive(Clone, Copy, Debug)]
+pub struct Mirror {
+    pub group: GroupIndex,
+    pub config: MirrorConfig,
+}
+
+/// The settings of a route or its site that change responses, apart from the rules for headers.
+#[derive(Default)]
+pub struct RouteResponses {
+    pub compression: Option<Arc<Compression>>,
+    pub cors: Option<Arc<Cors>>,
+    /// True if one of these settings is in use, or a page has variables or replaces errors of
+    /// backends. The head of the request is then kept until the response begins.
+    pub needs_request: bool,
+}
+
+/// The position of a site among those of a listener, and of a route in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RoutePosition {
+    pub site: u32,
+    pub route: u32,
+}
+
+/// The timeouts and retries of a route, which take precedence over those of its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct RouteLimits {
+    pub timeouts: RouteTimeouts,
+    /// The maximum number of retries.
+    pub retries: Option<u32>,
+}
+
+/// The counters of a route, besides those that the backends keep for it.
+#[derive(Clone)]
+pub struct RouteAccount {
+    /// Identifies the route in the counters of the backends.
+    pub serial: RouteSerial,
+    /// Requests that reached no backend, counted by status.
+    pub unplaced: PerWorker<StatusCounts>,
+}
+
+impl Route {
+    /// Reports whether it has rules, or other settings that change messages.
+    #[must_use]
+    pub fn changes_messages(&self) -> bool {
+        self.rules.is_some() || self.responses.needs_request
+    }
+
+    /// Reports whether a request is a preflight of CORS to which weir itself responds.
+    #[must_use]
+    pub fn answers_preflight(&self, request: &impl RequestView) -> bool {
+        self.responses.cors.is_some() && cors::is_preflight(request)
+    }
+}
+
+impl Site {
+    /// Returns the position of the route for a request.
+    #[inline]
+    #[must_use]
+    pub fn choose<R: RequestView>(&self, request: &R) -> u32 {
+        let found = self.matcher.route_index(request);
+        found.map_or(self.rest, |route| route as u32)
+    }
+
+    /// Reports whether a request is refused because a backend may read its path differently.
+    #[inline(always)]
+    #[must_use]
+    pub fn refuses_path(&self, path: &[u8]) -> bool {
+        self.path_guard.rejects(path)
+    }
+
+    /// Reports whether this is a later version of `previous`: it has one of its hosts. Its name
+    /// says nothing, because that may have been given to another site.
+    #[must_use]
+    pub fn succeeds(&self, previous: &Site) -> bool {
+        let hosts = &self.config.hosts;
+        *hosts == previous.config.hosts
+            || previous
+                .config
+                .hosts
+                .iter()
+                .any(|host| hosts.contains(host))
+    }
+
+    /// Returns the name of the site.
+    #[must_use]
+    pub fn name(&self) -> &Arc<str> {
+        &self.config.name
+    }
+}

@@ -1,0 +1,429 @@
+//! Rules that change the heads of messages on their way: header fields, the path, the Host.
+//!
+//! They work on heads that weir has written, which are canonical: one line for each field, and
+//! `Host` in the second line of a request. So a rule can remove or replace the fields that weir
+//! adds itself, and the result is canonical again:
+//!
+//! - The configuration refuses names that frame a message or belong to one connection.
+//! - A value with a byte that no field may have, such as a line end, is not sent; nor is an empty
+//!   value.
+//! - `X_User` and `X.User` are removed together with `X-User`, because backends that put headers
+//!   into variables (CGI, PHP) cannot tell them apart.
+//! - Headers by which caches keep a response do not apply to errors: a browser would show an outage
+//!   of a second for as long as the site's images are cached.
+//! - A path whose replacement would have a `..` segment is left as it is (see [`path`]).
+//!
+//! Rules are pure functions of their arguments. Where no rule is configured, nothing here runs.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weir_base::address::ShownClient;
+use weir_config::{CertificateField, HeaderLine, ResponseCondition, TemplatePart, Variable};
+use weir_tls::ClientCertificate;
+
+use self::addresses::AddressRules;
+use self::head::HeadText;
+use self::path::PathChange;
+
+pub mod addresses;
+pub mod compression;
+pub mod cors;
+pub mod head;
+pub mod page;
+pub mod path;
+pub mod redirect;
+#[cfg(test)]
+mod tests;
+
+/// Number of bytes reserved for the fields that rules add to a head.
+const ADDED_BYTES: usize = 512;
+
+/// Headers that let a cache keep a response, or confirm it later; besides the various Cache-Control
+/// and Expires.
+const CACHING: [&str; 4] = ["edge-control", "etag", "last-modified", "surrogate-control"];
+
+/// The rules of a listener, a route or a group.
+#[derive(Debug)]
+pub struct MessageRules {
+    pub request: RequestChanges,
+    /// The changes to responses, in their order.
+    pub response: Box<[ResponseChanges]>,
+    addresses: AddressRules,
+    /// True if the rules need the head of the request: for a variable, or to reverse its changes.
+    pub needs_request: bool,
+}
+
+/// Changes to the responses that meet a condition.
+#[derive(Debug)]
+pub struct ResponseChanges {
+    /// `None` for all responses.
+    pub when: Option<ResponseCondition>,
+    pub fields: FieldChanges,
+    /// The changes to errors: those to other responses, without headers for caches.
+    of_errors: FieldChanges,
+}
+
+impl MessageRules {
+    /// Compiles rules; returns `None` if there are none.
+    #[must_use]
+    pub fn new(
+        request: &weir_config::RequestRules,
+        response: &weir_config::ResponseRules,
+    ) -> Option<Arc<MessageRules>> {
+        let fields = |removed: &[Arc<str>], set: &[HeaderLine], added: &[HeaderLine]| {
+            let set_names = set.iter().map(|line| &line.name);
+            let dropped: Vec<Arc<str>> = removed.iter().chain(set_names).cloned().collect();
+            FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
+        };
+        let addresses = AddressRules::new(response);
+        let first = fields(
+            &response.remove_header,
+            &response.set_header,
+            &response.add_header,
+        );
+        let further = response.rules.iter().map(|rule| {
+            let changes = fields(&rule.remove_header, &rule.set_header, &rule.add_header);
+            (&rule.when, changes)
+        });
+        let response: Box<[ResponseChanges]> = std::iter::once((&response.when, first))
+            .chain(further)
+            .filter(|(_, fields)| !fields.is_empty())
+            .map(|(when, fields)| ResponseChanges {
+                when: when.clone(),
+                of_errors: fields.without_caching(),
+                fields,
+            })
+            .collect();
+        let request = RequestChanges {
+            path: request.replace_path.as_ref().map(PathChange::new),
+            host: request.host.clone(),
+            fields: fields(
+                &request.remove_header,
+                &request.set_header,
+                &request.add_header,
+            ),
+        };
+        if request.is_empty() && response.is_empty() && addresses.is_empty() {
+            return None;
+        }
+        let needs_request = request.path.is_some()
+            || request.host.is_some()
+            || !addresses.is_empty()
+            || request.fields.has_request_headers()
+            || response.iter().any(|it| it.fields.has_request_headers());
+        Some(Arc::new(MessageRules {
+            request,
+            response,
+            addresses,
+            needs_request,
+        }))
+    }
+
+    /// Returns the changes to a response with this status, in their order.
+    pub fn response_changes(
+        &self,
+        status: u16,
+        is_error: bool,
+    ) -> impl Iterator<Item = &FieldChanges> {
+        self.response
+            .iter()
+            .filter_map(move |changes| match &changes.when {
+                Some(when) if !when.holds_for(status) => None,
+                // A rule that names the status of an error is meant for it.
+                Some(_) if status >= 400 => Some(&changes.fields),
+                _ if is_error => Some(&changes.of_errors),
+                _ => Some(&changes.fields),
+            })
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub struct RequestChanges {
+    path: Option<PathChange>,
+    host: Option<Arc<str>>,
+    fields: FieldChanges,
+}
+
+/// Changes to the fields of a message.
+#[derive(Debug, PartialEq)]
+pub struct FieldChanges {
+    /// Names of fields to remove, in lower case and with hyphens.
+    dropped: Box<[Box<str>]>,
+    added: Box<[HeaderLine]>,
+}
+
+impl RequestChanges {
+    pub(crate) fn path(&self) -> Option<&PathChange> {
+        self.path.as_ref()
+    }
+
+    /// Creates changes to nothing but fields.
+    #[must_use]
+    pub fn of_fields(fields: FieldChanges) -> RequestChanges {
+        RequestChanges {
+            path: None,
+            host: None,
+            fields,
+        }
+    }
+
+    /// Reports whether a request stays as it is.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.path.is_none() && self.host.is_none() && self.fields.is_empty()
+    }
+}
+
+impl FieldChanges {
+    /// Creates changes that remove the fields of these names, and then add these lines.
+    #[must_use]
+    pub fn new(dropped: &[Arc<str>], added: Vec<HeaderLine>) -> FieldChanges {
+        let plain = |name: &Arc<str>| name.to_ascii_lowercase().replace('_', "-").into();
+        FieldChanges {
+            dropped: dropped.iter().map(plain).collect(),
+            added: added.into(),
+        }
+    }
+
+    /// Returns the changes that do not concern caches.
+    fn without_caching(&self) -> FieldChanges {
+        let is_other = |name: &str| {
+            let name = name.to_ascii_lowercase().replace('_', "-");
+            !is_for_caches(name.as_bytes())
+        };
+        let dropped = self.dropped.iter().filter(|name| is_other(name));
+        let added = self.added.iter().filter(|line| is_other(&line.name));
+        FieldChanges {
+            dropped: dropped.cloned().collect(),
+            added: added.cloned().collect(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.dropped.is_empty() && self.added.is_empty()
+    }
+
+    /// Reports whether a value contains a header of the request.
+    fn has_request_headers(&self) -> bool {
+        let mut parts = self.added.iter().flat_map(|line| &line.value);
+        parts.any(|part| matches!(part, TemplatePart::Header(_)))
+    }
+
+    /// Returns the names of the fields that are removed and not replaced.
+    pub fn removed(&self) -> impl Iterator<Item = &str> {
+        let is_set = |name: &str| {
+            let mut added = self.added.iter();
+            added.any(|line| is_same(line.name.as_bytes(), name.as_bytes()))
+        };
+        let names = self.dropped.iter().map(|name| &**name);
+        names.filter(move |name| !is_set(name))
+    }
+
+    fn drops(&self, name: &[u8]) -> bool {
+        self.dropped
+            .iter()
+            .any(|known| is_same(name, known.as_bytes()))
+    }
+}
+
+/// Reports whether a name equals the lower-case `known`, ignoring case and taking all punctuation
+/// for the same character.
+#[must_use]
+pub fn is_same(name: &[u8], known: &[u8]) -> bool {
+    let folds = |(byte, known): (&u8, &u8)| {
+        byte.to_ascii_lowercase() == *known
+            || (byte.is_ascii_punctuation() && known.is_ascii_punctuation())
+    };
+    name.len() == known.len() && name.iter().zip(known).all(folds)
+}
+
+/// The values of the variables; empty where they are unknown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Variables<'v> {
+    pub client: Option<SocketAddr>,
+    pub certificate: Option<&'v ClientCertificate>,
+    pub scheme: &'v str,
+    /// The client's Host, without port.
+    pub host: &'v [u8],
+    pub request_id: &'v [u8],
+    pub group: &'v str,
+    pub shard: &'v str,
+    pub backend: &'v str,
+    /// The status of the response; 0 before there is one.
+    pub status: u16,
+    /// The head of the request as the client sent it.
+    pub request: HeadText<'v>,
+}
+
+impl Variables<'_> {
+    /// Appends a text, or the value of a variable.
+    fn write(&self, part: &TemplatePart, out: &mut Vec<u8>) {
+        match part {
+            TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+            TemplatePart::Variable(variable) => write_variable(out, *variable, self),
+            TemplatePart::Header(name) => write_joined(out, name, self.request.values(name)),
+        }
+    }
+
+    fn certificate(&self, field: CertificateField) -> &[u8] {
+        let certificate = self.certificate;
+        certificate.map_or(b"", |certificate| certificate.field(field).as_bytes())
+    }
+}
+
+/// Applies changes, such as those of the listener and the route, to the head of a request, one
+/// after the other.
+#[must_use]
+pub fn edit_request(head: &[u8], levels: &[&RequestChanges], variables: &Variables<'_>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(head.len() + ADDED_BYTES);
+    let (start, rest) = split_line(head);
+    let (host, fields) = split_line(rest);
+    let method = memchr::memchr(b' ', start).map_or(0, |at| at + 1);
+    let version = memchr::memrchr(b' ', start).map_or(start.len(), |at| at.max(method));
+    let mut changed = None;
+    for change in levels.iter().filter_map(|level| level.path.as_ref()) {
+        let target = changed.as_deref().unwrap_or(&start[method..version]);
+        changed = change.apply(target).or(changed);
+    }
+    match changed {
+        None => out.extend_from_slice(start),
+        Some(target) => {
+            out.extend_from_slice(&start[..method]);
+            out.extend_from_slice(&target);
+            out.extend_from_slice(&start[version..]);
+        }
+    }
+    match levels.iter().rev().find_map(|level| level.host.as_deref()) {
+        None => out.extend_from_slice(host),
+        Some(host) => {
+            out.extend_from_slice(b"Host: ");
+            out.extend_from_slice(host.as_bytes());
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+    let levels = levels.iter().map(|level| &level.fields);
+    edit_fields(&mut out, fields, levels, variables);
+    out
+}
+
+/// Applies changes, such as those of the route and the listener, to the head of a response, one
+/// after the other.
+#[must_use]
+pub fn edit_response(head: &[u8], levels: &[&FieldChanges], variables: &Variables<'_>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(head.len() + ADDED_BYTES);
+    let (start, fields) = split_line(head);
+    out.extend_from_slice(start);
+    edit_fields(&mut out, fields, levels.iter().copied(), variables);
+    out
+}
+
+/// Returns the first line, with its end, and the rest.
+fn split_line(text: &[u8]) -> (&[u8], &[u8]) {
+    let end = memchr::memchr(b'\n', text).map_or(text.len(), |at| at + 1);
+    text.split_at(end)
+}
+
+/// Writes the fields that stay, then those that are added, then the empty line and all after it.
+fn edit_fields<'r>(
+    out: &mut Vec<u8>,
+    lines: &[u8],
+    mut levels: impl Iterator<Item = &'r FieldChanges> + Clone,
+    variables: &Variables<'_>,
+) {
+    let (mut kept, mut rest) = (lines, lines);
+    while !matches!(rest, [] | [b'\r', ..]) {
+        let name = memchr::memchr(b':', rest).unwrap_or(rest.len());
+        let (line, after) = split_line(rest);
+        if levels
+            .clone()
+            .any(|level| level.drops(&rest[..name.min(line.len())]))
+        {
+            out.extend_from_slice(&kept[..kept.len() - rest.len()]);
+            kept = after;
+        }
+        rest = after;
+    }
+    out.extend_from_slice(&kept[..kept.len() - rest.len()]);
+    while let Some(level) = levels.next() {
+        for line in &level.added {
+            let name = line.name.as_bytes();
+            if !levels.clone().any(|later| later.drops(name)) {
+                write_line(out, line, variables);
+            }
+        }
+    }
+    out.extend_from_slice(rest);
+}
+
+fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
+    let before = out.len();
+    out.extend_from_slice(line.name.as_bytes());
+    out.extend_from_slice(b": ");
+    let value = out.len();
+    for part in &line.value {
+        variables.write(part, out);
+    }
+    while let Some(b' ' | b'\t') = out[value..].last() {
+        out.pop();
+    }
+    if is_field_value(&out[value..]) {
+        out.extend_from_slice(b"\r\n");
+    } else {
+        out.truncate(before);
+    }
+}
+
+/// Reports whether a text can be sent as the value of a field.
+fn is_field_value(text: &[u8]) -> bool {
+    let is_valid = |byte: &u8| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f);
+    !matches!(text, [] | [b' ' | b'\t', ..]) && text.iter().all(is_valid)
+}
+
+/// Reports whether the header with this name in lower case lets a cache keep a response.
+fn is_for_caches(name: &[u8]) -> bool {
+    // This includes CDN-Cache-Control and X-Accel-Expires.
+    name.ends_with(b"cache-control")
+        || name.ends_with(b"expires")
+        || CACHING.iter().any(|known| known.as_bytes() == name)
+}
+
+fn write_variable(out: &mut Vec<u8>, variable: Variable, variables: &Variables<'_>) {
+    // Writing to memory cannot fail.
+    let _ = match (variable, variables.client) {
+        (Variable::ClientAddress, Some(client)) => write!(out, "{}", ShownClient(client.ip())),
+        // The port is 0 if a trusted proxy reported the client's address without it.
+        (Variable::ClientPort, Some(client)) if client.port() > 0 => {
+            write!(out, "{}", client.port())
+        }
+        (Variable::ClientAddress | Variable::ClientPort, _) => Ok(()),
+        (Variable::ClientFingerprint, _) => {
+            out.write_all(variables.certificate(CertificateField::Fingerprint))
+        }
+        (Variable::ClientSubject, _) => {
+            out.write_all(variables.certificate(CertificateField::Subject))
+        }
+        (Variable::Backend, _) => out.write_all(variables.backend.as_bytes()),
+        (Variable::Group, _) => out.write_all(variables.group.as_bytes()),
+        (Variable::Host, _) => out.write_all(variables.host),
+        (Variable::RequestId, _) => out.write_all(variables.request_id),
+        (Variable::Scheme, _) => out.write_all(variables.scheme.as_bytes()),
+        (Variable::Shard, _) => out.write_all(variables.shard.as_bytes()),
+        (Variable::Status, _) => write!(out, "{}", variables.status),
+    };
+}
+
+/// Appends the values of all headers with this name in lower case, as one value.
+pub(crate) fn write_joined<'v>(
+    out: &mut Vec<u8>,
+    name: &str,
+    values: impl Iterator<Item = &'v [u8]>,
+) {
+    for (number, value) in values.enumerate() {
+        if number > 0 {
+            out.extend_from_slice(if name == "cookie" { b"; " } else { b", " });
+        }
+        out.extend_from_slice(value);
+    }
+}
