@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use weir_balance::availability::{AvailabilityBoard, GroupStanding};
-use weir_balance::breaker::CircuitBreaker;
-use weir_balance::latency::Norms;
-use weir_balance::limit::QueueLimit;
-use weir_balance::load::{BackendLoad, LoadBoard};
-use weir_balance::matcher::{Destination, PathRule, RouteRule, RouteSet};
-use weir_balance::outlier::Outlier;
-use weir_balance::policy::{
+use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
+use weir_balance::backends::breaker::CircuitBreaker;
+use weir_balance::backends::latency::Norms;
+use weir_balance::backends::limit::QueueLimit;
+use weir_balance::backends::load::{BackendLoad, LoadBoard};
+use weir_balance::backends::outlier::Outlier;
+use weir_balance::backends::policy::{
     AttemptedBackends, PickRequest, PickState, Policy, PolicySettings, pick,
 };
-use weir_balance::queue::WaitQueue;
-use weir_balance::retry::RetryAllowance;
-use weir_balance::shard::key::Plain;
+use weir_balance::backends::queue::WaitQueue;
+use weir_balance::backends::retry_budget::RetryAllowance;
+use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
+use weir_balance::route::shard::key::Plain;
 use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse};
 use weir_base::drain::DrainTerms;
 use weir_base::id::{BackendSlot, GroupIndex, GroupSlot, WorkerId};

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use weir_balance::matcher::{Destination, RouteRule, RouteSet};
-use weir_balance::shard::function::{IntegerRange, KeyFunction};
-use weir_balance::shard::json::Scanner;
-use weir_balance::shard::key::{KeySource, RequestView};
-use weir_balance::shard::pointer::Pointer;
-use weir_balance::shard::{KeyOutcome, Outcomes, ShardDecision, ShardRule, ShardTarget};
-use weir_balance::sni::read_client_hello;
+use weir_balance::route::matcher::{Destination, RouteRule, RouteSet};
+use weir_balance::route::shard::function::{IntegerRange, KeyFunction};
+use weir_balance::route::shard::json::Scanner;
+use weir_balance::route::shard::key::{KeySource, RequestView};
+use weir_balance::route::shard::pointer::Pointer;
+use weir_balance::route::shard::{KeyOutcome, Outcomes, ShardDecision, ShardRule, ShardTarget};
+use weir_balance::route::sni::read_client_hello;
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_config::HostPattern;
 use weir_hashing::HashAlgorithm;
@@ -214,7 +214,7 @@ fn json(c: &mut Criterion) {
                 for piece in document.chunks(size.min(document.len())) {
                     scanner.feed(&pointer, black_box(piece));
                 }
-                assert!(scanner.key() != weir_balance::shard::key::Extracted::Unread);
+                assert!(scanner.key() != weir_balance::route::shard::key::Extracted::Unread);
             });
         });
     }
@@ -243,7 +243,7 @@ fn hello(c: &mut Criterion) {
     let bytes = [vec![22, 3, 1], block(&message)].concat();
     assert!(matches!(
         read_client_hello(&bytes),
-        weir_balance::sni::ClientHello::Found(_)
+        weir_balance::route::sni::ClientHello::Found(_)
     ));
     c.bench_function("hello", |b| b.iter(|| read_client_hello(black_box(&bytes))));
 }

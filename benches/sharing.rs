@@ -17,7 +17,7 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use weir_balance::load::{BackendLoad, LoadBoard};
+use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_base::id::WorkerId;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};
 

@@ -1,7 +1,7 @@
 //! Routes: their conditions, and what happens to the requests that match.
 //!
-//! Paths are compared in their normalised form (see `balance::matcher`), so a pattern that is not
-//! in that form could never match and is rejected.
+//! Paths are compared in their normalised form (see `balance::route::matcher`), so a pattern that
+//! is not in that form could never match and is rejected.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};

@@ -58,8 +58,8 @@ fn app_and(matches: &str, app: &Upstream, api: &Upstream) -> Proxy {
 
 #[test]
 fn path_prefix_matches_bytes_not_segments() {
-    // `/api` also matches `/apix`, as in nginx, Envoy and HAProxy; balance/matcher.rs explains how
-    // to match a whole segment.
+    // `/api` also matches `/apix`, as in nginx, Envoy and HAProxy; balance/route/matcher.rs
+    // explains how to match a whole segment.
     let (app, api) = (Upstream::named("app"), Upstream::named("api"));
     let proxy = app_and("path_prefix = \"/api\"", &app, &api);
     for (target, expected) in [

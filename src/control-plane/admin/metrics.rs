@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::SystemTime;
 
-use weir_balance::breaker::Overflow;
-use weir_balance::limit::Limited;
-use weir_balance::policy::estimate;
+use weir_balance::backends::breaker::Overflow;
+use weir_balance::backends::limit::Limited;
+use weir_balance::backends::policy::estimate;
 use weir_balance::table::{BackendState, Table};
 use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
 use weir_control::cluster::ClusterHandle;

@@ -18,7 +18,7 @@ use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
-use weir_balance::authentication::AuthResult;
+use weir_balance::admission::authentication::AuthResult;
 use weir_config::Authentication;
 use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
 use weir_runtime::priority::lower_priority;
@@ -107,8 +107,8 @@ mod tests {
     use rustix::thread::CpuSet;
 
     use super::*;
-    use weir_balance::authentication::{AuthRules, Credentials, PasswordAttempt};
-    use weir_balance::client_limits::ClientLimits;
+    use weir_balance::admission::authentication::{AuthRules, Credentials, PasswordAttempt};
+    use weir_balance::admission::client_limits::ClientLimits;
     use weir_base::slab::Key;
     use weir_config::BasicAuth;
     use weir_link::authentication::AuthReplies;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::Vector;
-use weir_balance::load::BackendLoad;
+use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Group, Table};
 use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_config::SiteAccessLog;

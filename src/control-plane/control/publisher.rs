@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;

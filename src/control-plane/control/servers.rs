@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
-use weir_balance::policy::{AttemptedBackends, PickRequest, PickState, pick};
+use weir_balance::backends::policy::{AttemptedBackends, PickRequest, PickState, pick};
 use weir_balance::table::Group;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;

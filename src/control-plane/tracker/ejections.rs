@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use weir_balance::availability::{ConsecutiveLimits, EjectionCause};
-use weir_balance::outlier::EjectionResult;
+use weir_balance::backends::availability::{ConsecutiveLimits, EjectionCause};
+use weir_balance::backends::outlier::EjectionResult;
 use weir_balance::table::Group;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};
 use weir_health::Moment;

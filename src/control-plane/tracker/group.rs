@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use weir_balance::restart::RestartPhase;
+use weir_balance::backends::restart::RestartPhase;
 use weir_balance::table::Group;
 use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
 use weir_health::ejection::EjectionTimes;

@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use weir_balance::availability::{BreakerState, ConsecutiveLimits, Results, Return};
-use weir_balance::outlier::Outlier;
+use weir_balance::backends::availability::{BreakerState, ConsecutiveLimits, Results, Return};
+use weir_balance::backends::outlier::Outlier;
 use weir_balance::table::Group;
 use weir_config::BreakerConfig;
 use weir_health::Moment;

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::address::Address;
 use weir_base::drain::DrainTerms;

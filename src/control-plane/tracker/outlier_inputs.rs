@@ -2,8 +2,8 @@
 //! types of `health`.
 
 use serde::{Deserialize, Serialize};
-use weir_balance::availability::{ConsecutiveLimits, EjectionCause};
-use weir_balance::outlier::Outlier;
+use weir_balance::backends::availability::{ConsecutiveLimits, EjectionCause};
+use weir_balance::backends::outlier::Outlier;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_config::{Check, CheckKind};

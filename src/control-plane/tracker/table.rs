@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::availability::Return;
+use weir_balance::backends::availability::Return;
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};

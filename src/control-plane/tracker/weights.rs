@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_balance::latency::Decay;
+use weir_balance::backends::latency::Decay;
 use weir_base::id::GroupSlot;
 use weir_health::Moment;
 use weir_health::dynamic_weight::{self, DynamicWeight};

@@ -3,9 +3,9 @@
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::io::Errno;
-use weir_balance::limit::Permit;
-use weir_balance::overload::Admission;
-use weir_balance::queue::Call;
+use weir_balance::admission::overload::Admission;
+use weir_balance::backends::limit::Permit;
+use weir_balance::backends::queue::Call;
 use weir_balance::table::{Listener, Protocol};
 use weir_base::cold::unlikely;
 use weir_base::id::ListenerSlot;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use weir_balance::access::Denial;
-use weir_balance::authentication::{
+use weir_balance::admission::access::Denial;
+use weir_balance::admission::authentication::{
     AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId,
 };
+use weir_balance::route::shard::key::RequestView as _;
+use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::is_same;
-use weir_balance::shard::key::RequestView as _;
-use weir_balance::site::RoutePosition;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_config::{Authentication, ForwardAuth};

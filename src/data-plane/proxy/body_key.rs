@@ -10,9 +10,9 @@
 
 use std::cell::RefCell;
 
-use weir_balance::shard::body::{BodyKey, BodyScanner};
-use weir_balance::shard::json::Scan;
-use weir_balance::shard::key::{Extracted, KeyRoom};
+use weir_balance::route::shard::body::{BodyKey, BodyScanner};
+use weir_balance::route::shard::json::Scan;
+use weir_balance::route::shard::key::{Extracted, KeyRoom};
 use weir_base::ticks::Timeout;
 use weir_http::{Body, BodyFraming, BodyLimits, Framing, Refusal};
 use weir_runtime::driver::Driver;

@@ -4,10 +4,10 @@
 
 use std::net::IpAddr;
 
-use weir_balance::access::Denial;
-use weir_balance::client_limits::ClientPermit;
-use weir_balance::limit::LimitReached;
-use weir_balance::shard::key::RequestView as _;
+use weir_balance::admission::access::Denial;
+use weir_balance::admission::client_limits::ClientPermit;
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::table::{Listener, Protocol};
 use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;

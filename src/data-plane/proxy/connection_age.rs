@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use weir_balance::shard::key::chance;
+use weir_balance::route::shard::key::chance;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 

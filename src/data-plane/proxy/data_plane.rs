@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::queue::Waiter;
+use weir_balance::backends::queue::Waiter;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;

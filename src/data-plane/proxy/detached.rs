@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use weir_balance::fair_queue::{FairQueue, QueueTicket};
+use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
 use weir_base::fault::Fault;
 use weir_base::limits::{ABANDONED_MAX, DROPPED_RESPONSE_BYTES_MAX, MIRRORED_MAX};
 use weir_runtime::driver::Driver;

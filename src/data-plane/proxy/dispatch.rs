@@ -13,9 +13,9 @@
 //! | `hedge` | the backend is slow, so another one gets a copy; the first response counts |
 //!
 //! **Requests wait in a bounded queue while every backend available to them is at a hard limit.**
-//! All workers share the queue (`balance/queue.rs`). When capacity becomes free, the worker of the
-//! first waiting request looks for a backend again. If no backend has
-//! capacity after all, the request keeps waiting.
+//! All workers share the queue (`balance/backends/queue.rs`). When capacity becomes free, the
+//! worker of the first waiting request looks for a backend again. If no backend has capacity after
+//! all, the request keeps waiting.
 //!
 //! The request is kept in the form in which it will be sent. Reading from a client whose request is
 //! incomplete pauses meanwhile, so a waiting request needs at most the memory of one receive.
@@ -23,10 +23,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use weir_balance::attempt::Attempt;
-use weir_balance::availability::{ClientMark, ExchangeResult};
-use weir_balance::limit::LimitReached;
-use weir_balance::queue::{Call, Ticket};
+use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::queue::{Call, Ticket};
 use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;

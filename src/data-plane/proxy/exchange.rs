@@ -35,10 +35,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::availability::{BreakerState, ExchangeResult};
-use weir_balance::queue::{Call, Ticket};
-use weir_balance::response_observer::ResponseSample;
-use weir_balance::site::{Route, RoutePosition, Site};
+use weir_balance::backends::availability::{BreakerState, ExchangeResult};
+use weir_balance::backends::policy::response_observer::ResponseSample;
+use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::route::site::{Route, RoutePosition, Site};
 use weir_balance::table::{Group, Listener};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;

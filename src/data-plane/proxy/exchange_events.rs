@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::restart;
+use weir_balance::backends::restart;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;

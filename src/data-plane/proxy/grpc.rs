@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use weir_balance::availability::ExchangeResult;
+use weir_balance::backends::availability::ExchangeResult;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_base::ticks::ticks;

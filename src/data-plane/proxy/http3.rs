@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::client_limits::ClientPermit;
+use weir_balance::admission::client_limits::ClientPermit;
+use weir_balance::admission::overload::Admission;
+use weir_balance::backends::limit::Permit;
 use weir_balance::failure::FailureReason;
-use weir_balance::limit::Permit;
-use weir_balance::overload::Admission;
 use weir_balance::table::{Listener, Table};
 use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weir_balance::shard::body::BodyKey;
-use weir_balance::shard::key::{Extracted, KeyRoom, RequestView, chance};
+use weir_balance::route::shard::body::BodyKey;
+use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, chance};
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use weir_balance::access::DeniedBy;
+use weir_balance::admission::access::DeniedBy;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;

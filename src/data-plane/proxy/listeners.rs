@@ -16,8 +16,8 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use weir_balance::limit::Permit;
-use weir_balance::queue::{Call, Calls, Ticket, Waiter};
+use weir_balance::backends::limit::Permit;
+use weir_balance::backends::queue::{Call, Calls, Ticket, Waiter};
 use weir_balance::table::{Listener, ListenerTimeouts, Table};
 use weir_base::address::Address;
 use weir_base::cold::unlikely;

@@ -7,11 +7,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weir_balance::authentication::{AuthGrant, AuthRefusal, AuthResult};
+use weir_balance::admission::authentication::{AuthGrant, AuthRefusal, AuthResult};
+use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::head::{HeadText, copy_request};
 use weir_balance::rules::{self, MessageRules, Variables, compression, cors};
-use weir_balance::site::Route;
 use weir_base::cold::unlikely;
 use weir_base::hex;
 use weir_config::original_name;

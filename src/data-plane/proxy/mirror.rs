@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use weir_balance::shard::key::chance;
-use weir_balance::site::{Mirror, RouteLimits, RoutePosition};
+use weir_balance::route::shard::key::chance;
+use weir_balance::route::site::{Mirror, RouteLimits, RoutePosition};
 use weir_base::cold::unlikely;
 use weir_base::id::ListenerSlot;
 use weir_http::{Body, BodyFraming, Framing};

@@ -4,8 +4,8 @@
 //! rustls gets no byte until weir has read the hello itself. It accepts more than weir does, such
 //! as an alert before the hello, and a client could use that to evade the settings of its site.
 
-use weir_balance::handshake::SiteHandshake;
-use weir_balance::sni::{ClientHello, read_client_hello};
+use weir_balance::route::handshake::SiteHandshake;
+use weir_balance::route::sni::{ClientHello, read_client_hello};
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;

@@ -10,8 +10,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use weir_balance::matcher::Destination;
-use weir_balance::site::RoutePosition;
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Table;
 use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, ListenerSlot, WorkerId};
 use weir_base::slab::Key;

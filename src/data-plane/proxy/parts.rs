@@ -2,7 +2,7 @@
 //! and log what has ended.
 
 use rustix::io::Errno;
-use weir_balance::availability::{ClientMark, ExchangeResult};
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::failure::FailureReason;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;

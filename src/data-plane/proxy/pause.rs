@@ -4,13 +4,14 @@
 //! Such a request waits in the queue of its group, like one that waits for capacity. Nothing
 //! announces that a backend is back, so its deadline passes every [`PROBE_INTERVAL`], and in each
 //! interval one request of the node *probes*: it tries a new connection. If that is accepted, the
-//! whole queue is called (`balance/restart.rs`); if not, the request waits again. Refused attempts
-//! of a paused request are no retries, so the retry budget is intact when the backends return.
+//! whole queue is called (`balance/backends/restart.rs`); if not, the request waits again. Refused
+//! attempts of a paused request are no retries, so the retry budget is intact when the backends
+//! return.
 
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::restart::{PROBE_INTERVAL, RestartPhase};
+use weir_balance::backends::restart::{PROBE_INTERVAL, RestartPhase};
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;

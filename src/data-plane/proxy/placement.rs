@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use weir_balance::attempt::{Affinity, Attempts, BackendPermits};
-use weir_balance::breaker::Overflow;
-use weir_balance::limit::LimitReached;
-use weir_balance::queue::{Calls, LineId, Ticket, Waiter};
-use weir_balance::shard::chain::FormerOwner;
-use weir_balance::site::RouteLimits;
-use weir_balance::slots::{self, SLOTS_MOVE_WITHIN};
+use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
+use weir_balance::backends::breaker::Overflow;
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::queue::{Calls, LineId, Ticket, Waiter};
+use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
+use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::site::RouteLimits;
 use weir_balance::table::{Backend, Group};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -232,7 +232,8 @@ impl Placement {
         let waiter = Waiter::Client(client);
         let enter = |max| queue.waiting.enter(line, waiter, calls, max);
         let max = queue.limits.requests_max;
-        match enter(max).or_else(|full| enter(max.saturating_add(slots::room(group).ok_or(full)?)))
+        match enter(max)
+            .or_else(|full| enter(max.saturating_add(shared_limits::room(group).ok_or(full)?)))
         {
             Ok(ticket) => {
                 self.attempts.wait();
@@ -251,7 +252,7 @@ impl Placement {
         self.group().map_or(Duration::ZERO, |group| {
             let queue = &group.queue;
             let is_too_short = queue.limits.timeout < SLOTS_MOVE_WITHIN
-                && slots::room(group).is_some_and(|room| queue.waiting() <= room);
+                && shared_limits::room(group).is_some_and(|room| queue.waiting() <= room);
             if is_too_short {
                 SLOTS_MOVE_WITHIN
             } else {
@@ -265,8 +266,8 @@ impl Placement {
     pub(super) fn keeps_place(&self) -> bool {
         self.group().is_some_and(|group| {
             let queue = &group.queue;
-            let is_lost =
-                queue.waiting() > queue.limits.requests_max && slots::room(group) == Some(0);
+            let is_lost = queue.waiting() > queue.limits.requests_max
+                && shared_limits::room(group) == Some(0);
             if is_lost {
                 group.breaker.overflows.inc(Overflow::Pending);
             }

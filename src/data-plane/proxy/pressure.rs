@@ -16,7 +16,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use weir_balance::overload::{Admission, OverloadAction, OverloadState, ResourceReading};
+use weir_balance::admission::overload::{
+    Admission, OverloadAction, OverloadState, ResourceReading,
+};
 use weir_balance::table::Table;
 use weir_base::id::WorkerId;
 use weir_base::ticks::TICK_MILLIS;

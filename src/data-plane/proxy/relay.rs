@@ -12,11 +12,11 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use weir_balance::attempt::Attempt;
-use weir_balance::availability::{ClientMark, ExchangeResult};
-use weir_balance::handshake::SiteHandshake;
-use weir_balance::site::RoutePosition;
-use weir_balance::sticky::affinity_of_client;
+use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
+use weir_balance::backends::sticky::affinity_of_client;
+use weir_balance::route::handshake::SiteHandshake;
+use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{Listener, OnDown, Table};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;

@@ -13,15 +13,15 @@
 
 use std::net::IpAddr;
 
-use weir_balance::access::Denial;
-use weir_balance::attempt::Affinity;
-use weir_balance::handshake::SiteHandshake;
-use weir_balance::matcher::Destination;
-use weir_balance::queue::{Call, Ticket};
-use weir_balance::shard::Reject;
-use weir_balance::shard::key::{Extracted, RequestView, chance};
-use weir_balance::site::{RoutePosition, Site};
-use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
+use weir_balance::admission::access::Denial;
+use weir_balance::backends::attempt::Affinity;
+use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::route::handshake::SiteHandshake;
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::Reject;
+use weir_balance::route::shard::key::{Extracted, RequestView, chance};
+use weir_balance::route::site::{RoutePosition, Site};
+use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::{Listener, Protocol};
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ListenerSlot, ShardIndex};

@@ -9,14 +9,14 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use weir_balance::access::Denial;
-use weir_balance::attempt::Affinity;
-use weir_balance::matcher::Destination;
-use weir_balance::shard::chain::FormerOwner;
-use weir_balance::shard::key::RequestView;
-use weir_balance::shard::{Reject, ShardRule};
-use weir_balance::site::RoutePosition;
-use weir_balance::sticky;
+use weir_balance::admission::access::Denial;
+use weir_balance::backends::attempt::Affinity;
+use weir_balance::backends::sticky;
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::shard::key::RequestView;
+use weir_balance::route::shard::{Reject, ShardRule};
+use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{ForwardedHeaders, Group, Listener, Table};
 use weir_base::address::UNIX_CLIENT;
 use weir_base::cold::unlikely;

@@ -10,9 +10,9 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use weir_balance::overload::Admission;
-use weir_balance::queue::Call;
-use weir_balance::site::RoutePosition;
+use weir_balance::admission::overload::Admission;
+use weir_balance::backends::queue::Call;
+use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;

@@ -8,11 +8,11 @@
 
 use std::borrow::Cow;
 
-use weir_balance::availability::{ExchangeResult, Return};
-use weir_balance::response_observer::ResponseSample;
-use weir_balance::retry_after::retry_after;
+use weir_balance::backends::availability::{ExchangeResult, Return};
+use weir_balance::backends::policy::response_observer::ResponseSample;
+use weir_balance::backends::retry_after::retry_after;
+use weir_balance::route::shard::key::RequestView;
 use weir_balance::rules::{Variables, cors, page};
-use weir_balance::shard::key::RequestView;
 use weir_balance::table::{Listener, RouteAction};
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};

@@ -5,7 +5,7 @@
 //! unchanged if its framing can stay, otherwise decoded and encoded again. The end of a response is
 //! the end of its exchange.
 
-use weir_balance::availability::ExchangeResult;
+use weir_balance::backends::availability::ExchangeResult;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use weir_balance::connection_settings::ConnectionSettings;
+use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_base::cold::unlikely;
 use weir_base::id::BackendSlot;
 

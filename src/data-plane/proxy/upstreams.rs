@@ -28,12 +28,12 @@ use pool::Pool;
 pub(super) use pool::PoolGeneration;
 use private::PrivateConnections;
 use rustix::io::Errno;
-use weir_balance::attempt::{
+use weir_balance::backends::attempt::{
     Attempt, AttemptRequest, Attempts, ConnectionPermits, HealthReport, LocalGroup,
 };
-use weir_balance::availability::{ClientMark, ExchangeResult, HalfOpenProbe};
-use weir_balance::limit::LimitReached;
-use weir_balance::queue::{Calls, Ticket};
+use weir_balance::backends::availability::{ClientMark, ExchangeResult, HalfOpenProbe};
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::queue::{Calls, Ticket};
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;

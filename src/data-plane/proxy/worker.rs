@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use weir_balance::attempt::HealthReport;
-use weir_balance::queue::Calls;
+use weir_balance::backends::attempt::HealthReport;
+use weir_balance::backends::queue::Calls;
 use weir_balance::table::Table;
 use weir_base::cold::unlikely;
 use weir_base::ticks::TICK_MILLIS;

@@ -4,7 +4,7 @@
 //! grants to handshakes.
 
 use bytes::BytesMut;
-use weir_balance::fair_queue::FairQueue;
+use weir_balance::admission::fair_queue::FairQueue;
 use weir_base::datagram::DatagramPath;
 
 /// Maximum number of datagrams in each of the two queues, 3 MB in all.

@@ -10,8 +10,8 @@ use quinn_proto::{
     Connection, ConnectionError, ConnectionHandle, Dir, Event, ReadError, Side, StreamEvent,
     StreamId, Transmit,
 };
-use weir_balance::client_limits::ClientPermit;
-use weir_balance::fair_queue::{FairQueue, QueueTicket};
+use weir_balance::admission::client_limits::ClientPermit;
+use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
 use weir_base::slab::Key;
 use weir_http::h2::{AbuseCounts, Room};
 use weir_http::h3::{Http3Code, Http3Error, Http3Session, RequestContext, UnidirectionalReader};

@@ -9,8 +9,8 @@ use bytes::BytesMut;
 use quinn_proto::{
     DatagramEvent, EcnCodepoint, Endpoint, EndpointEvent, Incoming, ServerConfig, Transmit,
 };
-use weir_balance::client_limits::ClientPermit;
-use weir_balance::fair_queue::FairQueue;
+use weir_balance::admission::client_limits::ClientPermit;
+use weir_balance::admission::fair_queue::FairQueue;
 use weir_balance::table::Listener;
 use weir_base::connection_id::{SocketIdentity, destination_id};
 use weir_base::datagram::{DatagramPath, OutgoingDatagrams};

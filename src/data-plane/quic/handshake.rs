@@ -16,8 +16,8 @@ use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TimeSource, TransportError, TransportErrorCode};
 use rustls::AlertDescription;
 use rustls::quic::{KeyChange, Secrets, Space};
-use weir_balance::handshake::SiteHandshake;
-use weir_balance::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
+use weir_balance::route::handshake::SiteHandshake;
+use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::Listener;
 use weir_tls::{HANDSHAKE_BYTES_MAX, QuicSession, TlsError};
 

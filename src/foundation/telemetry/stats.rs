@@ -4,7 +4,7 @@
 //! routing tables. A table carries one handle per worker; a worker touches only its own. The large
 //! parts (histograms, counts by status) are allocated with their first value: a backend that serves
 //! nothing costs a few hundred bytes per worker, so there may be ten thousand. The values that
-//! policies read for each pick are kept separately, on `balance::load`'s board.
+//! policies read for each pick are kept separately, on `balance::backends::load`'s board.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

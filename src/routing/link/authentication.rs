@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use weir_balance::authentication::{AuthResult, AuthRules, PasswordAttempt};
+use weir_balance::admission::authentication::{AuthResult, AuthRules, PasswordAttempt};
 use weir_base::slab::Key;
 
 /// Answers the questions of all workers.

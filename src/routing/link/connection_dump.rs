@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
 use rtrb::{Consumer, Producer, RingBuffer};
-use weir_balance::network_set::NetworkSet;
+use weir_balance::admission::network_set::NetworkSet;
 use weir_base::id::{BackendSlot, ListenerSlot, WorkerId};
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_base::slab::Key;

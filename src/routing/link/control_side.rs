@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 

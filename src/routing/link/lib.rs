@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rtrb::RingBuffer;
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_balance::table::Table;
 use weir_base::address::Address;
 use weir_base::connection_id::SocketIdentity;

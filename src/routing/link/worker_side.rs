@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_base::epoch::Epoch;
 
 use crate::parts::{Inbox, LinkParts, Live, Numbered, Outbox, Signal};

@@ -19,9 +19,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weir_balance::matcher::Destination;
-use weir_balance::policy::{AttemptedBackends, PickRequest, PickState, pick};
-use weir_balance::shard::ShardTarget;
+use weir_balance::backends::policy::{AttemptedBackends, PickRequest, PickState, pick};
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_base::id::{BackendIndex, GroupIndex, GroupSlot, ShardIndex, WorkerId};
 

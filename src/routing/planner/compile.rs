@@ -22,7 +22,7 @@ mod trial;
 use std::fmt;
 use std::sync::Arc;
 
-use weir_balance::policy::TRIED_MAX;
+use weir_balance::backends::policy::TRIED_MAX;
 use weir_balance::table::Table;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;

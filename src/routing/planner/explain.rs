@@ -10,19 +10,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::matcher::Destination;
-use weir_balance::policy::{
+use weir_balance::backends::policy::{
     AttemptedBackends, Estimate, NoPick, PickRequest, PickState, estimate, pick, sticky_pick,
 };
-use weir_balance::redirect::without_port;
+use weir_balance::backends::sticky::{affinity, affinity_of_client};
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::body::BodyKey;
+use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView};
+use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
+use weir_balance::route::site::{Route, RoutePosition};
 use weir_balance::rules::head::{HeadText, copy_request};
+use weir_balance::rules::redirect::without_port;
 use weir_balance::rules::{Variables, cors};
-use weir_balance::shard::body::BodyKey;
-use weir_balance::shard::chain::FormerOwner;
-use weir_balance::shard::key::{Extracted, KeyRoom, RequestView};
-use weir_balance::shard::{Reject, ShardDecision, ShardTarget};
-use weir_balance::site::{Route, RoutePosition};
-use weir_balance::sticky::{affinity, affinity_of_client};
 use weir_balance::table::{Backend, BackendState, Group, Listener, Protocol, Table};
 use weir_base::id::{BackendIndex, GroupIndex, ShardIndex, WorkerId};
 use weir_base::limits::SHARD_CHAIN_MAX;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
-use weir_balance::source_addresses::SourceAddresses;
+use weir_balance::backends::source_addresses::SourceAddresses;
 use weir_base::slab::Key;
 use weir_runtime::driver::{Completion, Driver, Readiness, Receive};
 use weir_runtime::net;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use weir_balance::source_addresses::SourceAddresses;
+use weir_balance::backends::source_addresses::SourceAddresses;
 use weir_base::limits::BUFFER_BYTES;
 use weir_cli::{BenchHttp, BenchLoad, BenchTcp};
 use weir_http::Method;

@@ -161,7 +161,7 @@ fn fetch(proxy: &Url, request: &SafeRequest, tls: &ClientTls) -> io::Result<Comp
     socket.set_read_timeout(Some(RESPONSE_WITHIN))?;
     socket.set_write_timeout(Some(RESPONSE_WITHIN))?;
     let mut response = if scheme == "https" {
-        let name = String::from_utf8_lossy(weir_balance::redirect::without_port(
+        let name = String::from_utf8_lossy(weir_balance::rules::redirect::without_port(
             request.host.as_bytes(),
         ));
         let name = VerifiedName::try_from(name.trim_matches(['[', ']']).to_owned())

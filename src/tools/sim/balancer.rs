@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::attempt::LocalGroup;
+use weir_balance::backends::attempt::LocalGroup;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, WorkerId};

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use weir_balance::latency::{CONCURRENCY_BUCKETS, bucket_of};
+use weir_balance::backends::latency::{CONCURRENCY_BUCKETS, bucket_of};
 
 /// Number of samples kept per backend.
 const SAMPLES: usize = 64;

@@ -9,7 +9,7 @@ mod run;
 
 use std::collections::VecDeque;
 
-use weir_balance::attempt::{Attempts, BackendPermits};
+use weir_balance::backends::attempt::{Attempts, BackendPermits};
 use weir_base::id::BackendIndex;
 use weir_config::Config;
 use weir_health::Moment;

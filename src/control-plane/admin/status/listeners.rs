@@ -1,7 +1,7 @@
 //! Requests, responses and latencies of listeners.
 
-use weir_balance::matcher::Destination;
-use weir_balance::site::Route;
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::site::Route;
 use weir_balance::table::{Protocol, Table};
 use weir_control::table_metadata::TableMetadata;
 use weir_planner::registry::ListenerEntry;

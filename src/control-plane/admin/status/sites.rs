@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use weir_balance::site::{Route, Site};
+use weir_balance::route::site::{Route, Site};
 use weir_base::id::RouteSerial;
 use weir_config::{SiteAccessLog, SiteConfig};
 use weir_control::table_metadata::TableMetadata;

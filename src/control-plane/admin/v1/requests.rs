@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
-use weir_balance::network_set::NetworkSet;
+use weir_balance::admission::network_set::NetworkSet;
 use weir_base::limits::REFUSED_KEPT_MAX;
 use weir_control::table_metadata::TableMetadata;
 use weir_link::connection_dump::{HangingRequests, Inquiry, RequestFilter};

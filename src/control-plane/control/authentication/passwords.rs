@@ -19,11 +19,11 @@ use sha_crypt::{PasswordVerifier as _, ShaCrypt};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use weir_balance::access::Denial;
-use weir_balance::authentication::{
+use weir_balance::admission::access::Denial;
+use weir_balance::admission::authentication::{
     AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId,
 };
-use weir_balance::client_limits::hash_of_customer;
+use weir_balance::admission::client_limits::hash_of_customer;
 
 use super::md5_crypt;
 
@@ -191,7 +191,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use weir_balance::client_limits::ClientLimits;
+    use weir_balance::admission::client_limits::ClientLimits;
     use weir_config::{Authentication, BasicAuth, Secret};
 
     const HASH: &str = "$2b$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy";

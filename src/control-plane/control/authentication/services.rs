@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weir_balance::authentication::{AuthRefusal, AuthResult, AuthRules};
+use weir_balance::admission::authentication::{AuthRefusal, AuthResult, AuthRules};
 use weir_balance::rules::FieldChanges;
 use weir_config::{ForwardAuth, HeaderLine};
 use weir_http::{
@@ -301,7 +301,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use weir_balance::client_limits::ClientLimits;
+    use weir_balance::admission::client_limits::ClientLimits;
     use weir_config::{Authentication, HttpUrl};
 
     #[tokio::test]

@@ -15,9 +15,9 @@ pub(crate) use processes::HandedLimits;
 use processes::{ProcessRole, Processes};
 use shortage::SlotShortage;
 use tokio::time::{Instant, sleep};
-use weir_balance::availability::BackendAvailability;
-use weir_balance::limit::{LimitCounter, Limited};
-use weir_balance::load::BackendLoad;
+use weir_balance::backends::availability::BackendAvailability;
+use weir_balance::backends::limit::{LimitCounter, Limited};
+use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::BackendSlot;
 use weir_cluster::quota::{

@@ -5,7 +5,7 @@ use std::future::{pending, poll_fn};
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until};
-use weir_balance::client_limits::ClientLimits;
+use weir_balance::admission::client_limits::ClientLimits;
 use weir_base::counted_request::CountedRequest;
 use weir_cluster::{COUNTED_REQUESTS_MAX, Membership, Moment, RateMessagePacer};
 use weir_runtime::clock::unix_micros;

@@ -24,7 +24,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 pub(super) use udp_listener::HeartbeatSocket;
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_cluster::{FACT_BYTES_MAX, Measurement, ReportedStats};

@@ -1,7 +1,7 @@
 //! Tests the effect of events on backends, as the workers see it.
 
-use weir_balance::availability::{Availability, EjectionCause};
-use weir_balance::latency::Decay;
+use weir_balance::backends::availability::{Availability, EjectionCause};
+use weir_balance::backends::latency::Decay;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;

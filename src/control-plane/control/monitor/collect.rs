@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weir_balance::load::BackendLoad;
+use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::{BackendIndex, BackendSlot, ListenerSlot, WorkerId};
 use weir_cluster::{Moment, NodeStats, ReportedStats};

@@ -25,8 +25,8 @@ pub mod snapshot;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::availability::{Availability, BackendAvailability, RAMP_FULL};
-use weir_balance::load::BackendLoad;
+use weir_balance::backends::availability::{Availability, BackendAvailability, RAMP_FULL};
+use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, BackendState};
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};

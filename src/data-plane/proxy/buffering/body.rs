@@ -11,7 +11,7 @@
 //! several times: it is read by [`BodyBuffer::unsent`], which leaves file and tail as they are.
 
 use rustix::io::Errno;
-use weir_balance::availability::ClientMark;
+use weir_balance::backends::availability::ClientMark;
 use weir_base::limits::{BODY_MEMORY_MAX, BUFFER_BYTES, FILE_BATCH_BYTES};
 use weir_base::slab::Key;
 use weir_runtime::buffer_files::{FileId, FileJob, FileOperation};

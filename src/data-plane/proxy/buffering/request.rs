@@ -11,7 +11,7 @@
 use std::io::IoSlice;
 use std::time::Duration;
 
-use weir_balance::availability::ClientMark;
+use weir_balance::backends::availability::ClientMark;
 use weir_base::fault::Fault;
 use weir_base::limits::{BUFFER_BYTES, BUFFERED_RATE_GRACE, BUFFERED_RATE_MIN};
 use weir_base::slab::Key;

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use weir_balance::availability::ClientMark;
+use weir_balance::backends::availability::ClientMark;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::task::Waker;
 
-use weir_balance::availability::ClientMark;
+use weir_balance::backends::availability::ClientMark;
 use weir_config::BufferConfig;
 use weir_runtime::buffer_files::{FileId, FileJob, FileOperation, FileRequest, JobReply};
 use weir_telemetry::counter::Counter;

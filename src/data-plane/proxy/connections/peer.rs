@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use weir_balance::client_limits::ClientPermit;
+use weir_balance::admission::client_limits::ClientPermit;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;
 use weir_http::proxy_protocol::Endpoints;

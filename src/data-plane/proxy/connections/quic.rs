@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use rustix::io::Errno;
-use weir_balance::client_limits::ClientPermit;
+use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::table::Listener;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;

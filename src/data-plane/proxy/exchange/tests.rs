@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use rustix::io::Errno;
-use weir_balance::attempt::BackendPermits;
-use weir_balance::queue::Calls;
-use weir_balance::shard::chain::FormerOwner;
+use weir_balance::backends::attempt::BackendPermits;
+use weir_balance::backends::queue::Calls;
+use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::id::{GroupIndex, ShardIndex};
@@ -510,7 +510,7 @@ fn previous_owner_is_the_second_choice_once() {
             group: GroupIndex(0),
             rule: ShardIndex(0),
         },
-        affinity: weir_balance::attempt::Affinity::default(),
+        affinity: weir_balance::backends::attempt::Affinity::default(),
     }));
     let reason = Fault::NoBackend;
     let turned = exchange.choose_fallback(DispatchReason::NewRequest, reason, false, WORKER);

@@ -1,6 +1,6 @@
 //! Authentication: which responses clients get, and which headers backends get.
 
-use weir_balance::authentication::{AuthRefusal, AuthResult};
+use weir_balance::admission::authentication::{AuthRefusal, AuthResult};
 use weir_balance::rules::FieldChanges;
 use weir_config::HeaderLine;
 use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};

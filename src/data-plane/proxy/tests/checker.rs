@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use weir_balance::limit::Limited;
+use weir_balance::backends::limit::Limited;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_runtime::driver::Driver;
 

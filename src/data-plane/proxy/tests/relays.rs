@@ -1,6 +1,6 @@
 //! TCP relays and upgraded connections.
 
-use weir_balance::availability::Availability;
+use weir_balance::backends::availability::Availability;
 use weir_fixtures::simulated::for_seeds;
 
 use crate::tests::peers::{Act, Ending, Service};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weir_balance::limit::{LimitCounter, Limited};
+use weir_balance::backends::limit::{LimitCounter, Limited};
 
 use crate::tests::peers::{Act, Service};
 use crate::tests::site::{Caller, NO_QUEUE, WEB, ending, millis, reply, request, send};

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::attempt::HealthReport;
+use weir_balance::backends::attempt::HealthReport;
 use weir_balance::failure::FailedRequests;
 use weir_balance::table::{Group, Table};
 use weir_base::epoch::Epoch;

@@ -4,8 +4,8 @@
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use rustix::io::Errno;
-use weir_balance::attempt::ConnectionPermits;
-use weir_balance::source_addresses::SourceAddresses;
+use weir_balance::backends::attempt::ConnectionPermits;
+use weir_balance::backends::source_addresses::SourceAddresses;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
 use weir_base::fault::Fault;

@@ -7,8 +7,8 @@
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
-use weir_balance::attempt::Attempt;
-use weir_balance::connection_settings::Http2ConnectionSettings;
+use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::connection_settings::Http2ConnectionSettings;
 use weir_balance::table::{Backend, Group};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use weir_balance::attempt::LocalGroup;
+use weir_balance::backends::attempt::LocalGroup;
 use weir_balance::table::Table;
 use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot};
 use weir_runtime::driver::Driver;

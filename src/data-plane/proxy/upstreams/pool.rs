@@ -3,9 +3,9 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use weir_balance::availability::BackendAvailability;
-use weir_balance::connection_settings::ConnectionSettings;
-use weir_balance::queue::WaitQueue;
+use weir_balance::backends::availability::BackendAvailability;
+use weir_balance::backends::connection_settings::ConnectionSettings;
+use weir_balance::backends::queue::WaitQueue;
 use weir_balance::table::{Backend, BackendState, BackendTls, Group};
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;

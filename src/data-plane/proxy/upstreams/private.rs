@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weir_balance::attempt::Attempt;
+use weir_balance::backends::attempt::Attempt;
 use weir_balance::table::BackendState;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot};

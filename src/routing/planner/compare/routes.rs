@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use weir_balance::matcher::Destination;
+use weir_balance::route::matcher::Destination;
 use weir_balance::table::{Group, Table};
 
 /// A route that is added, removed, or gets another destination.

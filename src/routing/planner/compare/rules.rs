@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 
-use weir_balance::shard::function::{IntegerRange, KeyFunction, TextRange};
-use weir_balance::shard::key::Extracted;
-use weir_balance::shard::{ShardDecision, ShardRule, ShardTarget};
+use weir_balance::route::shard::function::{IntegerRange, KeyFunction, TextRange};
+use weir_balance::route::shard::key::Extracted;
+use weir_balance::route::shard::{ShardDecision, ShardRule, ShardTarget};
 use weir_balance::table::Table;
 use weir_base::id::GroupIndex;
 

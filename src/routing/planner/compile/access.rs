@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use weir_balance::access::{AccessRules, ClientConnections, ClientRate};
-use weir_balance::client_limits::ClientLimits;
+use weir_balance::admission::access::{AccessRules, ClientConnections, ClientRate};
+use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::rules::{FieldChanges, RequestChanges};
 use weir_config::{
     Authentication, DestinationRef, GroupRef, HeaderLine, ListenerConfig, RateLimit, RequestRules,

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use weir_balance::sticky::Sticky;
+use weir_balance::backends::sticky::Sticky;
 use weir_balance::table::Backend;
 use weir_config::{GroupConfig, original_name};
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use weir_balance::breaker::CircuitBreaker;
-use weir_balance::connection_settings::ConnectionSettings;
-use weir_balance::limit::QueueLimit;
-use weir_balance::queue::WaitQueue;
-use weir_balance::retry::RetryAllowance;
+use weir_balance::backends::breaker::CircuitBreaker;
+use weir_balance::backends::connection_settings::ConnectionSettings;
+use weir_balance::backends::limit::QueueLimit;
+use weir_balance::backends::queue::WaitQueue;
+use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::rules::MessageRules;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use weir_balance::handshake::WithheldHosts;
-use weir_balance::hosts::HostMap;
-use weir_balance::network_set::NetworkSet;
-use weir_balance::redirect::HttpsRedirects;
-use weir_balance::site::Site;
+use weir_balance::admission::network_set::NetworkSet;
+use weir_balance::route::handshake::WithheldHosts;
+use weir_balance::route::hosts::HostMap;
+use weir_balance::route::site::Site;
+use weir_balance::route::trial::ListenerTrial;
+use weir_balance::rules::redirect::HttpsRedirects;
 use weir_balance::table::{Listener, OwnPaths};
-use weir_balance::trial::ListenerTrial;
 use weir_base::address::Address;
 use weir_base::id::ListenerSlot;
 use weir_config::{Config, ListenerConfig, ObjectList, Protocol, SiteConfig, is_trial_name};

@@ -1,6 +1,6 @@
 //! Decides which paths a site rejects, from what the path decides in that site.
 
-use weir_balance::path_guard::PathGuard;
+use weir_balance::route::path_guard::PathGuard;
 use weir_config::{
     Authentication, Config, DestinationRef, RateLimit, RouteAction, RouteConfig, ShardKeySource,
     SiteConfig,

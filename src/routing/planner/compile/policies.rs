@@ -1,6 +1,6 @@
 //! Compiles policies.
 
-use weir_balance::policy::{Policy, PolicySettings, Shadow};
+use weir_balance::backends::policy::{Policy, PolicySettings, Shadow};
 use weir_balance::table::Backend;
 use weir_config::GroupConfig;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::matcher::Destination;
-use weir_balance::shard::body::{BodyKey, BodyPlace};
-use weir_balance::shard::function::{IntegerRange, KeyFunction, TextRange};
-use weir_balance::shard::handover::Handover;
-use weir_balance::shard::key::KeySource;
-use weir_balance::shard::pointer::Pointer;
-use weir_balance::shard::{KeyOutcome, Outcomes, ShardRule, ShardTarget};
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::body::{BodyKey, BodyPlace};
+use weir_balance::route::shard::function::{IntegerRange, KeyFunction, TextRange};
+use weir_balance::route::shard::handover::Handover;
+use weir_balance::route::shard::key::KeySource;
+use weir_balance::route::shard::pointer::Pointer;
+use weir_balance::route::shard::{KeyOutcome, Outcomes, ShardRule, ShardTarget};
 use weir_base::id::ShardIndex;
 use weir_config::{
     Bound, Config, DestinationRef, GroupRef, KeyRange, ShardConfig, ShardFunction, ShardHash,

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use weir_balance::authentication::AuthRules;
-use weir_balance::matcher::{Destination, PathRule, RouteRule, RouteSet};
-use weir_balance::path_guard::PathGuard;
-use weir_balance::redirect::RedirectTarget;
+use weir_balance::admission::authentication::AuthRules;
+use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
+use weir_balance::route::path_guard::PathGuard;
+use weir_balance::route::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
 use weir_balance::rules::MessageRules;
-use weir_balance::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
+use weir_balance::rules::redirect::RedirectTarget;
 use weir_config::{
     Authentication, Config, GroupRef, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig,
     RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch, is_trial_name,

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
 
-use weir_balance::load::BackendLoad;
+use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group};
 use weir_base::id::GroupIndex;
 use weir_config::{GroupConfig, GroupRef, LabelIndex};

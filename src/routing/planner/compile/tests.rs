@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use proptest::prelude::*;
-use weir_balance::matcher::Destination;
-use weir_balance::policy::{AttemptedBackends, PickRequest, PickState, pick};
-use weir_balance::shard::key::Plain;
+use weir_balance::backends::policy::{AttemptedBackends, PickRequest, PickState, pick};
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::key::Plain;
 use weir_balance::table::{Backend, Listener};
 use weir_base::id::{BackendIndex, ShardIndex, WorkerId};
 use weir_config::PolicyKind;
@@ -408,10 +408,10 @@ fn ten_thousand_idle_backends_take_less_than_sixteen_megabytes() {
 
 #[test]
 fn shard_rules_are_compiled_with_all_settings() {
-    use weir_balance::shard::body::{BodyKey, BodyPlace};
-    use weir_balance::shard::key::{Extracted, KeySource};
-    use weir_balance::shard::pointer::Pointer;
-    use weir_balance::shard::{Reject, ShardDecision, ShardTarget};
+    use weir_balance::route::shard::body::{BodyKey, BodyPlace};
+    use weir_balance::route::shard::key::{Extracted, KeySource};
+    use weir_balance::route::shard::pointer::Pointer;
+    use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 
     let text = "[[site]]\nshard = \"s1\"\n[[listener]]\nname = \"web\"\n\
         address = \"127.0.0.1:8101\"\n\

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use weir_balance::handshake::{SiteHandshake, TlsBySite};
-use weir_balance::site::Site;
+use weir_balance::route::handshake::{SiteHandshake, TlsBySite};
+use weir_balance::route::site::Site;
 use weir_balance::table::BackendTls;
 use weir_base::address::Address;
 use weir_config::{

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use weir_balance::access::AccessRules;
-use weir_balance::site::RoutePosition;
+use weir_balance::admission::access::AccessRules;
+use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
 use weir_config::{Authentication, RateLimit};
 

@@ -1,7 +1,7 @@
 //! What else happens to a request that goes to a group: its mirror, its retries, and what holds for
 //! the connection of its client.
 
-use weir_balance::site::RoutePosition;
+use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{Listener, Protocol, Table};
 use weir_config::duration_text;
 

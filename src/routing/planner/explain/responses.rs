@@ -1,8 +1,8 @@
 //! What CORS, compression, error pages and changed addresses do to the response to a request.
 
+use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::{MessageRules, Variables, compression, cors};
-use weir_balance::site::Route;
 use weir_config::ErrorPage;
 
 use super::HypotheticalRequest;

@@ -1,6 +1,6 @@
 //! Every possible routing of a request has an explanation, and explaining changes nothing.
 
-use weir_balance::availability::Availability as Unwell;
+use weir_balance::backends::availability::Availability as Unwell;
 use weir_base::epoch::Epoch;
 use weir_base::id::BackendIndex;
 

@@ -7,7 +7,7 @@
 
 mod bandit;
 
-use weir_balance::policy::AttemptedBackends;
+use weir_balance::backends::policy::AttemptedBackends;
 use weir_balance::table::Group;
 use weir_base::id::BackendIndex;
 

@@ -1,12 +1,12 @@
 //! The life of one request: its node, its backend, its response, and what is learned from it.
 //!
-//! Attempts are weir's own (`balance::attempt`); what follows a response is done in the order of
-//! `proxy::response_head`, without the sockets.
+//! Attempts are weir's own (`balance::backends::attempt`); what follows a response is done in the
+//! order of `proxy::response_head`, without the sockets.
 
-use weir_balance::attempt::{Affinity, Attempt, AttemptRequest, BackendPermits};
-use weir_balance::availability::{ClientMark, ExchangeResult as Shown};
-use weir_balance::policy::NoPick;
-use weir_balance::response_observer::ResponseSample;
+use weir_balance::backends::attempt::{Affinity, Attempt, AttemptRequest, BackendPermits};
+use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
+use weir_balance::backends::policy::NoPick;
+use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weir_balance::availability::ExchangeResult as Shown;
+use weir_balance::backends::availability::ExchangeResult as Shown;
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
 use weir_tracker::TICK;

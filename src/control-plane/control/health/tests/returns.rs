@@ -1,6 +1,6 @@
 //! Tests backends that return to service, and the return time that is published until then.
 
-use weir_balance::availability::{ClientMark, ExchangeResult, Return};
+use weir_balance::backends::availability::{ClientMark, ExchangeResult, Return};
 use weir_base::id::BackendIndex;
 
 use super::*;

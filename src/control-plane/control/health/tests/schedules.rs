@@ -6,7 +6,7 @@
 //! within a bounded time.
 
 use proptest::prelude::*;
-use weir_balance::availability::AvailabilityBits;
+use weir_balance::backends::availability::AvailabilityBits;
 use weir_document::{ObjectPath, Operation, Section};
 
 use super::*;
@@ -183,7 +183,7 @@ impl Model {
                 // only if it is not ejected yet.
                 let group = self.world.group();
                 let done = group.eject(weir_base::id::BackendIndex(MEMBER as u32));
-                if done == weir_balance::outlier::EjectionResult::Done {
+                if done == weir_balance::backends::outlier::EjectionResult::Done {
                     self.world.eject(MEMBER, cause);
                 }
             }

@@ -3,8 +3,8 @@
 //! An adversary with two addresses sticks to any backend, asks for URLs that fail in any way, and
 //! sends as much as it wants. It also sees the state of the workers.
 
-use weir_balance::attempt::BackendPermits;
-use weir_balance::availability::{BreakerState, ClientMark, ExchangeResult};
+use weir_balance::backends::attempt::BackendPermits;
+use weir_balance::backends::availability::{BreakerState, ClientMark, ExchangeResult};
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
 use weir_fixtures::simulated::{SeededRng, for_seeds};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_balance::limit::Limited;
+use weir_balance::backends::limit::Limited;
 
 use super::backend::Arrival;
 use super::client::Record;

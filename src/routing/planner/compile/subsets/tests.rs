@@ -3,9 +3,9 @@
 use std::task::Waker;
 
 use proptest::prelude::*;
-use weir_balance::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
-use weir_balance::queue::{Calls, Waiter};
-use weir_balance::shard::ShardTarget;
+use weir_balance::backends::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
+use weir_balance::backends::queue::{Calls, Waiter};
+use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::Group;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, ListenerSlot, WorkerId};
