@@ -308,9 +308,12 @@ impl Listener {
     /// Returns the route with this name.
     #[must_use]
     pub fn position_of(&self, site: &str, route: &str) -> Option<RoutePosition> {
-        let site_at = self.sites.iter().position(|it| **it.name() == *site)?;
+        let site_at = self
+            .sites
+            .iter()
+            .position(|known| **known.name() == *site)?;
         let mut routes = self.sites[site_at].routes.iter();
-        let route_at = routes.position(|it| *it.name == *route)?;
+        let route_at = routes.position(|known| *known.name == *route)?;
         Some(RoutePosition {
             site: site_at as u32,
             route: route_at as u32,
@@ -451,7 +454,7 @@ impl Group {
     /// Estimates the memory of the group, which shares its counters with other tables.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        let shadow = self.shadow.as_ref().map(|it| &it.policy);
+        let shadow = self.shadow.as_ref().map(|shadow| &shadow.policy);
         let policies = iter::once(&self.policy).chain(shadow);
         let policies: usize = policies.map(Policy::memory_bytes).sum();
         size_of::<Group>() + size_of_val(&*self.backends) + policies
@@ -506,12 +509,11 @@ impl Group {
             return request.client().map(|client| self.place_of_client(client));
         };
         let mut room = KeyRoom::default();
-        match source.extract(request, usize::MAX, &mut room) {
-            Extracted::Key(key) => Some(self.place_of(key)),
-            // The path has no normal form, or a very long one.
-            _ if *source == KeySource::Path => Some(self.place_of(request.path())),
-            _ => None,
+        if let Extracted::Key(key) = source.extract(request, usize::MAX, &mut room) {
+            return Some(self.place_of(key));
         }
+        // A path without a normal form, or with a very long one, is hashed as it is.
+        (*source == KeySource::Path).then(|| self.place_of(request.path()))
     }
 
     /// Returns how long one attempt may wait for its response.

@@ -63,7 +63,8 @@ impl Table {
     /// Returns at least the sites that only this table or only the table `before` has.
     pub fn changed_sites<'t>(&'t self, before: &'t Table) -> impl Iterator<Item = &'t Arc<Site>> {
         (0..self.listeners.len().max(before.listeners.len())).flat_map(|at| {
-            let (former, present) = (before.sites_at(at), self.sites_at(at));
+            let former = before.sites_at(at);
+            let present = self.sites_at(at);
             let removed = former.objects_not_in(present);
             removed.chain(present.objects_not_in(former))
         })

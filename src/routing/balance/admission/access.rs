@@ -81,7 +81,10 @@ impl AccessRules {
     /// Reports whether a client with this address may pass.
     #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
-        let is_allowed = self.allow.as_ref().is_none_or(|it| it.contains(client));
+        let is_allowed = self
+            .allow
+            .as_ref()
+            .is_none_or(|allow| allow.contains(client));
         is_allowed && !self.deny.contains(client)
     }
 

@@ -144,7 +144,8 @@ impl AuthRules {
 
     fn check_attempts(&self, attempt: &PasswordAttempt, user: Option<&str>) -> Result<(), Denial> {
         let mut attempts = self.attempts.iter();
-        attempts.try_for_each(|it| it.check_attempt(attempt.client, user, attempt.unix_micros))
+        attempts
+            .try_for_each(|limit| limit.check_attempt(attempt.client, user, attempt.unix_micros))
     }
 
     /// Returns the result for a password that was found right or wrong. Counts wrong passwords.
@@ -429,7 +430,7 @@ mod tests {
         let rules = rules("a:$5$rounds=1000$x\nb:$5$rounds=9000$x", 3);
         assert_eq!(rules.hash_of("b"), ("$5$rounds=9000$x", true));
         let hashes = || (0..30).map(|number| rules.hash_of(&format!("x{number}")));
-        let costly = hashes().filter(|it| *it == ("$5$rounds=9000$x", false));
+        let costly = hashes().filter(|hash| *hash == ("$5$rounds=9000$x", false));
         assert!((5..25).contains(&costly.count()));
         assert!(hashes().eq(hashes()));
     }

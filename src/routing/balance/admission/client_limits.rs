@@ -177,7 +177,9 @@ impl ConnectionTable {
         let first = hash as usize % SETS * WAYS;
         let mark = hash & !u64::from(u32::MAX);
         loop {
-            let (mut taken, mut own, mut free) = (0_u32, None, None);
+            let mut taken = 0_u32;
+            let mut own = None;
+            let mut free = None;
             for (at, word) in (first..).zip(&self.words[first..first + WAYS]) {
                 let value = word.load(Ordering::Relaxed);
                 let count = value as u32;
@@ -193,9 +195,8 @@ impl ConnectionTable {
             }
             let word = own.or(free);
             let is_counted = word.is_none_or(|(at, before, after)| {
-                let (stored, failed) = (Ordering::Relaxed, Ordering::Relaxed);
                 self.words[at]
-                    .compare_exchange(before, after, stored, failed)
+                    .compare_exchange(before, after, Ordering::Relaxed, Ordering::Relaxed)
                     .is_ok()
             });
             if is_counted {

@@ -19,7 +19,8 @@ pub struct NetworkSet {
 impl NetworkSet {
     #[must_use]
     pub fn new(networks: &[Network]) -> NetworkSet {
-        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        let mut v4 = Vec::new();
+        let mut v6 = Vec::new();
         for Network { address, bits } in networks {
             match address {
                 IpAddr::V4(address) => {

@@ -167,8 +167,9 @@ impl RateTable {
     /// Forgets the requests of the client with this hash.
     pub(super) fn clear(&self, hash: u64) {
         for word in &self.sets[hash as usize % SETS].0 {
-            let is_own = |value| (value & !TIME == hash & !TIME).then_some(0);
-            let _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_own);
+            let _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
+                (value & !TIME == hash & !TIME).then_some(0)
+            });
         }
     }
 
@@ -188,8 +189,10 @@ impl RateTable {
         loop {
             let (word, before, next) = self.next(hash, pace, now);
             let after = (hash & !TIME) | ((now + decide(next)?) & TIME);
-            let (stored, failed) = (Ordering::Relaxed, Ordering::Relaxed);
-            if word.compare_exchange(before, after, stored, failed).is_ok() {
+            if word
+                .compare_exchange(before, after, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+            {
                 return Ok(());
             }
         }

@@ -386,7 +386,8 @@ impl Attempts {
         }
         let tried = &mut self.more.get_or_insert_default().tried;
         let backends = (0..).map(BackendIndex).zip(&group.backends);
-        let refusing = backends.filter(|(_, it)| it.is_in_rotation() && !may_accept(it));
+        let refusing =
+            backends.filter(|(_, backend)| backend.is_in_rotation() && !may_accept(backend));
         // A full set would permit no attempt.
         for (index, _) in refusing.take(TRIED_MAX - 1) {
             tried.insert(index);
@@ -492,8 +493,10 @@ impl Attempts {
     /// Returns the fault to report if no backend was picked: `otherwise`, unless all are full or
     /// this node lacks a resource.
     fn fault(&self, why: NoPick, otherwise: Fault) -> Fault {
+        if self.more.as_ref().is_some_and(|more| more.lacking) {
+            return Fault::Overload;
+        }
         match why {
-            _ if self.more.as_ref().is_some_and(|more| more.lacking) => Fault::Overload,
             NoPick::Full => Fault::GroupFull,
             NoPick::Nobody => otherwise,
         }
@@ -564,14 +567,20 @@ fn admit(request: &AttemptRequest<'_>, index: BackendIndex, kind: Kind) -> Resul
         request: backend.take_request()?,
         probe,
     };
-    let reason = match kind {
-        Kind::Hedge => SelectionReason::Hedge,
-        _ if permits.probe.is_some() => SelectionReason::HalfOpenProbe,
-        _ if request.affinity.preferred == Some(index) => SelectionReason::Sticky,
-        Kind::Retry => SelectionReason::Retry,
-        Kind::First if matches!(group.sticky, Some(Sticky::Source(_))) => SelectionReason::Sticky,
-        Kind::First if group.needs_key() => SelectionReason::Key,
-        Kind::First => SelectionReason::Policy,
+    let reason = if kind == Kind::Hedge {
+        SelectionReason::Hedge
+    } else if permits.probe.is_some() {
+        SelectionReason::HalfOpenProbe
+    } else if request.affinity.preferred == Some(index) {
+        SelectionReason::Sticky
+    } else if kind == Kind::Retry {
+        SelectionReason::Retry
+    } else if matches!(group.sticky, Some(Sticky::Source(_))) {
+        SelectionReason::Sticky
+    } else if group.needs_key() {
+        SelectionReason::Key
+    } else {
+        SelectionReason::Policy
     };
     Ok(Attempt {
         backend: index,

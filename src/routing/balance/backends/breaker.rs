@@ -179,7 +179,10 @@ impl CircuitBreaker {
     #[inline]
     #[must_use]
     pub fn is_starved(&self) -> bool {
-        let max = self.limits.as_ref().and_then(|it| it.connections_max);
+        let max = self
+            .limits
+            .as_ref()
+            .and_then(|limits| limits.connections_max);
         max.is_some() && self.gate.take_starved()
     }
 
@@ -188,7 +191,7 @@ impl CircuitBreaker {
     /// # Errors
     /// If the limit is reached.
     pub(crate) fn take_retry(&self) -> Result<Option<Permit>, LimitReached> {
-        let max = self.limits.as_ref().and_then(|it| it.retries_max);
+        let max = self.limits.as_ref().and_then(|limits| limits.retries_max);
         self.take(Limited::Retries, max, Overflow::Retries)
     }
 

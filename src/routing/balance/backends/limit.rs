@@ -68,10 +68,12 @@ impl PermitCounter {
     }
 
     fn take(&self, max: u32) -> Result<(), LimitReached> {
-        let taken = (self.account).fetch_update(Ordering::AcqRel, Ordering::Relaxed, |account| {
-            let (taken, part) = parts(account);
-            (taken < max.min(part)).then_some(account + 1)
-        });
+        let taken = self
+            .account
+            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, |account| {
+                let (taken, part) = parts(account);
+                (taken < max.min(part)).then_some(account + 1)
+            });
         taken.map(drop).map_err(|account| {
             if parts(account).0 < max {
                 self.short.store(true, Ordering::Relaxed);

@@ -65,7 +65,10 @@ impl Group {
     /// not move all traffic to the backups. If concurrent calls exceed the limit together, possibly
     /// none succeeds, but never too many.
     pub fn eject(&self, index: BackendIndex) -> EjectionResult {
-        let is_backup = self.backends.get(index.index()).is_some_and(|it| it.backup);
+        let is_backup = self
+            .backends
+            .get(index.index())
+            .is_some_and(|backend| backend.backup);
         let most = ejected_max(&self.outlier, self.backends.len());
         self.eject_if_other(index, most, |other| is_backup || !other.backup)
     }
@@ -123,7 +126,9 @@ impl Group {
             let stats = backend.stats.of(worker);
             stats.discounted.add(i64::from(more).cast_unsigned());
         }
-        let row = (backend.standing).failed(result, client, limits, &self.standing)?;
+        let row = backend
+            .standing
+            .failed(result, client, limits, &self.standing)?;
         if !self.stands_out(index, &row) {
             return None;
         }
@@ -159,7 +164,8 @@ impl Group {
     /// one.
     fn share_alike(&self, index: BackendIndex, row: &FailureRun) -> f64 {
         let limits = &ConsecutiveLimits::from(&self.outlier);
-        let (mut others, mut alike) = (0_u32, 0_u32);
+        let mut others = 0_u32;
+        let mut alike = 0_u32;
         for (at, backend) in (0..).zip(&self.backends) {
             if at != index.0 && !backend.standing.is_ejected() {
                 others += 1;

@@ -26,7 +26,8 @@ impl SourceAddresses {
     /// than two addresses counts without its first and last address, which no host can have.
     #[must_use]
     pub fn of(prefixes: impl Iterator<Item = (IpAddr, u8)>) -> SourceAddresses {
-        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        let mut v4 = Vec::new();
+        let mut v6 = Vec::new();
         for (address, bits) in prefixes {
             match address {
                 IpAddr::V4(address) => v4.push(range(u128::from(address.to_bits()), 32, bits)),

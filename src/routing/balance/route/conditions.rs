@@ -57,15 +57,15 @@ impl RouteConditions {
         let headers = rule
             .headers
             .iter()
-            .map(|it| (it.name.clone(), Test::new(&it.test)));
+            .map(|condition| (condition.name.clone(), Test::new(&condition.test)));
         let certificate = rule
             .client_certificate
             .iter()
-            .map(|it| (it.field, Test::new(&it.test)));
+            .map(|condition| (condition.field, Test::new(&condition.test)));
         let parameters = rule
             .query
             .iter()
-            .map(|it| (it.name.clone(), Test::new(&it.test)));
+            .map(|condition| (condition.name.clone(), Test::new(&condition.test)));
         RouteConditions {
             methods: rule.methods[..].into(),
             headers: headers.collect(),
@@ -115,29 +115,31 @@ impl RouteConditions {
                 .iter()
                 .all(|(name, test)| test.passes(parameter_values(request.target(), name)))
             && self.hold_for_client(request)
-            && (self.excluded.as_ref()).is_none_or(|excluded| !excluded.may_match(request, path))
-            && (self.redirect.as_ref()).is_none_or(|redirect| redirect.leads_elsewhere(request))
+            && self
+                .excluded
+                .as_ref()
+                .is_none_or(|excluded| !excluded.may_match(request, path))
+            && self
+                .redirect
+                .as_ref()
+                .is_none_or(|redirect| redirect.leads_elsewhere(request))
     }
 
     /// Returns whether the conditions on the client and its TLS connection hold.
     fn hold_for_client<R: RequestView>(&self, request: &R) -> bool {
-        let is_in = |networks: &NetworkSet| {
-            let client = request.client();
-            client.is_some_and(|client| networks.contains(client))
-        };
-        let has_asked_for = |names: &[HostPattern]| {
-            let asked = request.server_name();
-            asked.is_some_and(|asked| names.iter().any(|name| name.matches(asked)))
-        };
-        (self.clients.is_empty() || is_in(&self.clients))
-            && (self.server_names.is_empty() || has_asked_for(&self.server_names))
+        (self.clients.is_empty()
+            || request
+                .client()
+                .is_some_and(|client| self.clients.contains(client)))
+            && (self.server_names.is_empty()
+                || request
+                    .server_name()
+                    .is_some_and(|asked| self.server_names.iter().any(|name| name.matches(asked))))
             && self.certificate.iter().all(|(field, test)| {
-                let certificate = request.client_certificate();
-                test.passes(
-                    certificate
-                        .map(|it| it.field(*field).as_bytes())
-                        .into_iter(),
-                )
+                let value = request
+                    .client_certificate()
+                    .map(|certificate| certificate.field(*field).as_bytes());
+                test.passes(value.into_iter())
             })
     }
 }

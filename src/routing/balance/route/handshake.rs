@@ -152,16 +152,19 @@ impl Listener {
     /// Returns the settings by which clients are verified, each with the names to which they apply;
     /// `None` where weir asks for no certificate.
     pub fn verifications(&self) -> impl Iterator<Item = (&[HostPattern], Option<Verification>)> {
-        let verification = |handshake| {
-            let settings = self.tls_of(handshake)?;
-            let asks = handshake != SiteHandshake::Passthrough && settings.asks_for_certificate();
-            asks.then(|| settings.verification())
-        };
         let by_site = self.tls_by_site.iter().flat_map(move |tls| {
             let sites = self.sites.iter().zip(&tls.sites);
-            sites.map(move |(site, handshake)| (&site.config.hosts[..], verification(*handshake)))
+            sites.map(move |(site, handshake)| {
+                (&site.config.hosts[..], self.verification_of(*handshake))
+            })
         });
-        iter::once((&[][..], verification(SiteHandshake::OfListener))).chain(by_site)
+        iter::once((&[][..], self.verification_of(SiteHandshake::OfListener))).chain(by_site)
+    }
+
+    fn verification_of(&self, handshake: SiteHandshake) -> Option<Verification> {
+        let settings = self.tls_of(handshake)?;
+        let asks = handshake != SiteHandshake::Passthrough && settings.asks_for_certificate();
+        asks.then(|| settings.verification())
     }
 
     /// Checks whether a client may use the site of its relayed connection, and counts the

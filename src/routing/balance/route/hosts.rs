@@ -68,7 +68,10 @@ impl HostMap {
         for host in hosts {
             match HostKey::of(host) {
                 HostKey::Address(address) => {
-                    match self.addresses.binary_search_by_key(&address, |it| it.0) {
+                    match self
+                        .addresses
+                        .binary_search_by_key(&address, |(known, _)| *known)
+                    {
                         Ok(place) => self.addresses[place].1 = site,
                         Err(place) => self.addresses.insert(place, (address, site)),
                     }
@@ -86,7 +89,7 @@ impl HostMap {
         }
         for host in hosts {
             match HostKey::of(host) {
-                HostKey::Address(address) => self.addresses.retain(|it| it.0 != address),
+                HostKey::Address(address) => self.addresses.retain(|(known, _)| *known != address),
                 HostKey::Exact(name) => self.names.remove(&name, |node| node.exact = None),
                 HostKey::Wildcard(name) => self.names.remove(&name, |node| node.wildcard = None),
             }
@@ -101,7 +104,9 @@ impl HostMap {
         };
         match HostKey::of(host) {
             HostKey::Address(address) => {
-                let place = self.addresses.binary_search_by_key(&address, |it| it.0);
+                let place = self
+                    .addresses
+                    .binary_search_by_key(&address, |(known, _)| *known);
                 place.ok().map(|place| self.addresses[place].1)
             }
             HostKey::Exact(name) => self.names.find(&name)?.exact,

@@ -92,7 +92,10 @@ impl<'c> AddressChanges<'c> {
     ) -> AddressChanges<'c> {
         let mut target = variables.request.target().to_vec();
         let mut prefixes = Vec::new();
-        for change in levels.iter().filter_map(|it| it.request.path.as_ref()) {
+        for change in levels
+            .iter()
+            .filter_map(|level| level.request.path.as_ref())
+        {
             let Some(changed) = change.apply(&target) else {
                 continue;
             };
@@ -110,7 +113,7 @@ impl<'c> AddressChanges<'c> {
         let host = levels
             .iter()
             .rev()
-            .find_map(|it| it.request.host.as_deref());
+            .find_map(|level| level.request.host.as_deref());
         let inner_host = host.map(str::as_bytes);
         let outer_host = variables.request.value("host").unwrap_or_default();
         AddressChanges {
@@ -127,7 +130,9 @@ impl<'c> AddressChanges<'c> {
     #[must_use]
     pub fn concern(head: &[u8]) -> bool {
         let names = ["location", "set-cookie", "refresh"];
-        names.iter().any(|it| HeadText(head).value(it).is_some())
+        names
+            .iter()
+            .any(|name| HeadText(head).value(name).is_some())
     }
 
     /// Returns the head of a response with the addresses that the client can use.
@@ -140,8 +145,9 @@ impl<'c> AddressChanges<'c> {
                 b"set-cookie" => Some(self.change_cookie(value)),
                 _ => None,
             };
-            let changed = changed.filter(|value| is_field_value(value));
-            changed.map_or(FieldEdit::Keep, FieldEdit::Replace)
+            changed
+                .filter(|value| is_field_value(value))
+                .map_or(FieldEdit::Keep, FieldEdit::Replace)
         })
     }
 
@@ -151,11 +157,15 @@ impl<'c> AddressChanges<'c> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let hosts = self
             .inner_host
-            .map(|it| (text(it), text(self.outer_host())));
+            .map(|host| (text(host), text(self.outer_host())));
         let domain = text(without_port(self.outer_host()));
-        let domains = self.inner_host.map(|it| (text(without_port(it)), domain));
-        let paths = self.prefixes.iter();
-        let paths = paths.map(|(prefix, with)| (text(with), text(prefix)));
+        let domains = self
+            .inner_host
+            .map(|host| (text(without_port(host)), domain));
+        let paths = self
+            .prefixes
+            .iter()
+            .map(|(prefix, with)| (text(with), text(prefix)));
         let mut lines = Vec::new();
         for (kind, name) in [
             (AddressKind::Location, "Location and Refresh"),
@@ -168,8 +178,11 @@ impl<'c> AddressChanges<'c> {
                 (_, AddressKind::CookiePath) => paths.clone().collect(),
                 (_, AddressKind::CookieDomain) => domains.iter().cloned().collect(),
             };
-            let pairs = pairs.iter();
-            lines.extend(pairs.map(|(from, to)| format!("{name}: {from} becomes {to}")));
+            lines.extend(
+                pairs
+                    .iter()
+                    .map(|(from, to)| format!("{name}: {from} becomes {to}")),
+            );
         }
         lines
     }
@@ -204,7 +217,7 @@ impl<'c> AddressChanges<'c> {
     /// Changes a value such as `5; url=/next`.
     fn change_refresh(&self, value: &[u8]) -> Option<Vec<u8>> {
         let mut windows = value.windows(4);
-        let start = windows.position(|it| it.eq_ignore_ascii_case(b"url="))? + 4;
+        let start = windows.position(|window| window.eq_ignore_ascii_case(b"url="))? + 4;
         let (quote, url) = match &value[start..] {
             [quote @ (b'\'' | b'"'), url @ .., end] if end == quote => (&value[start..=start], url),
             url => (&b""[..], url),
@@ -220,7 +233,8 @@ impl<'c> AddressChanges<'c> {
         let is_for_host = out.starts_with(b"__Host-");
         for part in parts {
             let start = memchr::memchr(b'=', part).map_or(part.len(), |at| at + 1);
-            let (name, text) = (&part[..start], part[start..].trim_ascii());
+            let name = &part[..start];
+            let text = part[start..].trim_ascii();
             let changed = match &name.trim_ascii().to_ascii_lowercase()[..] {
                 b"path=" if !is_for_host => self.change(AddressKind::CookiePath, text),
                 b"domain=" => {
@@ -241,7 +255,7 @@ impl<'c> AddressChanges<'c> {
 
     fn restore_url(&self, url: &[u8]) -> Option<Vec<u8>> {
         let schemes = ["http://", "https://", "//"];
-        let Some(scheme) = schemes.into_iter().find(|it| begins_with(url, it)) else {
+        let Some(scheme) = schemes.into_iter().find(|scheme| begins_with(url, scheme)) else {
             // Browsers would take "//x" and "/\x" for another host.
             let path = self.restore_path(url)?;
             return (!matches!(path[..], [_, b'/' | b'\\' | b'\t', ..])).then_some(path);
@@ -274,13 +288,15 @@ impl<'c> AddressChanges<'c> {
     }
 
     fn is_outer(&self, authority: &[u8]) -> bool {
-        let (host, port) = (self.outer_host(), port_of(authority));
+        let host = self.outer_host();
+        let port = port_of(authority);
         is_same_name(authority, host) && (port.is_none() || port == port_of(host))
     }
 
     /// Returns the scheme and authority for the client, for a URL of the backend with this scheme.
     fn outer_origin(&self, scheme: &str) -> Vec<u8> {
-        let (own, host) = (self.variables.scheme, self.outer_host());
+        let own = self.variables.scheme;
+        let host = self.outer_host();
         // The backend demands TLS. With the client's scheme the redirect would never end.
         if scheme == "https://" && own == "http" && !self.backend.is_tls {
             return [scheme.as_bytes(), without_port(host)].concat();
@@ -365,7 +381,7 @@ impl Substitution {
                 let (group, rest) = match piece {
                     [digit @ b'0'..=b'9', rest @ ..] => {
                         let group = groups.get(usize::from(digit - b'0'));
-                        (group.map_or(&b""[..], |it| it.as_bytes()), rest)
+                        (group.map_or(&b""[..], |found| found.as_bytes()), rest)
                     }
                     rest => (&b"$"[..], rest),
                 };

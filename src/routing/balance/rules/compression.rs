@@ -37,8 +37,9 @@ pub fn negotiate(
     {
         return Vec::new();
     }
-    let length = response.value("content-length");
-    let length = length.and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
+    let length = response
+        .value("content-length")
+        .and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
     let stays = matches!(status, 206 | 304)
         || length.is_some_and(|length| length < settings.length_min.0)
         || response.value("content-range").is_some()
@@ -59,11 +60,15 @@ pub fn negotiate(
 /// Content-Encoding. `has_body` is false for the response to HEAD.
 #[must_use]
 pub fn compressed_head(head: &[u8], has_body: bool) -> Vec<u8> {
-    let mut head = HeadText(head).edit(|name, value| match name {
-        b"accept-ranges" | b"content-length" | b"transfer-encoding" => FieldEdit::Remove,
-        _ if DIGESTS.iter().any(|digest| digest.as_bytes() == name) => FieldEdit::Remove,
-        b"etag" if !value.starts_with(b"W/") => FieldEdit::Replace(weakened(value)),
-        _ => FieldEdit::Keep,
+    let mut head = HeadText(head).edit(|name, value| {
+        if DIGESTS.iter().any(|digest| digest.as_bytes() == name) {
+            return FieldEdit::Remove;
+        }
+        match name {
+            b"accept-ranges" | b"content-length" | b"transfer-encoding" => FieldEdit::Remove,
+            b"etag" if !value.starts_with(b"W/") => FieldEdit::Replace(weakened(value)),
+            _ => FieldEdit::Keep,
+        }
     });
     if has_body {
         add_field(&mut head, "Transfer-Encoding", b"chunked");
@@ -119,18 +124,11 @@ fn follow_weak_etag(request: HeadText<'_>, head: &mut Vec<u8>) {
 /// Returns the algorithms that a client accepts, the best first.
 #[must_use]
 pub fn accepted(settings: &Compression, request: HeadText<'_>) -> Vec<ContentCoding> {
-    let weight_of = |name: &str| {
-        request.elements("accept-encoding").find_map(|element| {
-            let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-            let is_named = parts.next()?.eq_ignore_ascii_case(name.as_bytes());
-            is_named.then(|| parts.next().map_or(1000, weight))
-        })
-    };
-    let least = weight_of("identity").unwrap_or(0).max(1);
+    let least = weight_of(request, "identity").unwrap_or(0).max(1);
     let weighted = settings.algorithms.iter().filter_map(|coding| {
         // A client that can read zstd names it.
-        let any = || weight_of("*").filter(|_| *coding == ContentCoding::Gzip);
-        let weight = weight_of(coding.name()).or_else(any)?;
+        let weight = weight_of(request, coding.name())
+            .or_else(|| weight_of(request, "*").filter(|_| *coding == ContentCoding::Gzip))?;
         (weight >= least).then_some((weight, *coding))
     });
     let mut weighted: Vec<_> = weighted.collect();
@@ -138,14 +136,25 @@ pub fn accepted(settings: &Compression, request: HeadText<'_>) -> Vec<ContentCod
     weighted.into_iter().map(|(_, coding)| coding).collect()
 }
 
+/// Returns the weight of a name in the request's `Accept-Encoding`, in thousandths.
+fn weight_of(request: HeadText<'_>, name: &str) -> Option<u16> {
+    request.elements("accept-encoding").find_map(|element| {
+        let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+        let is_named = parts.next()?.eq_ignore_ascii_case(name.as_bytes());
+        is_named.then(|| parts.next().map_or(1000, weight))
+    })
+}
+
 /// Reads a parameter such as `q=0.5`, in thousandths; 0 if it is malformed.
 fn weight(parameter: &[u8]) -> u16 {
     let [b'q' | b'Q', b'=', number @ ..] = parameter else {
         return 0;
     };
-    let number = str::from_utf8(number).ok().and_then(|it| it.parse().ok());
-    let number = number.filter(|it: &f32| (0.0..=1.0).contains(it));
-    number.map_or(0, |number| (number * 1000.0).round() as u16)
+    str::from_utf8(number)
+        .ok()
+        .and_then(|text| text.parse::<f32>().ok())
+        .filter(|number| (0.0..=1.0).contains(number))
+        .map_or(0, |number| (number * 1000.0).round() as u16)
 }
 
 fn is_of_type(kind: &str, pattern: &str) -> bool {

@@ -73,7 +73,9 @@ fn allowed_origin<'h>(cors: &Cors, request: HeadText<'h>) -> Option<&'h [u8]> {
     let origin = origins.next().filter(|_| origins.next().is_none())?;
     let text = str::from_utf8(origin).ok()?;
     let mut patterns = cors.origins.iter();
-    patterns.any(|it| it.matches(text)).then_some(origin)
+    patterns
+        .any(|pattern| pattern.matches(text))
+        .then_some(origin)
 }
 
 /// Adds the methods or the headers that a preflight permits; `ends` are the last words in the names
@@ -83,7 +85,7 @@ fn allow(head: &mut Vec<u8>, ends: [&str; 2], allowed: &[Arc<str>], request: Hea
     let value = if allowed.iter().any(|name| &**name == "*") {
         let question = format!("Access-Control-Request-{}", ends[0]);
         add_vary(head, &question);
-        let names = request.elements(&question).filter(|it| !it.is_empty());
+        let names = request.elements(&question).filter(|name| !name.is_empty());
         names.collect::<Vec<_>>().join(&b", "[..])
     } else {
         allowed.join(", ").into_bytes()

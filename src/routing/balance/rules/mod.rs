@@ -72,19 +72,15 @@ impl MessageRules {
         request: &weir_config::RequestRules,
         response: &weir_config::ResponseRules,
     ) -> Option<Arc<MessageRules>> {
-        let fields = |removed: &[Arc<str>], set: &[HeaderLine], added: &[HeaderLine]| {
-            let set_names = set.iter().map(|line| &line.name);
-            let dropped: Vec<Arc<str>> = removed.iter().chain(set_names).cloned().collect();
-            FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
-        };
         let addresses = AddressRules::new(response);
-        let first = fields(
+        let first = FieldChanges::of_rule(
             &response.remove_header,
             &response.set_header,
             &response.add_header,
         );
         let further = response.rules.iter().map(|rule| {
-            let changes = fields(&rule.remove_header, &rule.set_header, &rule.add_header);
+            let changes =
+                FieldChanges::of_rule(&rule.remove_header, &rule.set_header, &rule.add_header);
             (&rule.when, changes)
         });
         let response: Box<[ResponseChanges]> = std::iter::once((&response.when, first))
@@ -99,7 +95,7 @@ impl MessageRules {
         let request = RequestChanges {
             path: request.replace_path.as_ref().map(PathChange::new),
             host: request.host.clone(),
-            fields: fields(
+            fields: FieldChanges::of_rule(
                 &request.remove_header,
                 &request.set_header,
                 &request.add_header,
@@ -112,7 +108,9 @@ impl MessageRules {
             || request.host.is_some()
             || !addresses.is_empty()
             || request.fields.has_request_headers()
-            || response.iter().any(|it| it.fields.has_request_headers());
+            || response
+                .iter()
+                .any(|changes| changes.fields.has_request_headers());
         Some(Arc::new(MessageRules {
             request,
             response,
@@ -129,12 +127,20 @@ impl MessageRules {
     ) -> impl Iterator<Item = &FieldChanges> {
         self.response
             .iter()
-            .filter_map(move |changes| match &changes.when {
-                Some(when) if !when.holds_for(status) => None,
+            .filter(move |changes| {
+                changes
+                    .when
+                    .as_ref()
+                    .is_none_or(|when| when.holds_for(status))
+            })
+            .map(move |changes| {
                 // A rule that names the status of an error is meant for it.
-                Some(_) if status >= 400 => Some(&changes.fields),
-                _ if is_error => Some(&changes.of_errors),
-                _ => Some(&changes.fields),
+                let is_for_error = changes.when.is_some() && status >= 400;
+                if is_error && !is_for_error {
+                    &changes.of_errors
+                } else {
+                    &changes.fields
+                }
             })
     }
 }
@@ -180,11 +186,20 @@ impl FieldChanges {
     /// Creates changes that remove the fields of these names, and then add these lines.
     #[must_use]
     pub fn new(dropped: &[Arc<str>], added: Vec<HeaderLine>) -> FieldChanges {
-        let plain = |name: &Arc<str>| name.to_ascii_lowercase().replace('_', "-").into();
         FieldChanges {
-            dropped: dropped.iter().map(plain).collect(),
+            dropped: dropped
+                .iter()
+                .map(|name| name.to_ascii_lowercase().replace('_', "-").into())
+                .collect(),
             added: added.into(),
         }
+    }
+
+    /// Creates the changes of a rule's `remove_header`, `set_header` and `add_header`.
+    fn of_rule(removed: &[Arc<str>], set: &[HeaderLine], added: &[HeaderLine]) -> FieldChanges {
+        let set_names = set.iter().map(|line| &line.name);
+        let dropped: Vec<Arc<str>> = removed.iter().chain(set_names).cloned().collect();
+        FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
     }
 
     /// Returns the changes that do not concern caches.
@@ -213,12 +228,13 @@ impl FieldChanges {
 
     /// Returns the names of the fields that are removed and not replaced.
     pub fn removed(&self) -> impl Iterator<Item = &str> {
-        let is_set = |name: &str| {
-            let mut added = self.added.iter();
-            added.any(|line| is_same(line.name.as_bytes(), name.as_bytes()))
-        };
         let names = self.dropped.iter().map(|name| &**name);
-        names.filter(move |name| !is_set(name))
+        names.filter(|name| {
+            !self
+                .added
+                .iter()
+                .any(|line| is_same(line.name.as_bytes(), name.as_bytes()))
+        })
     }
 
     fn drops(&self, name: &[u8]) -> bool {
@@ -232,11 +248,11 @@ impl FieldChanges {
 /// for the same character.
 #[must_use]
 pub fn is_same(name: &[u8], known: &[u8]) -> bool {
-    let folds = |(byte, known): (&u8, &u8)| {
-        byte.to_ascii_lowercase() == *known
-            || (byte.is_ascii_punctuation() && known.is_ascii_punctuation())
-    };
-    name.len() == known.len() && name.iter().zip(known).all(folds)
+    name.len() == known.len()
+        && name.iter().zip(known).all(|(byte, known)| {
+            byte.to_ascii_lowercase() == *known
+                || (byte.is_ascii_punctuation() && known.is_ascii_punctuation())
+        })
 }
 
 /// The values of the variables; empty where they are unknown.
@@ -332,7 +348,8 @@ fn edit_fields<'r>(
     mut levels: impl Iterator<Item = &'r FieldChanges> + Clone,
     variables: &Variables<'_>,
 ) {
-    let (mut kept, mut rest) = (lines, lines);
+    let mut kept = lines;
+    let mut rest = lines;
     while !matches!(rest, [] | [b'\r', ..]) {
         let name = memchr::memchr(b':', rest).unwrap_or(rest.len());
         let (line, after) = split_line(rest);
@@ -377,8 +394,10 @@ fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
 
 /// Reports whether a text can be sent as the value of a field.
 fn is_field_value(text: &[u8]) -> bool {
-    let is_valid = |byte: &u8| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f);
-    !matches!(text, [] | [b' ' | b'\t', ..]) && text.iter().all(is_valid)
+    !matches!(text, [] | [b' ' | b'\t', ..])
+        && text
+            .iter()
+            .all(|byte| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f))
 }
 
 /// Reports whether the header with this name in lower case lets a cache keep a response.

@@ -18,7 +18,8 @@ pub fn render<'p>(kind: &str, page: &'p Template, variables: &Variables<'_>) -> 
     let kind = kind.to_ascii_lowercase();
     let is_json = kind.contains("json") || page.starts_with("{\"");
     let is_markup = !kind.contains("json") && !kind.starts_with("text/plain");
-    let (mut out, mut value) = (String::new(), Vec::new());
+    let mut out = String::new();
+    let mut value = Vec::new();
     for part in parts {
         if let TemplatePart::Text(text) = part {
             out += text;
@@ -53,17 +54,27 @@ pub fn may_replace(head: &[u8]) -> bool {
 /// body. The fields that do not describe the body stay, such as cookies and WWW-Authenticate.
 #[must_use]
 pub fn replaced_head(head: &[u8], kind: &str, length: usize) -> Vec<u8> {
-    let mut head = HeadText(head).edit(|name, _| match name {
-        // In a 416 it has the length of what the client asked for.
-        b"content-range" => FieldEdit::Keep,
-        b"digest" | b"repr-digest" | b"trailer" | b"transfer-encoding" => FieldEdit::Remove,
-        _ if name.starts_with(b"content-") || super::is_for_caches(name) => FieldEdit::Remove,
-        _ => FieldEdit::Keep,
+    let mut head = HeadText(head).edit(|name, _| {
+        if describes_body(name) {
+            FieldEdit::Remove
+        } else {
+            FieldEdit::Keep
+        }
     });
     add_field(&mut head, "Content-Type", kind.as_bytes());
     add_field(&mut head, "Content-Length", length.to_string().as_bytes());
     add_field(&mut head, "Cache-Control", b"no-store");
     head
+}
+
+/// Reports whether the field with this name in lower case applies only to the original body.
+fn describes_body(name: &[u8]) -> bool {
+    match name {
+        // In a 416 it has the length of what the client asked for.
+        b"content-range" => false,
+        b"digest" | b"repr-digest" | b"trailer" | b"transfer-encoding" => true,
+        _ => name.starts_with(b"content-") || super::is_for_caches(name),
+    }
 }
 
 #[cfg(test)]

@@ -58,7 +58,9 @@ impl RedirectTarget {
             scheme: redirect.scheme,
             host: redirect.host.clone(),
             port: None,
-            path: (redirect.replace_path.as_ref())
+            path: redirect
+                .replace_path
+                .as_ref()
                 .map(|rule| (PathChange::new(rule), Template::new(&rule.with))),
         }
     }
@@ -100,7 +102,8 @@ impl RedirectTarget {
         &'r self,
         request: &'r R,
     ) -> (&'static str, Cow<'r, [u8]>, Option<Vec<u8>>) {
-        let (before, authority) = (request.scheme(), request.authority());
+        let before = request.scheme();
+        let authority = request.authority();
         let scheme = self.scheme.map_or(before, Scheme::name);
         let host = match &self.host {
             Some(host) => match expand(host, request, Vec::extend_from_slice) {
@@ -111,7 +114,9 @@ impl RedirectTarget {
             None => without_port(authority).into(),
         };
         let path = self.path.as_ref().and_then(|(change, with)| {
-            let with = expand(with, request, |out, it| write_encoded(out, it, b"-._~"));
+            let with = expand(with, request, |out, value| {
+                write_encoded(out, value, b"-._~")
+            });
             change.apply_with(str::from_utf8(&with).ok()?, request.target())
         });
         (scheme, host, path)
@@ -149,10 +154,12 @@ fn is_authority(text: &[u8]) -> bool {
     let host = without_port(text);
     let is_host = match host {
         [b'[', address @ .., b']'] => {
-            str::from_utf8(address).is_ok_and(|it| it.parse::<Ipv6Addr>().is_ok())
+            str::from_utf8(address).is_ok_and(|text| text.parse::<Ipv6Addr>().is_ok())
         }
         [] | [b'.', ..] => false,
-        _ => (host.iter()).all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(byte)),
+        _ => host
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(byte)),
     };
     is_host && text[host.len()..].iter().skip(1).all(u8::is_ascii_digit)
 }

@@ -124,7 +124,8 @@ impl Norm {
     /// Updates the traffic; `answers` is the number of responses of all workers until now.
     fn look(&self, answers: u32, backends: f32, under_way: f32, now_micros: u64) {
         let looked = self.looked.load(Relaxed);
-        let (then, before) = ((looked >> 32) as u32, looked as u32);
+        let then = (looked >> 32) as u32;
+        let before = looked as u32;
         let now = stamp(now_micros);
         let passed = now.wrapping_sub(then).cast_signed();
         let more = answers.wrapping_sub(before);
@@ -186,7 +187,8 @@ impl Norms {
 
     /// Returns the handle of a group slot and clears its observations.
     pub fn claim(&mut self, slot: u32) -> GroupNorm {
-        let (chunk, at) = (slot as usize / CHUNK_SLOTS, slot as usize % CHUNK_SLOTS);
+        let chunk = slot as usize / CHUNK_SLOTS;
+        let at = slot as usize % CHUNK_SLOTS;
         if chunk >= self.chunks.len() {
             let mut chunks = self.chunks.to_vec();
             chunks.resize_with(chunk + 1, || {

@@ -35,7 +35,8 @@ pub struct RemoteLoads(Arc<[Chunk]>);
 impl RemoteLoads {
     /// Returns the handle of `slot` and clears its number. The board grows to hold it.
     pub fn claim(&mut self, slot: u32) -> RemoteLoad {
-        let (chunk, at) = (slot as usize / CHUNK_SLOTS, slot as usize % CHUNK_SLOTS);
+        let chunk = slot as usize / CHUNK_SLOTS;
+        let at = slot as usize % CHUNK_SLOTS;
         if chunk >= self.0.len() {
             let mut chunks = self.0.to_vec();
             chunks.resize_with(chunk + 1, || {

@@ -246,7 +246,8 @@ fn responses_never_leave_only_backups() {
     let fail = |index: u32, outcome| {
         let outcomes = std::iter::repeat_n(outcome, 20);
         conclude(&group, BackendIndex(2), ExchangeResult::Answered);
-        let mut causes = outcomes.filter_map(|it| conclude(&group, BackendIndex(index), it));
+        let mut causes =
+            outcomes.filter_map(|outcome| conclude(&group, BackendIndex(index), outcome));
         causes.next()
     };
     let cause = Some(EjectionCause::NoAnswers);

@@ -109,7 +109,8 @@ pub(crate) struct AdaptiveRule {
 
 impl AdaptiveRule {
     pub(super) fn new(adaptive: &Adaptive, lottery: Lottery, weights: &[u16]) -> AdaptiveRule {
-        let (count, choices) = (weights.len(), usize::from(adaptive.choices));
+        let count = weights.len();
+        let choices = usize::from(adaptive.choices);
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         let is_even = matches!(lottery, Lottery::Even);
         AdaptiveRule {
@@ -225,7 +226,8 @@ pub fn estimate(
     let latency = group.backends.get(index.index())?.load.latency();
     let _ = group.norm.usual(worker)?;
     let scale = rule.scale(group, worker, now_micros);
-    let (handed, others) = (policy.in_flight(index.0), policy.others(index.0, &scale));
+    let handed = policy.in_flight(index.0);
+    let others = policy.others(index.0, &scale);
     let bucket = bucket_of(rule.under_way(handed, others).saturating_add(1));
     Some(Estimate {
         latency_micros: latency.expect(bucket, &scale.usual, scale.fading),
@@ -239,7 +241,8 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
     if let [only] = **ready {
         return choice.is_eligible(only).then_some(only);
     }
-    let (group, now_micros) = (choice.group, choice.ask.now_micros);
+    let group = choice.group;
+    let now_micros = choice.ask.now_micros;
     let scale = rule.scale(group, state.worker(), now_micros);
     let mut found = EligibleBackends::default();
     if scale.crowded {
@@ -251,15 +254,18 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
             }
         }
     }
-    match &rule.lottery {
-        _ if found.count >= PROBED_LEAST => {}
-        _ if ready.len() <= EXACT_MAX => return best_of_all(choice, state, rule, scale),
-        Lottery::Even => each_part(choice, state, rule, &mut found),
-        Lottery::Weighted(alias) => {
-            for _ in 0..rule.choices {
-                let mut draws = (0..DRAWS_MAX).filter_map(|_| alias.draw(state.random()));
-                let drawn = draws.find(|index| choice.is_eligible(*index));
-                drawn.into_iter().for_each(|index| found.add(index));
+    if found.count < PROBED_LEAST {
+        if ready.len() <= EXACT_MAX {
+            return best_of_all(choice, state, rule, scale);
+        }
+        match &rule.lottery {
+            Lottery::Even => each_part(choice, state, rule, &mut found),
+            Lottery::Weighted(alias) => {
+                for _ in 0..rule.choices {
+                    let mut draws = (0..DRAWS_MAX).filter_map(|_| alias.draw(state.random()));
+                    let drawn = draws.find(|index| choice.is_eligible(*index));
+                    drawn.into_iter().for_each(|index| found.add(index));
+                }
             }
         }
     }
@@ -313,8 +319,13 @@ fn best_of_all(
     rule: &AdaptiveRule,
     mut scale: Scale,
 ) -> Option<u32> {
-    let (ready, cycle) = (&choice.policy.ready, &rule.cycle);
-    if !scale.crowded && ready.iter().all(|it| choice.policy.in_flight(*it) == 0) {
+    let ready = &choice.policy.ready;
+    let cycle = &rule.cycle;
+    if !scale.crowded
+        && ready
+            .iter()
+            .all(|index| choice.policy.in_flight(*index) == 0)
+    {
         scale.within = scale.within.max(IDLE_WITHIN);
         scale.noise_micros = IDLE_NOISE_MICROS;
     }
@@ -344,7 +355,8 @@ fn each_part(
     let turned = below(state.random(), ready.len());
     let parts = rule.parts.windows(2).take(usize::from(rule.choices));
     for part in parts {
-        let (from, count) = (part[0] as usize, (part[1] - part[0]) as usize);
+        let from = part[0] as usize;
+        let count = (part[1] - part[0]) as usize;
         for _ in 0..DRAWS_MAX {
             let mut at = turned + from + below(state.random(), count);
             if at >= ready.len() {

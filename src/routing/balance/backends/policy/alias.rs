@@ -23,7 +23,8 @@ impl Alias {
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         // Weights times the number of places, so that a place is exactly full at `total`.
         let mut shares: Vec<u64> = weights.iter().map(|w| u64::from(*w) * count).collect();
-        let (mut small, mut large) = (Vec::new(), Vec::new());
+        let mut small = Vec::new();
+        let mut large = Vec::new();
         for (at, share) in shares.iter().enumerate() {
             if *share < total {
                 small.push(at);

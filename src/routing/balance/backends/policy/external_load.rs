@@ -57,7 +57,8 @@ impl Outside {
     /// Records the requests in flight at a backend, from this node and from others.
     pub(super) fn record(&self, own: u32, others: u32, now: u32) {
         let packed = self.means.load(Relaxed);
-        let (mut own, mut others) = (own as f32, others as f32);
+        let mut own = own as f32;
+        let mut others = others as f32;
         if packed != 0 {
             let (held_own, held_others) = unpack(packed);
             own = held_own + (own - held_own) * TOLD_SHARE;

@@ -122,7 +122,8 @@ fn find(
 /// Returns `start`, and one position from each part of the others.
 #[inline]
 fn sample(start: u32, count: u32, random: u64) -> [u32; SAMPLE] {
-    let (width, longer) = ((count - 1) / PARTS, (count - 1) % PARTS);
+    let width = (count - 1) / PARTS;
+    let longer = (count - 1) % PARTS;
     let mut draws = Draws::new(random);
     let mut from = start + 1;
     let mut places = [start; SAMPLE];

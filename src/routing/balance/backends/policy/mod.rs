@@ -148,27 +148,25 @@ impl Policy {
         standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
-        let boards = (board, standings);
         let has_backups = backends.iter().any(|backend| backend.backup);
         let backups = has_backups.then(|| {
             Box::new(Policy::among(
-                settings,
-                (backends, true),
-                boards,
-                placements,
+                settings, backends, true, board, standings, placements,
             ))
         });
         Policy {
             backups,
-            ..Policy::among(settings, (backends, false), boards, placements)
+            ..Policy::among(settings, backends, false, board, standings, placements)
         }
     }
 
     /// Creates a policy that chooses among the backup backends, or among the others.
     fn among(
         settings: PolicySettings,
-        (backends, backup): (&[Backend], bool),
-        (board, standings): (&LoadBoard, &AvailabilityBoard),
+        backends: &[Backend],
+        backup: bool,
+        board: &LoadBoard,
+        standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
         // Backends in maintenance or draining are skipped by their availability, so that keys are
@@ -192,12 +190,7 @@ impl Policy {
         Policy {
             settings,
             candidates: candidates.collect(),
-            rule: Rule::new(
-                &settings,
-                (backends, backup),
-                (&ready, &weights),
-                placements,
-            ),
+            rule: Rule::new(&settings, backends, backup, &ready, &weights, placements),
             ready,
             board: board.clone(),
             standings: standings.clone(),
@@ -239,7 +232,10 @@ impl Policy {
             Rule::Place(places) => places.memory_bytes(),
             Rule::RoundRobin(cycle) => cycle.memory_bytes(),
         };
-        let backups = self.backups.as_ref().map_or(0, |it| it.memory_bytes());
+        let backups = self
+            .backups
+            .as_ref()
+            .map_or(0, |policy| policy.memory_bytes());
         rule + size_of_val(&*self.candidates) + size_of_val(&*self.ready) + backups
     }
 
@@ -266,8 +262,10 @@ impl Policy {
 impl Rule {
     fn new(
         settings: &PolicySettings,
-        (backends, backup): (&[Backend], bool),
-        (ready, weights): (&[u32], &[u16]),
+        backends: &[Backend],
+        backup: bool,
+        ready: &[u32],
+        weights: &[u16],
         placements: &mut PlacementCache,
     ) -> Rule {
         let bounded_load = settings.bounded_load;
@@ -276,30 +274,23 @@ impl Rule {
             let places = Places::new(algorithm, bounded_load, members, weights, placements);
             Rule::Place(places)
         };
-        let lottery = || {
-            if weights.iter().all(|weight| *weight == weights[0]) {
-                Lottery::Even
-            } else {
-                Lottery::Weighted(Alias::new(ready, weights))
-            }
-        };
         match settings.kind {
             PolicyKind::Adaptive => Rule::Adaptive(adaptive::AdaptiveRule::new(
                 &settings.adaptive,
-                lottery(),
+                Lottery::new(ready, weights),
                 weights,
             )),
             PolicyKind::LeastConnections => {
                 Rule::LeastConnections(Cycle::new(weights), ReadyBackends::new(backends, ready))
             }
             PolicyKind::LeastRequest => Rule::Draw {
-                lottery: lottery(),
+                lottery: Lottery::new(ready, weights),
                 choices: usize::from(settings.choices),
             },
             PolicyKind::Maglev => place(HashAlgorithm::Maglev),
-            PolicyKind::PeakEwma => Rule::PeakEwma(lottery()),
+            PolicyKind::PeakEwma => Rule::PeakEwma(Lottery::new(ready, weights)),
             PolicyKind::Random => Rule::Draw {
-                lottery: lottery(),
+                lottery: Lottery::new(ready, weights),
                 choices: 1,
             },
             PolicyKind::Rendezvous => place(HashAlgorithm::Rendezvous),
@@ -310,6 +301,14 @@ impl Rule {
 }
 
 impl Lottery {
+    fn new(ready: &[u32], weights: &[u16]) -> Lottery {
+        if weights.iter().all(|weight| *weight == weights[0]) {
+            Lottery::Even
+        } else {
+            Lottery::Weighted(Alias::new(ready, weights))
+        }
+    }
+
     fn memory_bytes(&self) -> usize {
         match self {
             Lottery::Even => 0,
@@ -361,8 +360,12 @@ fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickRequest<'_>) -
         return false;
     };
     let word = found.standing.word();
-    let is_other = |backend: &Backend| !backend.backup && backend.is_in_rotation();
-    if found.backup && group.backends.iter().any(is_other) {
+    if found.backup
+        && group
+            .backends
+            .iter()
+            .any(|other| !other.backup && other.is_in_rotation())
+    {
         return false;
     }
     word.state() != BackendState::Maint
@@ -415,15 +418,14 @@ fn pick_refused(
     if backends.iter().any(Backend::is_in_rotation) {
         return None;
     }
-    let may_return = |index: &BackendIndex| {
+    let start = below(state.random(), backends.len()) as u32;
+    let mut order = around(start, backends.len() as u32).map(BackendIndex);
+    order.find(|index| {
         let backend = &backends[index.index()];
         backend.weight > 0
             && backend.standing.word().may_have_returned()
             && !ask.tried.contains(*index)
-    };
-    let start = below(state.random(), backends.len()) as u32;
-    let mut order = around(start, backends.len() as u32).map(BackendIndex);
-    order.find(may_return)
+    })
 }
 
 /// Chooses a backend by `policy`, which must be built from the backends of the group.
@@ -539,8 +541,9 @@ impl Choice<'_> {
             return false;
         }
         let backend = &self.group.backends[index as usize];
-        let tried_out = || word.standing().available && backend.standing.has_half_open_permits();
-        if !self.group.is_usable(word) && !tried_out() {
+        let is_usable = self.group.is_usable(word)
+            || (word.standing().available && backend.standing.has_half_open_permits());
+        if !is_usable {
             return false;
         }
         if backend.is_full(self.ask.has_idle) {
@@ -578,11 +581,10 @@ impl Choice<'_> {
     fn in_turn(&self, state: &mut PickState, cycle: &Cycle) -> Option<u32> {
         let count = cycle.len();
         let mut turns = around(state.start(count), count);
-        let is_eligible = |turn: &u32| {
+        let turn = turns.find(|turn| {
             let index = self.policy.ready[cycle.at(*turn) as usize];
             self.is_eligible(index)
-        };
-        let turn = turns.find(is_eligible)?;
+        })?;
         state.advance(turn, count);
         Some(self.policy.ready[cycle.at(turn) as usize])
     }

@@ -110,9 +110,11 @@ impl Group {
         } else if answer.status < 500
             && let Some(adaptive) = self.policies().find_map(Policy::adaptive_rule)
         {
-            let (took, bucket) = (answer.micros.max(1) as f32, usize::from(answer.bucket));
+            let took = answer.micros.max(1) as f32;
+            let bucket = usize::from(answer.bucket);
             if self.norm.observe(worker, bucket, took) {
-                let (count, under_way) = (self.backends.len(), self.load.in_flight());
+                let count = self.backends.len();
+                let under_way = self.load.in_flight();
                 self.norm.look(worker, count, under_way, now_micros);
             }
             if let Some(usual) = self.norm.usual(worker) {
@@ -151,7 +153,8 @@ impl Group {
         let traffic = self.norm.traffic(worker);
         if let (true, Some(usual)) = (adaptive.is_seldom(traffic), self.norm.usual(worker)) {
             let bucket = bucket_of(load.in_flight.saturating_add(1));
-            let (fading, took) = (adaptive.fading(now_micros, traffic), micros.max(1) as f32);
+            let fading = adaptive.fading(now_micros, traffic);
+            let took = micros.max(1) as f32;
             backend.load.latency().observe(bucket, took, &usual, fading);
         }
     }

@@ -80,7 +80,8 @@ pub(super) fn pick_fastest(
             policy.board.cost(slot, choice.ask.now_micros)
         });
         seen.set([left_cost, right_cost]);
-        let (left_load, right_load) = (policy.felt(left), policy.felt(right));
+        let left_load = policy.felt(left);
+        let right_load = policy.felt(right);
         let left_wait = left_cost.unwrap_or(typical) * (left_load as f32 + 1.0);
         let right_wait = right_cost.unwrap_or(typical) * (right_load as f32 + 1.0);
         if left_load == 0 && right_load == 0 {

@@ -112,14 +112,14 @@ fn spread(weights: &[u64]) -> Box<[u32]> {
         turns.extend((0..*weight).map(|turn| (2 * turn + 1, *weight, index)));
     }
     turns.sort_by(|left, right| {
-        let (left_place, right_place) = (left.0 * right.1, right.0 * left.1);
+        let left_place = left.0 * right.1;
+        let right_place = right.0 * left.1;
         left_place.cmp(&right_place).then(left.2.cmp(&right.2))
     });
     turns.into_iter().map(|(_, _, index)| index).collect()
 }
 
-fn gcd(left: u16, right: u16) -> u16 {
-    let (mut left, mut right) = (left, right);
+fn gcd(mut left: u16, mut right: u16) -> u16 {
     while right > 0 {
         (left, right) = (right, left % right);
     }

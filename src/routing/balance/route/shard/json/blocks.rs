@@ -55,7 +55,8 @@ impl Marks {
 #[inline(never)]
 fn strange_and_low(block: &[u8; BLOCK]) -> (u64, u64) {
     let (parts, _) = block.as_chunks::<16>();
-    let (mut strange, mut low) = (0, 0);
+    let mut strange = 0;
+    let mut low = 0;
     for (place, part) in parts.iter().enumerate() {
         let bytes = u8x16::new(*part);
         let is_escape = bytes.simd_eq(u8x16::splat(b'\\'));
