@@ -229,15 +229,21 @@ fn nginx_answers_pipelined_requests_and_an_invalid_range() {
 fn http2_conforms_to_its_rfc() {
     let program = cached("WEIR_HTTPWG", "httpwg/bin/httpwg");
     let upstream = Upstream::named("a page");
-    // httpwg opens all connections first. On a busy machine, some then stay silent for a long time.
-    let proxy = Settings::http_to(&[&upstream])
-        .with("http2", "{}")
-        .timeout("head", "2m")
-        .start();
+    let proxy = Settings::http_to(&[&upstream]).with("http2", "{}").start();
     let address = proxy.address().to_string();
+    // httpwg has one thread, and one of its cases always panics. Printing a backtrace takes
+    // seconds, in which the deadlines of all other cases would pass.
     let output = run_any(
-        &program,
-        &["--address", &address, "--frame-timeout", "1000"],
+        "env",
+        &[
+            "RUST_BACKTRACE=0",
+            "SEQUENTIAL=1",
+            &program,
+            "--address",
+            &address,
+            "--connect-timeout=10000",
+            "--frame-timeout=5000",
+        ],
     );
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     // weir removes blanks around a value, which two tests want to be an error.
