@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use super::declare::{Key, Section as _};
-use super::hints::find_key;
-use super::problem::file_of;
-use super::source::File;
-use super::value::Value;
-use super::{Config, ConfigErrors, Source};
+use crate::reader::declare::{Key, Section as _};
+use crate::reader::hints::find_key;
+use crate::reader::problem::{ConfigErrors, file_of};
+use crate::reader::source::{File, Source};
+use crate::reader::value::Value;
+use crate::{Config, refuse_dates};
 
 /// A site or a group in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct WrittenKey {
     pub line: u32,
 }
 
-/// Returns a file as [`to_json`](super::to_json) does, with the places of its sites and groups.
+/// Returns a file as [`to_json`](crate::to_json) does, with the places of its sites and groups.
 ///
 /// # Errors
 /// As for that function.
@@ -35,7 +35,7 @@ pub fn to_json_with_places(
     source: &Source,
 ) -> Result<(serde_json::Value, Vec<WrittenObject>), ConfigErrors> {
     let (root, mut reader) = source.parse()?;
-    super::refuse_dates(&root, &mut reader);
+    refuse_dates(&root, &mut reader);
     reader.finish(&root)?;
     let mut objects = Vec::new();
     for list in ["site", "group"] {

@@ -1,162 +1,112 @@
 //! The configuration: declarations of all keys, and how they are read and printed.
 #![doc = include_str!("README.md")]
 
-mod access;
-mod acme;
-mod address;
-mod admin;
-mod advice;
-mod authentication;
-mod backend;
-mod buffering;
-mod chains;
 mod change;
-mod check;
-mod cluster;
-mod compiled;
-mod compression;
-mod cors;
-pub(crate) mod declare;
-mod expression;
-pub(crate) mod fields;
-mod group;
-mod health;
-mod hints;
-mod http2;
-mod http3;
-mod index;
 mod key_lines;
-mod kubernetes;
-mod labels;
-mod listener;
-mod logs;
-mod macros;
-mod manual;
-mod members;
-mod mirror;
-mod object_list;
-mod own;
-mod print;
-pub mod problem;
-mod process;
-mod ranges;
-mod rate_zones;
-mod references;
-mod replies;
-mod response_rules;
-mod route;
-mod rules;
-mod shard;
-mod site;
-mod site_certificate;
-mod site_defaults;
-mod site_tls;
-mod socket_file;
-mod source;
-mod sticky;
-mod store;
-mod switch;
-mod template;
+mod reader;
+mod sections;
 #[cfg(test)]
 mod tests;
-mod text;
-mod tls;
-mod trial;
-mod units;
-mod unreachable;
-pub mod value;
+mod validate;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-pub use access::RateLimit;
-pub use acme::AcmeConfig;
-pub use address::{BackendAddress, HostAddress, HttpUrl, Network};
-pub use admin::{Admin, HeartbeatConfig, MetricsDetail, TokenSource};
-pub use advice::advice;
-pub use authentication::{Authentication, BasicAuth, ForwardAuth, users_in};
-pub use backend::{BACKENDS_MAX, BackendConfig, BackendState, Backends, Time};
-pub use buffering::{BufferConfig, BufferLimit};
+pub use change::trial::{TrialConfig, is_trial_name, original_name, trial_name};
 pub use change::{BackendChanges, ObjectChanges};
-pub use check::{
+pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
+pub use reader::address::{BackendAddress, HostAddress, HttpUrl, Network};
+pub use reader::declare::{Shown, ShownKey};
+pub use reader::fields::{Bytes, Secret};
+pub use reader::manual::{manual, reference};
+pub use reader::object_list::{ObjectList, Objects};
+pub use reader::print::{complete_paths, sections_to_toml};
+pub use reader::problem::{self, ConfigErrors, Problem, ProblemKind};
+pub use reader::references::{GroupRef, ListenerRef, ShardRef};
+pub use reader::regex_text::{RegexText, compile_regex};
+pub use reader::source::{Opened, Source};
+pub use reader::switch::Switch;
+pub use reader::units::duration_text;
+pub use reader::value::{self, Object};
+pub use sections::group::backend::{BACKENDS_MAX, BackendConfig, BackendState, Backends, Time};
+pub use sections::group::backends_file::{Clash, Members, MembersForm, load_members};
+pub use sections::group::health_check::{
     AgentConfig, Check, CheckKind, CheckStep, CheckTls, LoadProbe, Metric, Scrape, StatusRange,
 };
-pub use cluster::Cluster;
-pub use compiled::{Capacity, Shortage, TableSpace};
-pub use compression::{Compression, ContentCoding};
-pub use cors::{Cors, OriginPattern};
-pub use declare::{Shown, ShownKey};
-pub use expression::{RegexText, compile_regex};
-pub use fields::{Bytes, Secret};
-pub use group::{
+pub use sections::group::retry::{BreakerConfig, Outlier, Retry, RetryOn};
+pub use sections::group::sticky::{Queue, SameSite, StickyConfig};
+pub use sections::group::{
     Adaptive, GroupConfig, GroupLimits, GroupTimeouts, OnDown, PolicyKind, ProxyProtocol,
     RETRIES_MAX, Reuse,
 };
-pub use health::{BreakerConfig, Outlier, Retry, RetryOn};
-pub use http2::{GroupHttp2, GroupProtocol, Http2};
-pub use http3::{AltSvc, Http3};
-pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
-pub use kubernetes::KubernetesConfig;
-pub use labels::LabelIndex;
-pub use listener::{
+pub use sections::listener::http2::{GroupHttp2, GroupProtocol, Http2};
+pub use sections::listener::http3::{AltSvc, Http3};
+pub use sections::listener::unix_socket::{FileMode, SocketFile};
+pub use sections::listener::{
     DestinationRef, ForwardedHeaders, ListenerConfig, ListenerLimits, ListenerTimeouts,
     NodeAddress, Protocol, Steering, TcpKeepalive,
 };
-pub use logs::{
+pub use sections::node::access_log::{
     AccessLog, AccessLogFormat, Facility, Log, LogDestination, LogFormat, LogLevel, LogReceiver,
     SiteAccessLog, SiteLogFile, Tracing,
 };
-pub use manual::{manual, reference};
-pub use members::{Clash, Members, MembersForm, load_members};
-pub use mirror::MirrorConfig;
-pub use object_list::{ObjectList, Objects};
-pub use own::{AddressRefusal, ClusterAddresses, OwnInterfaces};
-pub use print::{complete_paths, sections_to_toml};
-pub use problem::{ConfigErrors, Problem, ProblemKind};
-pub use process::{Dns, DnsResolver, IoChoice, Overload, RefuseWith, Shutdown, Upgrade, Workers};
-pub use ranges::{Bound, KeyRange};
-pub use references::{GroupRef, ListenerRef, ShardRef};
-pub use replies::{ErrorPage, FixedResponse, Redirect, Scheme};
-pub use response_rules::{Replacements, ResponseCondition, TextPart, TextReplacement};
-pub use route::{
-    CertificateCondition, ExcludedRequests, HeaderCondition, HeaderTest, HostPattern,
-    QueryCondition, RouteAction, RouteConfig, RouteTimeouts,
+pub use sections::node::acme::AcmeConfig;
+pub use sections::node::admin::{Admin, HeartbeatConfig, MetricsDetail, TokenSource};
+pub use sections::node::buffer::{BufferConfig, BufferLimit};
+pub use sections::node::cluster::Cluster;
+pub use sections::node::kubernetes::KubernetesConfig;
+pub use sections::node::process::{
+    Dns, DnsResolver, IoChoice, Overload, RefuseWith, Shutdown, Upgrade, Workers,
 };
-pub use rules::{
+pub use sections::node::store::{Password, StoreConfig};
+pub use sections::rate_limit::RateLimit;
+pub use sections::rules::response::{Replacements, ResponseCondition, TextPart, TextReplacement};
+pub use sections::rules::template::Template;
+pub use sections::rules::{
     HeaderLine, PathPart, PathReplacement, RequestRules, ResponseRules, TemplatePart, Variable,
     credential, without_credential,
 };
-pub use shard::{
+pub use sections::shard::ranges::{Bound, KeyRange};
+pub use sections::shard::{
     HandoverConfig, HashAlgorithm, HashGroup, KEY_SEPARATOR, MapEntry, PrefixEntry, ShardConfig,
     ShardFunction, ShardHash, ShardKey, ShardKeySource, ShardOutcome, TargetRef,
 };
-pub use site::{SiteConfig, SiteLimits, SiteTimeouts};
-pub use site_certificate::SiteCertificate;
-pub use site_defaults::{SITE_DEFAULTS, SiteDefaults};
-pub use site_tls::{SiteTls, SiteTlsSettings};
-pub use socket_file::{FileMode, SocketFile};
-pub use source::{Opened, Source};
-pub use sticky::{Queue, SameSite, StickyConfig};
-pub use store::{Password, StoreConfig};
-pub use switch::Switch;
-pub use template::Template;
-pub use tls::{
+pub use sections::site::authentication::{Authentication, BasicAuth, ForwardAuth, users_in};
+pub use sections::site::certificate::SiteCertificate;
+pub use sections::site::compression::{Compression, ContentCoding};
+pub use sections::site::cors::{Cors, OriginPattern};
+pub use sections::site::defaults::{SITE_DEFAULTS, SiteDefaults};
+pub use sections::site::mirror::MirrorConfig;
+pub use sections::site::replies::{ErrorPage, FixedResponse, Redirect, Scheme};
+pub use sections::site::route::{
+    CertificateCondition, ExcludedRequests, HeaderCondition, HeaderTest, HostPattern,
+    QueryCondition, RouteAction, RouteConfig, RouteTimeouts,
+};
+pub use sections::site::tls::{SiteTls, SiteTlsSettings};
+pub use sections::site::{SiteConfig, SiteLimits, SiteTimeouts};
+pub use sections::tls::{
     CertificateConfig, CertificateField, ClientAuth, ClientAuthMode, GroupTls, ListenerCertificate,
     ListenerTls, TlsConfig, TlsVersion, default_certificate_name,
 };
-pub use trial::{TrialConfig, is_trial_name, original_name, trial_name};
-pub use units::duration_text;
-pub use value::Object;
+pub use validate::advice::advice;
+pub use validate::labels::LabelIndex;
+pub use validate::own_interfaces::{AddressRefusal, ClusterAddresses, OwnInterfaces};
+pub use validate::table_space::{Capacity, Shortage, TableSpace};
 
-use declare::Field;
-use index::ObjectIndex;
-use macros::section;
-use problem::{ConfigOrigin, Reader};
-use references::{References, unique};
-use units::Refusal;
-use value::{Data, Value};
+use change::index::ObjectIndex;
+use reader::declare::{self, Field};
+use reader::macros::section;
+use reader::problem::{ConfigOrigin, Reader};
+use reader::references::{References, unique};
+use reader::units::{self, Refusal};
+use reader::value::{Data, Value};
+use reader::{address, hints, text};
+use sections::node::{kubernetes, process};
+use sections::site::{certificate, defaults};
+use sections::{listener, tls};
+use validate::{labels, own_interfaces, rate_zones, table_space};
 
 /// Replaces secrets where a configuration is shown. No valid secret is this short.
 pub const HIDDEN: &str = "(hidden)";
@@ -315,7 +265,7 @@ pub fn load_source(source: &Source) -> Result<Config, ConfigErrors> {
 pub fn load_objects(root: &Object<'_>) -> Result<Config, ConfigErrors> {
     let mut paths = Vec::new();
     let mut value = Value::from_object(root, &mut paths);
-    site_defaults::take_out(&mut value);
+    defaults::take_out(&mut value);
     value.number(&mut 0);
     read(&value, Reader::new(ConfigOrigin::Objects(&paths)))
 }
@@ -411,12 +361,12 @@ fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let chains = listener::check_all(config, root, reader);
     tls::name_certificates(config, root, reader);
     tls::check_all(config, root, reader);
-    site_certificate::check_all(config, root, reader);
+    certificate::check_all(config, root, reader);
     labels::check(config, root, reader);
     rate_zones::check_all(config, root, reader);
-    own::check(config, root, reader);
+    own_interfaces::check(config, root, reader);
     if !reader.noted(root.place) {
-        let room = compiled::check(config, root, reader);
+        let room = table_space::check(config, root, reader);
         if !reader.reads_files() {
             config.index = Derived(ObjectIndex::new(config, chains, room, reader));
         }

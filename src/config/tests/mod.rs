@@ -4,29 +4,14 @@ use std::time::Duration;
 
 use super::*;
 
-mod access;
-mod admin;
-mod affinity;
-mod authentication;
-mod backends;
-mod cluster;
-mod discovery;
-mod health;
+mod group;
 mod hostile;
 mod http3;
-mod https;
-mod load;
-mod logs;
-mod mirrors;
-mod overload;
-mod probe;
+mod node;
 mod require;
 mod round_trip;
-mod routes;
-mod rules;
 mod shards;
-mod site_defaults;
-mod site_tls;
+mod site;
 
 const GROUP: &str = "[[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:9001\"]\n";
 const LISTENER: &str =

@@ -1,0 +1,271 @@
+//! Joins a configuration and a change on trial, so that one table is made from both.
+//!
+//! Each site and group that the change affects gets a second version beside the present one, named
+//! like `shop@trial`. A group on trial is a group like any other, with its own connections, health
+//! and limits. So whatever goes wrong there ejects no backend for the other clients.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use super::index::destinations_of;
+use crate::reader::problem::{Problem, ProblemKind};
+use crate::reader::references::GroupRef;
+use crate::sections::group::GroupConfig;
+use crate::sections::listener::{DestinationRef, Protocol};
+use crate::sections::site::SiteConfig;
+use crate::sections::site::route::RouteAction;
+use crate::sections::site::tls::SiteTls;
+use crate::{Config, Derived};
+
+/// The end of the name of a site or group on trial. No configured name has this character.
+const SUFFIX: &str = "@trial";
+
+/// Maximum number of sites on trial. Each takes memory, and needs enough traffic of its own.
+const SITES_ON_TRIAL_MAX: usize = 1000;
+
+const WITHOUT_TRIAL: &str = "make this part of the change first, without a trial";
+
+/// The trial in a joined configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrialConfig {
+    pub id: u64,
+    /// The share of the clients that get the change.
+    pub percent: u8,
+    /// The original names of the sites that have a version on trial.
+    pub sites: Vec<Arc<str>>,
+    /// The original names of the groups of which these sites use both versions.
+    pub groups: Vec<Arc<str>>,
+}
+
+/// Returns the name of the version on trial of a site or group.
+#[must_use]
+pub fn trial_name(name: &str) -> Arc<str> {
+    format!("{name}{SUFFIX}").into()
+}
+
+/// Reports whether a name is that of the version on trial of a site or group.
+#[must_use]
+pub fn is_trial_name(name: &str) -> bool {
+    name.ends_with(SUFFIX)
+}
+
+/// Returns the configured name of a site or group, whether it is on trial or not.
+#[must_use]
+pub fn original_name(name: &str) -> &str {
+    name.strip_suffix(SUFFIX).unwrap_or(name)
+}
+
+/// A configuration to which the versions on trial are added.
+struct JoinedConfig<'c> {
+    present: &'c Config,
+    joined: Config,
+    /// For each group of the changed configuration, its position in the joined one.
+    positions: Vec<GroupRef>,
+    /// The groups that have two versions: the present one, and the one on trial.
+    changed_groups: Vec<[GroupRef; 2]>,
+    /// The sites that have two versions.
+    changed_sites: Vec<[Arc<SiteConfig>; 2]>,
+    problems: Vec<Problem>,
+}
+
+impl Config {
+    /// Returns this configuration with the sites and groups of `changed` on trial. Both must have
+    /// the same listeners and shard rules. The result is for the planner; it cannot be changed.
+    ///
+    /// # Errors
+    /// The differences that a trial does not cover, each with the path of its object.
+    pub fn with_trial(
+        &self,
+        changed: &Config,
+        id: u64,
+        percent: u8,
+    ) -> Result<Config, Vec<Problem>> {
+        let mut joining = JoinedConfig {
+            present: self,
+            joined: self.clone(),
+            positions: Vec::new(),
+            changed_groups: Vec::new(),
+            changed_sites: Vec::new(),
+            problems: Vec::new(),
+        };
+        joining.add_groups(changed);
+        joining.add_sites(changed);
+        if !joining.problems.is_empty() {
+            return Err(joining.problems);
+        }
+        let sites = joining.changed_sites.iter();
+        let trial = TrialConfig {
+            id,
+            percent,
+            sites: sites.map(|[site, _]| Arc::clone(&site.name)).collect(),
+            groups: joining.compared_groups(),
+        };
+        Ok(Config {
+            index: Derived(None),
+            trial: Derived(Some(Arc::new(trial))),
+            ..joining.joined
+        })
+    }
+
+    /// Reports whether weir relays connections of a site without reading requests.
+    fn relays(&self, site: &SiteConfig) -> bool {
+        let mut listeners = self.listeners_of(site);
+        matches!(site.tls, Some(SiteTls::Passthrough))
+            || listeners.any(|(_, listener)| listener.protocol == Protocol::Tcp)
+    }
+}
+
+impl JoinedConfig<'_> {
+    fn add_groups(&mut self, changed: &Config) {
+        let present = self.present;
+        let groups = present.groups.iter().enumerate();
+        let known: HashMap<&str, usize> = groups.map(|(at, group)| (&*group.name, at)).collect();
+        for group in &changed.groups {
+            let added = GroupRef(self.joined.groups.len());
+            match known.get(&*group.name).copied() {
+                Some(at)
+                    if Arc::ptr_eq(&present.groups[at], group) || present.groups[at] == *group =>
+                {
+                    self.positions.push(GroupRef(at));
+                    continue;
+                }
+                Some(at) => {
+                    self.check_group(GroupRef(at));
+                    self.changed_groups.push([GroupRef(at), added]);
+                    self.joined.groups.push(Arc::new(GroupConfig {
+                        name: trial_name(&group.name),
+                        ..GroupConfig::clone(group)
+                    }));
+                }
+                None => self.joined.groups.push(Arc::clone(group)),
+            }
+            self.positions.push(added);
+        }
+    }
+
+    /// Refuses the change of a group that gets anything but the requests of routes.
+    fn check_group(&mut self, group: GroupRef) {
+        let present = self.present;
+        let destination = Some(DestinationRef::Group(group));
+        let listener = present
+            .listeners
+            .iter()
+            .find(|it| it.destination == destination);
+        let rule = present
+            .shards
+            .iter()
+            .find(|it| it.groups().contains(&group));
+        let what = match (listener, rule) {
+            (Some(listener), _) => format!(
+                "it gets the connections of listener {}, which have no responses to judge",
+                listener.name
+            ),
+            (None, Some(rule)) => format!(
+                "it gets keys of shard rule {}, and one key must not have two groups",
+                rule.name
+            ),
+            (None, None) => return,
+        };
+        self.refuse(format!("groups/{}", present.group(group).name), "", &what);
+    }
+
+    fn add_sites(&mut self, changed: &Config) {
+        let present = self.present.sites.iter();
+        let mut known: HashMap<&str, &Arc<SiteConfig>> =
+            present.map(|site| (&*site.name, site)).collect();
+        let handshake = "the TLS handshake depends on it, and comes before a client is known";
+        for site in &changed.sites {
+            let path = || format!("sites/{}", site.name);
+            let Some(present) = known.remove(&*site.name) else {
+                self.refuse(path(), "", "a new site has nothing to be compared with");
+                continue;
+            };
+            let site = self.with_joined_groups(site);
+            if Arc::ptr_eq(present, &site) || *present == site {
+                continue;
+            }
+            let keys = [
+                ("hosts", present.hosts != site.hosts),
+                ("listeners", present.listeners != site.listeners),
+                ("certificate", present.certificate != site.certificate),
+                ("tls", present.tls != site.tls),
+            ];
+            if let Some((key, _)) = keys.iter().find(|(_, differs)| *differs) {
+                self.refuse(path(), key, handshake);
+            } else if self.present.relays(present) {
+                let what = "its connections are relayed, so there are no responses to judge";
+                self.refuse(path(), "", what);
+            } else if self.changed_sites.len() == SITES_ON_TRIAL_MAX {
+                let what = format!("the change affects more than {SITES_ON_TRIAL_MAX} sites");
+                return self.refuse(path(), "", &what);
+            } else {
+                let on_trial = Arc::new(SiteConfig {
+                    name: trial_name(&site.name),
+                    ..Arc::unwrap_or_clone(site)
+                });
+                self.joined.sites.push(Arc::clone(&on_trial));
+                self.changed_sites.push([Arc::clone(present), on_trial]);
+            }
+        }
+        for name in known.into_keys().collect::<BTreeSet<_>>() {
+            let what = "a removed site has no requests that could be compared";
+            self.refuse(format!("sites/{name}"), "", what);
+        }
+    }
+
+    /// Returns a site of the changed configuration as it refers to the joined groups.
+    fn with_joined_groups(&self, site: &Arc<SiteConfig>) -> Arc<SiteConfig> {
+        let has_moved = destinations_of(site).any(|destination| {
+            matches!(destination, DestinationRef::Group(at) if self.positions[at.0] != at)
+        });
+        if !has_moved {
+            return Arc::clone(site);
+        }
+        let mut site = SiteConfig::clone(site);
+        let routes = site.routes.iter_mut();
+        let of_routes = routes.map(|route| (&mut route.action, &mut route.mirror));
+        for (action, mirror) in of_routes.chain([(&mut site.action, &mut site.mirror)]) {
+            if let Some(RouteAction::Group(group)) = action {
+                *group = self.positions[group.0];
+            }
+            for group in mirror.iter_mut().filter_map(|mirror| mirror.group.as_mut()) {
+                *group = self.positions[group.0];
+            }
+        }
+        Arc::new(site)
+    }
+
+    /// Returns the names of the changed groups that respond to both kinds of clients.
+    fn compared_groups(&self) -> Vec<Arc<str>> {
+        let [present, on_trial] = [0, 1].map(|side| {
+            let actions = self.changed_sites.iter().flat_map(|sites| {
+                let of_routes = sites[side]
+                    .routes
+                    .iter()
+                    .filter_map(|it| it.action.as_ref());
+                of_routes.chain(&sites[side].action)
+            });
+            let destinations = actions.filter_map(RouteAction::destination);
+            destinations.collect::<BTreeSet<_>>()
+        });
+        let compared = self.changed_groups.iter().filter(|[one, other]| {
+            present.contains(&DestinationRef::Group(*one))
+                && on_trial.contains(&DestinationRef::Group(*other))
+        });
+        compared
+            .map(|[group, _]| Arc::clone(&self.present.group(*group).name))
+            .collect()
+    }
+
+    fn refuse(&mut self, path: String, key: &str, reason: &str) {
+        self.problems.push(Problem {
+            file: path,
+            line: 0,
+            column: 0,
+            key: key.to_owned(),
+            what: format!("cannot be on trial: {reason}"),
+            fix: WITHOUT_TRIAL.to_owned(),
+            kind: ProblemKind::Other,
+        });
+    }
+}

@@ -1,0 +1,377 @@
+//! Addresses: of listeners (IP address and port, or unix socket), of backends (also host name and
+//! port), and the source addresses of connections.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+use std::sync::Arc;
+
+use weir_base::address::{Address, UNIX, UNIX_CLIENT, UNIX_PATH_BYTES_MAX, UnixPath};
+
+use super::macros::{one_of, texts};
+use super::text::{host_name, refuse};
+use super::units::Refusal;
+
+one_of! {
+    #[derive(Eq, Hash)]
+    pub enum BackendAddress {
+        /// IP address and port, host name and port, or the path of a unix socket on this machine,
+        /// such as "unix:/run/app.sock". If a backend has a unix socket, checks and agents with a
+        /// port of their own connect to 127.0.0.1.
+        Host(HostAddress) = "address", as backend, like "127.0.0.1:9001";
+        /// Instead of an address: the name of SRV records. Each address of a target becomes a
+        /// backend, with the port and weight of the record (0 counts as 1) and the id
+        /// "target:port". Of the targets that have an address, only those with the lowest priority
+        /// number are used.
+        Service(Arc<str>) = "srv", as service, like "_http._tcp.example.org";
+    }
+}
+
+/// A host and a port. For a backend also a unix socket.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum HostAddress {
+    /// A host name to be resolved (lower case), and a port.
+    Name {
+        /// Includes the final dot, if one was written.
+        host: Arc<str>,
+        port: u16,
+    },
+    /// An address that needs no resolver.
+    Socket(Address),
+}
+
+/// An IP network in CIDR notation, such as `10.0.0.0/8`, or a single address. The address of
+/// [`UNIX_CLIENT`] is written as `unix:`, as in nginx.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network {
+    /// An address in the network.
+    pub address: IpAddr,
+    /// Length of the prefix; 32 or 128 for a single address.
+    pub bits: u8,
+}
+
+/// A URL without TLS: `http://host:port/path`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HttpUrl {
+    /// Host and port.
+    pub authority: Arc<str>,
+    pub path: Arc<str>,
+}
+
+texts! {
+    Address: listen_address, Address::to_string, SocketAddr::from(([0; 4], 0)).into();
+    HttpUrl: http_url, |url| format!("http://{}{}", url.authority, url.path), HttpUrl::default();
+    HostAddress: host_address, HostAddress::to_string,
+        HostAddress::Socket(SocketAddr::from(([0; 4], 0)).into());
+    Network: network, Network::to_string, Network { address: IpAddr::from([0; 4]), bits: 32 };
+}
+
+impl Network {
+    /// Reports whether all addresses of `other` are in this network. The clients of unix sockets
+    /// belong to no larger network.
+    pub(crate) fn covers(&self, other: &Network) -> bool {
+        if other.bits == 32 && other.address == UNIX_CLIENT.ip() {
+            return self == other;
+        }
+        let equal_bits = match (self.address, other.address) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            _ => return false,
+        };
+        self.bits <= other.bits && equal_bits >= u32::from(self.bits)
+    }
+}
+
+impl fmt::Display for BackendAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            BackendAddress::Host(address) => address.fmt(f),
+            BackendAddress::Service(name) => f.write_str(name),
+        }
+    }
+}
+
+impl fmt::Display for HostAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HostAddress::Name { host, port } => write!(f, "{host}:{port}"),
+            HostAddress::Socket(address) => address.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.address, self.bits) {
+            (address, 32) if address == UNIX_CLIENT.ip() => f.write_str(UNIX),
+            (IpAddr::V4(address), 32) => address.fmt(f),
+            (IpAddr::V6(address), 128) => address.fmt(f),
+            (address, bits) => write!(f, "{address}/{bits}"),
+        }
+    }
+}
+
+/// Reports whether two listen addresses overlap, so that a packet could match both. IPv6 sockets
+/// are IPv6 only, so `[::]` and `0.0.0.0` do not overlap.
+pub(crate) fn overlap(left: &Address, right: &Address) -> bool {
+    let (Address::Ip(left), Address::Ip(right)) = (left, right) else {
+        return left == right;
+    };
+    let (a, b) = (left.ip().to_canonical(), right.ip().to_canonical());
+    let any = a.is_unspecified() || b.is_unspecified();
+    left.port() == right.port() && (a == b || (any && a.is_ipv4() == b.is_ipv4()))
+}
+
+fn listen_address(text: &str) -> Result<Address, Refusal> {
+    match unix_socket(text)? {
+        Some(address) => Ok(address),
+        None => listen(text).map(Address::Ip),
+    }
+}
+
+/// Parses an IP address and port to listen on.
+pub(crate) fn listen(text: &str) -> Result<SocketAddr, Refusal> {
+    match SocketAddr::from_str(text) {
+        Ok(address) if address.port() == 0 => refuse("has port 0", "write a port from 1 to 65535"),
+        Ok(address) => Ok(address),
+        Err(_) => refuse("is not an IP address and port", listen_fix(text)),
+    }
+}
+
+/// Parses an address to send to.
+pub(crate) fn receiver(text: &str) -> Result<SocketAddr, Refusal> {
+    match SocketAddr::from_str(text) {
+        Ok(address) if address.port() != 0 => Ok(address),
+        _ => refuse(
+            "is not an IP address with a port",
+            "write an address with a port, such as \"10.0.0.1:9000\"",
+        ),
+    }
+}
+
+fn http_url(text: &str) -> Result<HttpUrl, Refusal> {
+    let fix = "write it with its port and path, such as \"http://127.0.0.1:4318/v1/traces\"";
+    split_http_url(text).map_or_else(|| refuse("is not an http URL", fix), Ok)
+}
+
+/// Returns `None` if the text is not the URL of a host with a port and a path.
+fn split_http_url(text: &str) -> Option<HttpUrl> {
+    let rest = text.strip_prefix("http://")?;
+    let (authority, path) = rest.split_at(rest.find('/')?);
+    let (host, port) = authority.rsplit_once(':')?;
+    let has_port = port.parse::<u16>().is_ok_and(|port| port > 0);
+    let has_host = !host.is_empty() && !host.contains('@');
+    let is_visible = rest.bytes().all(|byte| byte.is_ascii_graphic());
+    (has_port && has_host && is_visible).then(|| HttpUrl {
+        authority: authority.into(),
+        path: path.into(),
+    })
+}
+
+/// Parses the name of the SRV records that define backends. It need not begin with underscores:
+/// Consul also answers for plain names.
+fn service(text: &str) -> Result<Arc<str>, Refusal> {
+    const FIX: &str = "write a name without a port, such as \"_http._tcp.example.org\"";
+    let name = host_name(text).map_err(|what| (what, FIX.to_owned()))?;
+    let dot = if text.ends_with('.') { "." } else { "" };
+    Ok(format!("{name}{dot}").into())
+}
+
+/// Parses the address of a client or proxy, or a network of them.
+pub(crate) fn network(text: &str) -> Result<Network, Refusal> {
+    const FIX: &str = "write an IP address, or a network such as \"10.0.0.0/8\"";
+    if text == UNIX {
+        let address = UNIX_CLIENT.ip();
+        return Ok(Network { address, bits: 32 });
+    }
+    let network = unmapped(prefix(text, FIX)?);
+    if network.address.is_unspecified() && network.bits > 0 {
+        let all = if network.address.is_ipv4() {
+            "0.0.0.0/0"
+        } else {
+            "::/0"
+        };
+        return refuse(
+            "is not the address of a client",
+            format!("write {all:?} for all"),
+        );
+    }
+    Ok(network)
+}
+
+/// Returns a network of IPv4 addresses written as IPv6 (::ffff:10.0.0.0/104) as one of IPv4,
+/// because the addresses of clients are compared as IPv4.
+fn unmapped(network: Network) -> Network {
+    let mapped = match network.address {
+        IpAddr::V6(address) => address.to_ipv4_mapped(),
+        IpAddr::V4(_) => None,
+    };
+    match (mapped, network.bits.checked_sub(96)) {
+        (Some(address), Some(bits)) => Network {
+            address: address.into(),
+            bits,
+        },
+        _ => network,
+    }
+}
+
+fn prefix(text: &str, fix: &str) -> Result<Network, Refusal> {
+    let (address, bits) = match text.split_once('/') {
+        Some((address, bits)) => (address, Some(bits)),
+        None => (text, None),
+    };
+    let Ok(address) = IpAddr::from_str(address) else {
+        return refuse("is neither an IP address nor a prefix", fix);
+    };
+    let width = if address.is_ipv4() { 32 } else { 128 };
+    let bits = bits.map_or(Ok(width), u8::from_str);
+    match bits.ok().filter(|bits| *bits <= width) {
+        Some(bits) => Ok(Network { address, bits }),
+        None => refuse("has an invalid prefix length", fix),
+    }
+}
+
+/// Parses the source address of connections, or a prefix.
+pub(crate) fn source(text: &str) -> Result<Network, Refusal> {
+    /// Maximum size of a source network, in host bits. Each address has its own source ports, so
+    /// 65,536 addresses are enough for any machine.
+    const HOST_BITS_MAX: u8 = 16;
+    const FIX: &str = "write an IP address of this machine, or a prefix such as \"10.0.0.0/28\"";
+    let Network { address, bits } = prefix(text, FIX)?;
+    if address.is_unspecified() || address.is_multicast() {
+        return refuse("cannot be a source address", FIX);
+    }
+    let width = if address.is_ipv4() { 32 } else { 128 };
+    if width - bits > HOST_BITS_MAX {
+        let least = width - HOST_BITS_MAX;
+        let fix = format!("write a prefix of at least {least} bits");
+        return refuse("covers too many addresses", fix);
+    }
+    Ok(Network { address, bits })
+}
+
+fn listen_fix(text: &str) -> String {
+    let port = text
+        .rsplit(':')
+        .next()
+        .and_then(|port| port.parse::<u16>().ok())
+        .filter(|port| *port > 0);
+    if let (Ok(ip), true) = (IpAddr::from_str(text), text.contains(['.', ':'])) {
+        return add_port(ip, text);
+    }
+    match (port, text.strip_suffix(':').is_none()) {
+        (Some(port), true) if text.starts_with("localhost") => {
+            format!("write \"127.0.0.1:{port}\" or \"[::1]:{port}\"")
+        }
+        (Some(port), true) => format!("write \"0.0.0.0:{port}\" or \"[::]:{port}\""),
+        _ => "write it like \"0.0.0.0:80\" or \"[::]:80\"".to_owned(),
+    }
+}
+
+/// Suggests a port for `ip`; `text` may be an IPv6 address with a port but without brackets.
+fn add_port(ip: IpAddr, text: &str) -> String {
+    let fix = format!("add the port: \"{}\"", SocketAddr::new(ip, 80));
+    let split = text
+        .rsplit_once(':')
+        .map(|(host, port)| format!("[{host}]:{port}"));
+    match split.filter(|split| SocketAddr::from_str(split).is_ok()) {
+        Some(split) => format!("write \"{split}\", or {fix}"),
+        None => fix,
+    }
+}
+
+pub(crate) fn backend(text: &str) -> Result<HostAddress, Refusal> {
+    match unix_socket(text)? {
+        Some(address) => Ok(HostAddress::Socket(address)),
+        None => host_address(text),
+    }
+}
+
+/// Parses the address of a unix socket; returns `None` for other addresses.
+fn unix_socket(text: &str) -> Result<Option<Address>, Refusal> {
+    let Some(path) = text.strip_prefix(UNIX) else {
+        // A path alone, or as HAProxy writes it.
+        let path = text.strip_prefix("unix@").unwrap_or(text);
+        return if path.starts_with('/') {
+            refuse("is not an address", format!("write \"unix:{path}\""))
+        } else {
+            Ok(None)
+        };
+    };
+    // Paths are parts of metrics, logs and URLs, so only characters that need no quoting are
+    // allowed.
+    if !path.starts_with('/')
+        || path.starts_with("//")
+        || !path
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"/-_.+:@".contains(&byte))
+    {
+        return refuse(
+            "is not the address of a unix socket",
+            "write its whole path, of letters, digits and /-_.+:@, as in \"unix:/run/app.sock\"",
+        );
+    }
+    let Some(socket) = UnixPath::new(path) else {
+        let what = format!("has a path of {} bytes", path.len());
+        let fix = format!("use a shorter one: Linux allows {UNIX_PATH_BYTES_MAX}");
+        return refuse(what, fix);
+    };
+    Ok(Some(Address::Unix(socket)))
+}
+
+/// Parses an IP address and port, or a host name and port.
+pub(crate) fn host_address(text: &str) -> Result<HostAddress, Refusal> {
+    const EXAMPLES: &str =
+        "write it like \"127.0.0.1:9001\", \"[::1]:9001\" or \"app.internal:80\"";
+    if let Ok(address) = SocketAddr::from_str(text) {
+        if address.port() == 0 {
+            return refuse("has port 0", "write a port from 1 to 65535");
+        }
+        if address.ip().is_unspecified() {
+            let fix = format!(
+                "write \"127.0.0.1:{}\" if the backend is on this machine",
+                address.port()
+            );
+            return refuse("is not an address to connect to", fix);
+        }
+        return Ok(HostAddress::Socket(address.into()));
+    }
+    if let Ok(ip) = IpAddr::from_str(text) {
+        return refuse("has no port", add_port(ip, text));
+    }
+    if let Some((scheme, rest)) = text.split_once("://") {
+        let authority = rest.split('/').next().unwrap_or(rest);
+        let port = if authority.contains(':') { "" } else { ":80" };
+        let what = match scheme {
+            "https" => "is a URL, but TLS is configured in [group.tls]",
+            _ => return refuse("is a URL", format!("write \"{authority}{port}\"")),
+        };
+        return refuse(what, EXAMPLES);
+    }
+    let Some((host, port)) = text.rsplit_once(':') else {
+        return refuse(
+            "has no port",
+            host_name(text).map_or(EXAMPLES.to_owned(), |_| {
+                format!("add the port: \"{text}:80\"")
+            }),
+        );
+    };
+    if host.contains([':', '[', ']']) {
+        return refuse("is not an address", EXAMPLES);
+    }
+    // `parse` alone would accept a sign, as in `+80`.
+    let digits = port.bytes().all(|byte| byte.is_ascii_digit());
+    let port = port.parse::<u16>().ok().filter(|port| digits && *port > 0);
+    let Some(port) = port else {
+        return refuse("has no valid port", "write a port from 1 to 65535");
+    };
+    let name = host_name(host).map_err(|what| (what, EXAMPLES.to_owned()))?;
+    // A final dot keeps the resolver from trying search domains, so it stays.
+    let dot = if host.ends_with('.') { "." } else { "" };
+    let host = Arc::from(format!("{name}{dot}"));
+    Ok(HostAddress::Name { host, port })
+}

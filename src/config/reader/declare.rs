@@ -1,0 +1,596 @@
+//! The data types for declarations of configuration keys, and the code that reads and prints
+//! sections, lists and optional values according to these declarations. The macros that create
+//! declarations are in `macros.rs`.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use super::hints;
+use super::problem::Reader;
+use super::value::{Data, Place, TableEntry, Value};
+
+/// A declared key.
+pub(crate) struct Key {
+    pub(crate) name: &'static str,
+    /// The lines of the key's documentation.
+    pub(crate) about: &'static [&'static str],
+    /// An example, as it is written in a file.
+    pub(crate) like: Option<&'static str>,
+    /// Maximum number of elements of a list; if it is set, the elements must also differ from each
+    /// other.
+    pub(crate) distinct: Option<usize>,
+    /// Describes the values that are allowed.
+    pub(crate) allowed: fn() -> String,
+    pub(crate) words: Words,
+    pub(crate) table: Option<&'static Table>,
+    pub(super) shape: Shape,
+    pub(crate) is_secret: bool,
+    /// Whether the value is the path of a file.
+    pub(super) is_path: bool,
+}
+
+impl Key {
+    /// The whole file.
+    pub(super) const ROOT: Key = Key {
+        name: "",
+        about: &[],
+        like: None,
+        distinct: None,
+        allowed: String::new,
+        words: &[],
+        table: None,
+        shape: Shape::Single,
+        is_secret: false,
+        is_path: false,
+    };
+
+    /// Declares a key of type `T`.
+    pub(crate) const fn of<T: Field>(
+        name: &'static str,
+        about: &'static [&'static str],
+        like: Option<&'static str>,
+        distinct: Option<usize>,
+        allowed: fn() -> String,
+    ) -> Key {
+        let (words, table, shape) = (T::WORDS, T::TABLE, T::SHAPE);
+        Key {
+            name,
+            about,
+            like,
+            distinct,
+            allowed,
+            words,
+            table,
+            shape,
+            is_secret: T::IS_SECRET,
+            is_path: T::IS_PATH,
+        }
+    }
+}
+
+/// Words that stand for values, each with the lines of its documentation.
+pub(crate) type Words = &'static [(&'static str, &'static [&'static str])];
+
+/// How a key is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// Without a name of its own: the keys of its table are written directly in the surrounding
+    /// section.
+    Flat,
+    /// As a list.
+    List,
+    /// As a value that may be missing.
+    Optional,
+    Single,
+}
+
+/// A declared section.
+pub(crate) struct Table {
+    pub(crate) about: &'static [&'static str],
+    pub(crate) keys: &'static [Key],
+    /// True for an inline table: `key = { ... }`.
+    pub(crate) inline: bool,
+    /// Returns the keys of the section with their defaults.
+    pub(crate) defaults: fn() -> Vec<ShownKey>,
+}
+
+/// The context for printing values: the names of the objects to which values refer by number, and
+/// whether secrets are hidden.
+#[derive(Default)]
+pub(crate) struct Names<'n> {
+    pub(crate) groups: Vec<&'n str>,
+    pub(crate) listeners: Vec<&'n str>,
+    pub(crate) shards: Vec<&'n str>,
+    pub(crate) hides_secrets: bool,
+}
+
+/// A value to be printed.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Shown {
+    /// Keys that are written directly in the surrounding section.
+    Flat(Vec<ShownKey>),
+    /// A section `[name]`.
+    Table(Vec<ShownKey>),
+    /// Sections `[[name]]`.
+    Tables(Vec<Vec<ShownKey>>),
+    Value(toml::Value),
+}
+
+/// A key to be printed, with its value.
+pub type ShownKey = (Cow<'static, str>, Shown);
+
+impl Shown {
+    pub(crate) fn text(text: impl AsRef<str>) -> Shown {
+        Shown::Value(text.as_ref().into())
+    }
+
+    /// Converts the value so that it can be written inside of a list or an inline table.
+    pub(crate) fn into_value(self) -> toml::Value {
+        match self {
+            Shown::Flat(keys) | Shown::Table(keys) => inline_table(keys),
+            Shown::Tables(list) => {
+                let tables: Vec<toml::Value> = list.into_iter().map(inline_table).collect();
+                tables.into()
+            }
+            Shown::Value(value) => value,
+        }
+    }
+}
+
+fn inline_table(keys: Vec<ShownKey>) -> toml::Value {
+    let keys = flattened(keys).into_iter();
+    toml::Value::Table(
+        keys.map(|(key, shown)| (key.into_owned(), shown.into_value()))
+            .collect(),
+    )
+}
+
+/// Returns the keys, with each [`Shown::Flat`] replaced by the keys it contains.
+pub(crate) fn flattened(keys: Vec<ShownKey>) -> Vec<ShownKey> {
+    keys.into_iter()
+        .flat_map(|(key, shown)| match shown {
+            Shown::Flat(keys) => flattened(keys),
+            shown => vec![(key, shown)],
+        })
+        .collect()
+}
+
+/// The result of looking for a key in a table.
+pub(crate) enum Lookup<T> {
+    Omitted,
+    /// The key has a mistake, which is noted.
+    Invalid,
+    Valid(T),
+}
+
+/// A type that a key can have.
+pub(crate) trait Field: Sized {
+    /// An option of the declaration: a range (`in`), or the function that reads a text (`as`).
+    type Rule;
+
+    const TABLE: Option<&'static Table> = None;
+
+    const SHAPE: Shape = Shape::Single;
+
+    const WORDS: Words = &[];
+
+    /// Whether the type has the value "none".
+    const HAS_NONE: bool = false;
+
+    /// Whether the value must not be shown.
+    const IS_SECRET: bool = false;
+
+    /// Whether the value is the path of a file.
+    const IS_PATH: bool = false;
+
+    /// Reads a value; `None` after a mistake, which is noted.
+    fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self>;
+
+    /// Reads the value of a key in a table.
+    fn take(
+        keys: &Value<'_>,
+        name: &str,
+        rule: Option<&Self::Rule>,
+        reader: &mut Reader<'_>,
+    ) -> Lookup<Self> {
+        match keys.get(name) {
+            Some(value) => Self::read(value, rule, reader).map_or(Lookup::Invalid, Lookup::Valid),
+            None => Lookup::Omitted,
+        }
+    }
+
+    /// Takes over the value of `from` if a table does not have the key.
+    fn inherit(&mut self, keys: &Value<'_>, name: &str, from: &Self)
+    where
+        Self: Clone,
+    {
+        let is_written = match (Self::SHAPE, Self::TABLE) {
+            (Shape::Flat, Some(table)) => {
+                let mut entries = keys.entries().iter();
+                entries.any(|entry| hints::has_key(table.keys, &entry.key))
+            }
+            _ => keys.get(name).is_some(),
+        };
+        if !is_written {
+            self.clone_from(from);
+        }
+    }
+
+    /// Returns the value as it is printed; `None` if the key is omitted.
+    fn show(&self, names: &Names<'_>) -> Option<Shown>;
+
+    /// Returns the value that replaces an invalid one, so that reading can continue.
+    fn placeholder() -> Self;
+
+    /// Returns the value of an omitted key that has no default; `None` if the key is required.
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        None
+    }
+
+    /// Describes the values that are allowed.
+    fn allowed(_: Option<&Self::Rule>) -> String {
+        String::new()
+    }
+}
+
+/// A section, declared by `section!`.
+pub(crate) trait Section: Clone + Default {
+    const ABOUT: &'static [&'static str];
+    const KEYS: &'static [Key];
+    const INLINE: bool;
+
+    /// Returns the value that the section has if a file sets it to `false`; `None` if that is not
+    /// allowed.
+    fn off() -> Option<Self>;
+
+    /// Reads the keys of this section from a table, and ignores all others.
+    fn read_keys(keys: &Value<'_>, reader: &mut Reader<'_>) -> Self;
+
+    /// Takes over the values of `from` for the keys that a table does not have.
+    fn inherit_keys(&mut self, keys: &Value<'_>, from: &Self);
+
+    fn shown(&self, names: &Names<'_>) -> Vec<ShownKey>;
+
+    /// Notes an error for each key of the list `refused` (separated by blanks) that the user has
+    /// set, because it has no effect. Keys that have their default value are accepted, so that a
+    /// printed configuration, which contains all defaults, can be loaded.
+    fn refuse(
+        &self,
+        refused: &str,
+        keys: &Value<'_>,
+        what: &str,
+        fix: &str,
+        reader: &mut Reader<'_>,
+    ) {
+        if !refused.split(' ').any(|name| keys.get(name).is_some()) {
+            return;
+        }
+        let names = Names::default();
+        let [own, default] = [self.shown(&names), Self::default().shown(&names)];
+        let differing = differing(&flattened(own), &flattened(default), keys);
+        for (name, place) in differing {
+            if refused.split(' ').any(|refused| refused == name) {
+                reader.error(place, what, fix);
+            }
+        }
+    }
+}
+
+/// Returns the keys in `keys` whose value is not the default. A section is returned if a key in it
+/// has such a value.
+fn differing(own: &[ShownKey], default: &[ShownKey], keys: &Value<'_>) -> Vec<(String, Place)> {
+    let mut found = Vec::new();
+    for TableEntry { key, value, .. } in keys.entries() {
+        match [own, default].map(|keys| keys.iter().find(|(name, _)| name == key)) {
+            [
+                Some((_, Shown::Table(own))),
+                Some((_, Shown::Table(default))),
+            ] => {
+                let inside = differing(own, default, value).into_iter();
+                found.extend(inside.map(|(_, place)| (key.to_string(), place)));
+            }
+            [own, default] if own != default => found.push((key.to_string(), value.place)),
+            _ => {}
+        }
+    }
+    found
+}
+
+impl<T: Section> Field for T {
+    type Rule = ();
+
+    const TABLE: Option<&'static Table> = Some(&Table {
+        about: T::ABOUT,
+        keys: T::KEYS,
+        inline: T::INLINE,
+        defaults: || T::default().shown(&Names::default()),
+    });
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        let entries = match (&value.data, T::off()) {
+            (Data::Table(entries), _) => entries,
+            (Data::Boolean(false), Some(off)) => return Some(off),
+            _ => return not_a_section(value, reader),
+        };
+        let mut known: Vec<&str> = Vec::new();
+        for entry in entries {
+            if !hints::has_key(T::KEYS, &entry.key) {
+                hints::note_unknown(entry, value.place, T::KEYS, reader);
+            } else if known.contains(&&*entry.key) {
+                reader.wrong_key(entry, "duplicate key", "keep one of the two");
+            } else {
+                known.push(&entry.key);
+            }
+        }
+        Some(T::read_keys(value, reader))
+    }
+
+    fn inherit(&mut self, keys: &Value<'_>, name: &str, from: &Self) {
+        match keys.get(name) {
+            Some(keys) => self.inherit_keys(keys, from),
+            None => self.clone_from(from),
+        }
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        let shown = Shown::Table(self.shown(names));
+        Some(if T::INLINE {
+            Shown::Value(shown.into_value())
+        } else {
+            shown
+        })
+    }
+
+    fn placeholder() -> Self {
+        Self::default()
+    }
+
+    fn omitted(place: Place, reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Self::read_keys(
+            &Value {
+                place,
+                ..Value::empty()
+            },
+            reader,
+        ))
+    }
+}
+
+/// A value that may be missing. Numbers and durations can then be written as "none".
+impl<T: Field> Field for Option<T> {
+    type Rule = T::Rule;
+
+    const TABLE: Option<&'static Table> = T::TABLE;
+
+    const WORDS: Words = T::WORDS;
+
+    const IS_SECRET: bool = T::IS_SECRET;
+
+    const IS_PATH: bool = T::IS_PATH;
+
+    const SHAPE: Shape = match T::SHAPE {
+        Shape::Single => Shape::Optional,
+        shape => shape,
+    };
+
+    fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
+        match value.text() {
+            Some("none" | "never") if T::HAS_NONE => Some(None),
+            _ => T::read(value, rule, reader).map(Some),
+        }
+    }
+
+    fn take(
+        keys: &Value<'_>,
+        name: &str,
+        rule: Option<&Self::Rule>,
+        reader: &mut Reader<'_>,
+    ) -> Lookup<Self> {
+        match (T::SHAPE, keys.get(name)) {
+            (Shape::Flat, _) => match T::take(keys, name, rule, reader) {
+                Lookup::Omitted => Lookup::Omitted,
+                Lookup::Invalid => Lookup::Invalid,
+                Lookup::Valid(value) => Lookup::Valid(Some(value)),
+            },
+            (_, Some(value)) => {
+                Self::read(value, rule, reader).map_or(Lookup::Invalid, Lookup::Valid)
+            }
+            (_, None) => Lookup::Omitted,
+        }
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match self {
+            Some(value) => value.show(names),
+            None => T::HAS_NONE.then(|| Shown::text("none")),
+        }
+    }
+
+    fn placeholder() -> Self {
+        None
+    }
+
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        Some(None)
+    }
+
+    fn allowed(rule: Option<&Self::Rule>) -> String {
+        match (T::allowed(rule), T::HAS_NONE) {
+            (allowed, true) if !allowed.is_empty() => format!("{allowed}, or \"none\""),
+            (allowed, _) => allowed,
+        }
+    }
+}
+
+/// Maximum length of a list whose elements are compared one by one, to find those that are listed
+/// twice. The elements of a longer list are printed and looked up in a set, which is slower for
+/// short lists.
+const COMPARED_MAX: usize = 64;
+
+/// A list. A single text or inline table is read as a list with one element.
+impl<T: Field + PartialEq> Field for Vec<T> {
+    type Rule = T::Rule;
+
+    const TABLE: Option<&'static Table> = T::TABLE;
+
+    const SHAPE: Shape = Shape::List;
+
+    fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
+        let items = match &value.data {
+            Data::List(items) => items,
+            _ if T::TABLE.is_some_and(|table| !table.inline) => {
+                return not_a_section(value, reader);
+            }
+            _ => std::slice::from_ref(value),
+        };
+        let distinct = reader.key().distinct;
+        if let Some(max) = distinct.filter(|max| items.len() > *max) {
+            let what = format!("too many values: {}", items.len());
+            reader.error(value.place, what, format!("write at most {max}"));
+            return None;
+        }
+        let mut list = Vec::new();
+        let mut printed = HashSet::new();
+        for item in items {
+            let Some(element) = T::read(item, rule, reader) else {
+                // The placeholder keeps later elements at their positions, which the checks of the
+                // list need to report further errors.
+                if !reader.is_full() {
+                    list.push(T::placeholder());
+                }
+                continue;
+            };
+            let is_known = match items.len() {
+                _ if distinct.is_none() => false,
+                ..=COMPARED_MAX => list.contains(&element),
+                _ => !printed.insert(format!("{:?}", element.show(&Names::default()))),
+            };
+            if is_known {
+                let what = match item.text() {
+                    Some(text) => format!("{text:?} is listed twice"),
+                    None => "is listed twice".to_owned(),
+                };
+                reader.error(item.place, what, "remove one");
+            } else {
+                list.push(element);
+            }
+        }
+        Some(list)
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        let inline = T::TABLE.is_none_or(|table| table.inline);
+        let shown = self.iter().filter_map(|element| element.show(names));
+        match (self.is_empty(), inline) {
+            (true, _) => None,
+            (false, true) => Some(Shown::Value(
+                shown.map(Shown::into_value).collect::<Vec<_>>().into(),
+            )),
+            (false, false) => Some(Shown::Tables(shown.filter_map(Shown::keys).collect())),
+        }
+    }
+
+    fn placeholder() -> Self {
+        Vec::new()
+    }
+
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        Some(Vec::new())
+    }
+
+    fn allowed(rule: Option<&Self::Rule>) -> String {
+        T::allowed(rule)
+    }
+}
+
+impl Shown {
+    fn keys(self) -> Option<Vec<ShownKey>> {
+        match self {
+            Shown::Table(keys) => Some(keys),
+            _ => None,
+        }
+    }
+}
+
+impl<T: Field> Field for Arc<T> {
+    type Rule = T::Rule;
+
+    const TABLE: Option<&'static Table> = T::TABLE;
+
+    fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
+        T::read(value, rule, reader).map(Arc::new)
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        T::show(self, names)
+    }
+
+    fn placeholder() -> Self {
+        Arc::new(T::placeholder())
+    }
+}
+
+/// Reads a declared key, or returns its default.
+pub(crate) fn field<T: Field>(
+    keys: &Value<'_>,
+    key: Option<&'static Key>,
+    rule: Option<&T::Rule>,
+    default: impl FnOnce() -> Option<T>,
+    reader: &mut Reader<'_>,
+) -> T {
+    let key = key.unwrap_or(&Key::ROOT);
+    reader.keys.push(key);
+    let value = match T::take(keys, key.name, rule, reader) {
+        Lookup::Valid(value) => value,
+        Lookup::Invalid => default().unwrap_or_else(T::placeholder),
+        Lookup::Omitted => {
+            // A section is required if its declaration has an example.
+            let required = key.table.is_some() && key.shape == Shape::Single && key.like.is_some();
+            let value = default().or_else(|| {
+                (!required)
+                    .then(|| T::omitted(keys.place, reader))
+                    .flatten()
+            });
+            value.unwrap_or_else(|| {
+                let (name, fix) = hints::missing(key);
+                reader.missing(keys.place, name, fix);
+                T::placeholder()
+            })
+        }
+    };
+    reader.keys.pop();
+    value
+}
+
+/// Notes that a value does not have the type `wanted`. The fix shows the key's example or, if it
+/// has none, `sample`.
+pub(crate) fn wrong_type<T>(
+    value: &Value<'_>,
+    wanted: &str,
+    sample: &str,
+    reader: &mut Reader<'_>,
+) -> Option<T> {
+    let key = reader.key();
+    let what = format!("expected {wanted}, found {}", value.kind());
+    let fix = format!("write {} = {}", key.name, key.like.unwrap_or(sample));
+    reader.error(value.place, what, fix);
+    None
+}
+
+pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Option<T> {
+    let (key, path) = (reader.key(), reader.section());
+    let (wanted, fix) = match key.shape {
+        Shape::List => (
+            "a list of tables",
+            format!("write each one as a section [[{path}]]"),
+        ),
+        _ => ("a table", format!("write it as a section [{path}]")),
+    };
+    if key.table.is_some_and(|table| table.inline) {
+        return wrong_type(value, wanted, "{ ... }", reader);
+    }
+    let (what, fix) = (format!("expected {wanted}, found {}", value.kind()), fix);
+    reader.error(value.place, what, fix);
+    None
+}

@@ -1,0 +1,175 @@
+//! Prints the effective configuration, with every default filled in, and objects of the API as
+//! TOML. Keys are in the order of their declarations.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use super::declare::{Key, Names, Section as _, Shown, ShownKey, flattened};
+use super::hints::find_key;
+use crate::Config;
+use crate::sections::site::defaults::SiteDefaults;
+
+impl Config {
+    /// Returns the effective configuration as TOML, with every default filled in. It loads to an
+    /// equal [`Config`].
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        self.print(false)
+    }
+
+    /// Returns the effective configuration as TOML, with every secret hidden.
+    #[must_use]
+    pub fn to_toml_without_secrets(&self) -> String {
+        self.print(true)
+    }
+
+    fn print(&self, hides_secrets: bool) -> String {
+        let names = Names {
+            hides_secrets,
+            listeners: self.listeners.iter().map(|it| &*it.name).collect(),
+            groups: self.groups.iter().map(|group| &*group.name).collect(),
+            shards: self.shards.iter().map(|shard| &*shard.name).collect(),
+        };
+        let mut keys = self.shown(&names);
+        if self.site_defaults != SiteDefaults::default()
+            && let Some((_, Shown::Tables(sites))) = keys.iter_mut().find(|(key, _)| key == "site")
+        {
+            for site in sites {
+                self.site_defaults.shorten(site, &names);
+            }
+        }
+        sections_to_toml(keys)
+    }
+}
+
+/// Returns these keys and sections as a file.
+#[must_use]
+pub fn sections_to_toml(keys: Vec<ShownKey>) -> String {
+    let mut text = String::new();
+    write_keys(keys, "", &mut text);
+    text
+}
+
+/// Makes the relative paths among the keys of a file start at `directory`.
+pub fn complete_paths(keys: &mut [ShownKey], directory: &Path) {
+    complete_paths_of(keys, Config::KEYS, directory);
+}
+
+fn complete_paths_of(keys: &mut [ShownKey], declared: &'static [Key], directory: &Path) {
+    for (name, shown) in keys {
+        let Some(key) = find_key(declared, name) else {
+            continue;
+        };
+        match (shown, key.table) {
+            (Shown::Table(keys), Some(table)) => complete_paths_of(keys, table.keys, directory),
+            (Shown::Tables(list), Some(table)) => {
+                for keys in list {
+                    complete_paths_of(keys, table.keys, directory);
+                }
+            }
+            // "-" is the standard output.
+            (Shown::Value(toml::Value::String(path)), _) if key.is_path && path != "-" => {
+                *path = directory.join(&*path).to_string_lossy().into_owned();
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Shown {
+    /// Returns a JSON value to be printed. TOML has no null, which becomes an empty text.
+    #[must_use]
+    pub fn of_json(value: &serde_json::Value) -> Shown {
+        match value {
+            serde_json::Value::Array(items) => {
+                let items = items.iter().map(|item| Shown::of_json(item).into_value());
+                Shown::Value(items.collect::<Vec<_>>().into())
+            }
+            serde_json::Value::Bool(value) => Shown::Value((*value).into()),
+            serde_json::Value::Null => Shown::text(""),
+            serde_json::Value::Number(number) => Shown::Value(match number.as_i64() {
+                Some(number) => number.into(),
+                None => number.as_f64().unwrap_or(f64::NAN).into(),
+            }),
+            serde_json::Value::Object(map) => Shown::Table(
+                map.iter()
+                    .map(|(key, value)| (key.clone().into(), Shown::of_json(value)))
+                    .collect(),
+            ),
+            serde_json::Value::String(text) => Shown::text(text),
+        }
+    }
+
+    /// Reports whether nothing would be printed.
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Shown::Flat(keys) => keys.is_empty(),
+            Shown::Table(_) => false,
+            Shown::Tables(list) => list.is_empty(),
+            Shown::Value(value) => value.as_array().is_some_and(Vec::is_empty),
+        }
+    }
+}
+
+/// Writes the keys of a section. Subsections come last, because all keys after a `[header]` belong
+/// to that section.
+fn write_keys(keys: Vec<ShownKey>, section: &str, text: &mut String) {
+    let mut sections = Vec::new();
+    for (key, shown) in flattened(keys) {
+        match shown {
+            Shown::Value(value) => {
+                // Writing into a String cannot fail.
+                let _ = writeln!(text, "{} = {}", quoted(&key), literal(value));
+            }
+            shown => sections.push((key, shown)),
+        }
+    }
+    for (key, shown) in sections {
+        let dot = if section.is_empty() { "" } else { "." };
+        let name = format!("{section}{dot}{}", quoted(&key));
+        let blank = if text.is_empty() { "" } else { "\n" };
+        match shown {
+            Shown::Flat(_) | Shown::Value(_) => {}
+            Shown::Table(keys) => {
+                let _ = writeln!(text, "{blank}[{name}]");
+                write_keys(keys, &name, text);
+            }
+            Shown::Tables(list) => {
+                for keys in list {
+                    let blank = if text.is_empty() { "" } else { "\n" };
+                    let _ = writeln!(text, "{blank}[[{name}]]");
+                    write_keys(keys, &name, text);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the value as a configuration file must have it: there, `${` begins a variable.
+fn literal(value: toml::Value) -> toml::Value {
+    match value {
+        toml::Value::Array(items) => items.into_iter().map(literal).collect::<Vec<_>>().into(),
+        toml::Value::String(text) => text.replace("${", "$${").into(),
+        toml::Value::Table(table) => {
+            let entries = table.into_iter().map(|(key, value)| (key, literal(value)));
+            toml::Value::Table(entries.collect())
+        }
+        value => value,
+    }
+}
+
+fn quoted(key: &str) -> String {
+    if !key.is_empty()
+        && key
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+    {
+        return key.to_owned();
+    }
+    let letters = key.chars().map(|letter| match letter {
+        '"' | '\\' => format!("\\{letter}"),
+        letter if letter.is_control() => format!("\\u{:04X}", u32::from(letter)),
+        letter => letter.to_string(),
+    });
+    format!("\"{}\"", letters.collect::<String>())
+}

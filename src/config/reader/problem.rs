@@ -1,0 +1,474 @@
+//! Mistakes in a configuration: what is wrong, where, and what to write instead.
+//!
+//! Mistakes are collected, not returned as errors: every check notes what it finds and continues
+//! with a placeholder value, so that one run reports everything. Every mistake comes with a fix, so
+//! that the reader need not guess.
+
+use std::fmt::{self, Display};
+
+use super::declare::{Key, Shape};
+use super::references::References;
+use super::source::File;
+use super::value::{Place, TableEntry, Value};
+use crate::sections::site::defaults::KnownDefaults;
+
+/// An error or a warning, with its place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// The file, or the path of the object if the configuration comes from the API.
+    pub file: String,
+    /// Line number, from 1; 0 for an object of the API.
+    pub line: usize,
+    /// Column in characters, from 1; 0 for an object of the API.
+    pub column: usize,
+    /// Path of the key; empty for syntax errors.
+    pub key: String,
+    pub what: String,
+    /// The correction.
+    pub fix: String,
+    pub kind: ProblemKind,
+}
+
+/// The kinds of [`Problem`] that callers treat specially.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProblemKind {
+    /// No group, listener or shard rule has this name; another file may define it.
+    UnknownName {
+        /// The key of the list that lacks the object, such as `group`.
+        list: &'static str,
+        name: String,
+    },
+    /// No certificate has this name.
+    UnknownCertificate(String),
+    /// Earlier routes take all requests of this route.
+    UnreachableRoute,
+    /// Nothing uses the group with this name.
+    UnusedGroup(String),
+    Other,
+}
+
+impl Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.file)?;
+        if self.line > 0 {
+            write!(f, ":{}:{}", self.line, self.column)?;
+        }
+        if !self.key.is_empty() {
+            write!(f, ": {}", self.key)?;
+        }
+        write!(f, ": {}; fix: {}", self.what, self.fix)
+    }
+}
+
+/// The errors and warnings of a rejected configuration, at most a hundred of each, in the order of
+/// the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigErrors {
+    /// Never empty.
+    pub errors: Vec<Problem>,
+    /// Number of further errors.
+    pub more: usize,
+    pub warnings: Vec<Problem>,
+}
+
+impl Display for ConfigErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, error) in self.errors.iter().enumerate() {
+            let end = if index == 0 { "" } else { "\n" };
+            write!(f, "{end}{error}")?;
+        }
+        match self.more {
+            0 => Ok(()),
+            more => write!(f, "\nfurther errors: {more}"),
+        }
+    }
+}
+
+impl std::error::Error for ConfigErrors {}
+
+impl ConfigErrors {
+    /// Reports whether the only errors are names of objects that do not exist.
+    #[must_use]
+    pub fn are_unknown_names(&self) -> bool {
+        self.more == 0
+            && self
+                .errors
+                .iter()
+                .all(|error| matches!(error.kind, ProblemKind::UnknownName { .. }))
+    }
+}
+
+/// Where a configuration comes from.
+#[derive(Clone, Copy)]
+pub(crate) enum ConfigOrigin<'v> {
+    Files(&'v [File]),
+    /// Objects of the API, by their paths.
+    Objects(&'v [&'v dyn Display]),
+}
+
+/// Maximum number of errors that are kept, and of warnings. A hostile configuration may have
+/// millions.
+pub(crate) const KEPT_MAX: usize = 100;
+
+/// Maximum length of a text in a message, in bytes. A message may quote a value of several
+/// megabytes.
+const TEXT_BYTES_MAX: usize = 2000;
+
+/// Maximum length of a word for which a similar one is searched, and the maximum number of words
+/// that it is compared with.
+const WORD_BYTES_MAX: usize = 64;
+const CANDIDATES_MAX: usize = 256;
+
+/// A mistake or a warning that was noted.
+struct Note {
+    place: Place,
+    /// Name of the key that is missing at this place, or "".
+    missing: &'static str,
+    what: String,
+    fix: String,
+    kind: ProblemKind,
+}
+
+impl Note {
+    fn new(
+        place: Place,
+        missing: &'static str,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Note {
+        Note {
+            place,
+            missing,
+            what: shortened(what),
+            fix: shortened(fix),
+            kind: ProblemKind::Other,
+        }
+    }
+}
+
+/// Reads a configuration: collects the mistakes, and knows the names that keys can refer to.
+pub struct Reader<'v> {
+    origin: ConfigOrigin<'v>,
+    /// The declarations of the keys on the path to the current key, which is the last.
+    pub(crate) keys: Vec<&'static Key>,
+    pub(crate) references: References<'v>,
+    /// The defaults of all sites, once they are read.
+    pub(crate) site_defaults: Option<KnownDefaults>,
+    /// The first errors, and the number of the others.
+    errors: Vec<Note>,
+    more: usize,
+    warnings: Vec<Note>,
+    /// Places of unknown keys, each with the name of the key that was meant.
+    meant: Vec<(Place, String)>,
+    /// Size of all regular expressions together, once they are compiled.
+    pub(crate) regex_bytes: usize,
+    /// Number of lookups that were made to compare routes.
+    pub(crate) route_lookups: usize,
+}
+
+impl<'v> Reader<'v> {
+    pub(crate) fn new(origin: ConfigOrigin<'v>) -> Self {
+        Reader {
+            origin,
+            keys: Vec::new(),
+            references: References::default(),
+            site_defaults: None,
+            errors: Vec::new(),
+            more: 0,
+            warnings: Vec::new(),
+            meant: Vec::new(),
+            regex_bytes: 0,
+            route_lookups: 0,
+        }
+    }
+
+    /// Creates a reader whose mistakes are ignored.
+    pub(crate) fn silent() -> Self {
+        Reader::new(ConfigOrigin::Objects(&[]))
+    }
+
+    /// Reports whether the configuration is read from files, and not from objects.
+    ///
+    /// A file must be accepted whenever its objects are, or an export could not be started.
+    pub(crate) fn reads_files(&self) -> bool {
+        matches!(self.origin, ConfigOrigin::Files(_))
+    }
+
+    /// Returns the declaration of the current key.
+    pub(crate) fn key(&self) -> &'static Key {
+        self.keys.last().copied().unwrap_or(&Key::ROOT)
+    }
+
+    /// Returns the path of the current key as in the header of a section, such as `group.check`.
+    pub(crate) fn section(&self) -> String {
+        let keys = self.keys.iter().filter(|key| key.shape != Shape::Flat);
+        keys.map(|key| key.name).collect::<Vec<_>>().join(".")
+    }
+
+    /// Reports whether further errors are only counted, so that they need no hint.
+    pub(crate) fn is_full(&self) -> bool {
+        self.errors.len() == KEPT_MAX
+    }
+
+    pub fn error(&mut self, place: Place, what: impl Into<String>, fix: impl Into<String>) {
+        self.note(place, "", what, fix);
+    }
+
+    /// Notes an error that callers can recognise by its kind.
+    pub(crate) fn error_of_kind(
+        &mut self,
+        kind: ProblemKind,
+        place: Place,
+        what: String,
+        fix: impl Into<String>,
+    ) {
+        let position = self.errors.len();
+        self.error(place, what, fix);
+        if let Some(note) = self.errors.get_mut(position) {
+            note.kind = kind;
+        }
+    }
+
+    fn note(
+        &mut self,
+        place: Place,
+        missing: &'static str,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
+        if self.is_full() {
+            self.more += 1
+        } else {
+            self.errors.push(Note::new(place, missing, what, fix))
+        }
+    }
+
+    pub(crate) fn warning(
+        &mut self,
+        place: Place,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
+        if self.warnings.len() < KEPT_MAX {
+            self.warnings.push(Note::new(place, "", what, fix));
+        }
+    }
+
+    /// Notes a warning that callers can recognise by its kind.
+    pub(crate) fn warning_of_kind(
+        &mut self,
+        kind: ProblemKind,
+        place: Place,
+        what: String,
+        fix: &str,
+    ) {
+        if self.warnings.len() < KEPT_MAX {
+            self.warnings.push(Note {
+                kind,
+                ..Note::new(place, "", what, fix)
+            });
+        }
+    }
+
+    /// Reports whether a warning was noted at this place.
+    pub(crate) fn has_warning(&self, place: Place) -> bool {
+        self.warnings.iter().any(|note| note.place == place)
+    }
+
+    /// Notes a mistake in the key itself, not in its value.
+    pub fn wrong_key(&mut self, entry: &TableEntry<'_>, what: &str, fix: impl Into<String>) {
+        let mut place = entry.value.place;
+        place.start = entry.start;
+        self.error(place, what, fix);
+    }
+
+    /// Notes which key was meant by an unknown one. The meant key is then not reported as missing,
+    /// neither in the same table nor in one around it.
+    pub(super) fn note_meant(&mut self, entry: &TableEntry<'_>, name: &str) {
+        self.meant.push((entry.value.place, name.to_owned()));
+    }
+
+    /// Notes that a key is missing in the table at `place`.
+    pub(crate) fn missing(&mut self, place: Place, key: &'static str, fix: impl Into<String>) {
+        self.note(place, key, "is missing", fix);
+    }
+
+    /// Reports whether an error was noted at this place or inside it. Once errors are only counted,
+    /// returns true, so that consequences of other errors are left out.
+    pub(crate) fn noted(&self, place: Place) -> bool {
+        self.is_full() || self.errors.iter().any(|note| place.contains(note.place))
+    }
+
+    /// Does the same as [`nearest`], unless the hint would not be shown.
+    pub(crate) fn nearest<'a>(
+        &self,
+        word: &str,
+        candidates: impl IntoIterator<Item = &'a str>,
+    ) -> Option<&'a str> {
+        if self.is_full() {
+            None
+        } else {
+            nearest(word, candidates)
+        }
+    }
+
+    /// Describes a place, to refer to it in another message: "on line 7".
+    pub fn place(&self, place: Place) -> String {
+        match self.origin {
+            ConfigOrigin::Files([only]) => format!("on line {}", only.position(place.start).0),
+            ConfigOrigin::Files(files) => {
+                let file = file_of(files, place);
+                format!("on line {} of {}", file.position(place.start).0, file.name)
+            }
+            ConfigOrigin::Objects(paths) => paths
+                .get(place.start as usize)
+                .map_or_else(String::new, |path| format!("in {path}")),
+        }
+    }
+
+    /// Returns the file whose content the text at this place is, if the configuration has it from a
+    /// `${file:...}`.
+    pub(super) fn content_of(&self, place: Place) -> Option<&'v str> {
+        let ConfigOrigin::Files(files) = self.origin else {
+            return None;
+        };
+        let written = file_of(files, place)
+            .text_from(place.start)
+            .trim_start_matches(['"', '\''])
+            .strip_prefix("${file:")?;
+        written.split('}').next()
+    }
+
+    /// Returns the warnings, if there is no error. `root` is the value that was read.
+    pub fn finish(self, root: &Value<'_>) -> Result<Vec<Problem>, ConfigErrors> {
+        if self.errors.is_empty() {
+            Ok(self.placed(&self.warnings, root))
+        } else {
+            Err(self.into_errors(root))
+        }
+    }
+
+    /// Returns the errors and warnings.
+    pub(crate) fn into_errors(self, root: &Value<'_>) -> ConfigErrors {
+        ConfigErrors {
+            errors: self.placed(&self.errors, root),
+            more: self.more,
+            warnings: self.placed(&self.warnings, root),
+        }
+    }
+
+    /// Returns the notes in the order of the file, with lines and columns.
+    fn placed(&self, notes: &[Note], root: &Value<'_>) -> Vec<Problem> {
+        let mut notes: Vec<&Note> = notes.iter().filter(|note| !self.is_meant(note)).collect();
+        notes.sort_by_key(|note| note.place);
+        notes
+            .into_iter()
+            .map(|note| self.problem(note, root))
+            .collect()
+    }
+
+    /// Reports whether the missing key of a note is there, but under a wrong name.
+    fn is_meant(&self, note: &Note) -> bool {
+        let mut meant = self.meant.iter();
+        meant.any(|(inside, name)| name == note.missing && note.place.contains(*inside))
+    }
+
+    fn problem(&self, note: &Note, root: &Value<'_>) -> Problem {
+        let place = note.place;
+        let in_objects = matches!(self.origin, ConfigOrigin::Objects(_));
+        let mut key = root.path_to(place, in_objects);
+        if !key.is_empty() && !note.missing.is_empty() {
+            key.push('.');
+        }
+        key.push_str(note.missing);
+        let (file, (line, column)) = match self.origin {
+            ConfigOrigin::Files(files) => {
+                let file = file_of(files, place);
+                (file.name.clone(), file.position(place.start))
+            }
+            ConfigOrigin::Objects(paths) => {
+                let path = paths.get(place.start as usize);
+                (path.map(ToString::to_string).unwrap_or_default(), (0, 0))
+            }
+        };
+        Problem {
+            file,
+            line,
+            column,
+            key: shortened(key),
+            what: note.what.clone(),
+            fix: note.fix.clone(),
+            kind: note.kind.clone(),
+        }
+    }
+}
+
+pub(crate) fn file_of(files: &[File], place: Place) -> &File {
+    let next = files.partition_point(|file| file.start <= place.start);
+    &files[next.saturating_sub(1)]
+}
+
+/// Leaves out the middle of a long text.
+fn shortened(text: impl Into<String>) -> String {
+    let text = text.into();
+    if text.len() <= TEXT_BYTES_MAX {
+        return text;
+    }
+    let begin = text.floor_char_boundary(TEXT_BYTES_MAX / 2);
+    let end = text.ceil_char_boundary(text.len() - TEXT_BYTES_MAX / 2);
+    format!("{}[...]{}", &text[..begin], &text[end..])
+}
+
+/// Returns the candidate most similar to `word`, if one is similar enough. Long words and further
+/// candidates are not compared, because the text may be hostile.
+pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    candidates
+        .into_iter()
+        .take(CANDIDATES_MAX)
+        .filter(|candidate| word.len().max(candidate.len()) <= WORD_BYTES_MAX)
+        .map(|candidate| (distance(word, candidate), candidate))
+        .filter(|(distance, candidate)| {
+            let longer = word.len().max(candidate.len());
+            *distance <= 1 + longer / 4 && *distance < longer
+        })
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
+}
+
+/// Counts the edits (insert, delete, replace, swap of neighbours) between two words, ignoring case
+/// and treating `-` and `_` as equal.
+fn distance(left: &str, right: &str) -> usize {
+    let [left, right] = [left, right].map(|word| word.to_ascii_lowercase().replace('-', "_"));
+    let (left, right) = (left.as_bytes(), right.as_bytes());
+    let mut before: Vec<usize> = Vec::new();
+    let mut above: Vec<usize> = (0..=right.len()).collect();
+    for (i, a) in left.iter().enumerate() {
+        let mut row = vec![i + 1];
+        for (j, b) in right.iter().enumerate() {
+            let replaced = above[j] + usize::from(a != b);
+            let mut least = replaced.min(above[j + 1] + 1).min(row[j] + 1);
+            if i > 0 && j > 0 && *a == right[j - 1] && left[i - 1] == *b {
+                least = least.min(before[j - 1] + 1);
+            }
+            row.push(least);
+        }
+        before = above;
+        above = row;
+    }
+    above[right.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nearest_finds_slips_and_leaves_strangers_alone() {
+        let keys = ["address", "backlog", "group", "name"];
+        assert_eq!(nearest("adress", keys), Some("address"));
+        assert_eq!(nearest("gruop", keys), Some("group"));
+        assert_eq!(nearest("Back-Log", keys), Some("backlog"));
+        assert_eq!(nearest("zone", ["a"]), None);
+        assert_eq!(nearest("x", keys), None);
+    }
+}

@@ -1,0 +1,199 @@
+//! References to groups and shard rules. A file refers to them by name, the checked configuration
+//! by their position.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::declare::{Field, Names, Shown, wrong_type};
+use super::problem::{ProblemKind, Reader};
+use super::value::{Place, Value};
+
+/// Position of a group in [`Config::groups`](crate::Config::groups).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct GroupRef(pub usize);
+
+/// Position of a listener in [`Config::listeners`](crate::Config::listeners).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ListenerRef(pub usize);
+
+/// Position of a shard rule in [`Config::shards`](crate::Config::shards).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ShardRef(pub usize);
+
+/// The names that keys can refer to.
+#[derive(Default)]
+pub(crate) struct References<'v> {
+    groups: KnownObjects<'v>,
+    listeners: KnownObjects<'v>,
+    shards: KnownObjects<'v>,
+}
+
+/// The objects of one kind, and which of them are used. Objects with mistakes are included, so that
+/// a mistake is not reported twice.
+#[derive(Default)]
+struct KnownObjects<'v> {
+    positions: imbl::HashMap<Arc<str>, usize>,
+    names: Vec<(&'v str, Place)>,
+    used: Vec<bool>,
+}
+
+/// The positions of objects, by their names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Positions {
+    pub certificates: imbl::HashMap<Arc<str>, usize>,
+    pub groups: imbl::HashMap<Arc<str>, usize>,
+    pub listeners: imbl::HashMap<Arc<str>, usize>,
+    pub shards: imbl::HashMap<Arc<str>, usize>,
+}
+
+impl<'v> References<'v> {
+    pub(crate) fn of(root: &'v Value<'v>) -> Self {
+        References {
+            groups: KnownObjects::of(root, "group"),
+            listeners: KnownObjects::of(root, "listener"),
+            shards: KnownObjects::of(root, "shard"),
+        }
+    }
+
+    pub(crate) fn positions(&self) -> Positions {
+        Positions {
+            certificates: imbl::HashMap::new(),
+            groups: self.groups.positions.clone(),
+            listeners: self.listeners.positions.clone(),
+            shards: self.shards.positions.clone(),
+        }
+    }
+}
+
+/// These references suggest no names, and do not count which objects are used.
+impl From<Positions> for References<'_> {
+    fn from(positions: Positions) -> Self {
+        let [groups, listeners, shards] = [positions.groups, positions.listeners, positions.shards]
+            .map(|positions| KnownObjects {
+                positions,
+                ..KnownObjects::default()
+            });
+        References {
+            groups,
+            listeners,
+            shards,
+        }
+    }
+}
+
+impl<'v> KnownObjects<'v> {
+    fn of(root: &'v Value<'v>, key: &str) -> Self {
+        let mut known = KnownObjects::default();
+        let items = root.get(key).map_or(&[][..], Value::items);
+        for (position, item) in items.iter().enumerate() {
+            let name = item.get("name");
+            let (text, place) = name.map_or(("", item.place), |name| {
+                (name.text().unwrap_or_default(), name.place)
+            });
+            known.names.push((text, place));
+            known.positions.entry(text.into()).or_insert(position);
+        }
+        known.used.resize(known.names.len(), false);
+        known
+    }
+
+    /// Returns the position of a name, which counts as used from now on.
+    fn find(&mut self, name: &str) -> Option<usize> {
+        let position = *self.positions.get(name)?;
+        if let Some(used) = self.used.get_mut(position) {
+            *used = true;
+        }
+        Some(position)
+    }
+
+    fn unused(&self) -> Vec<(&'v str, Place)> {
+        let first =
+            |(at, (name, _)): &(usize, &(&str, Place))| self.positions.get(*name) == Some(at);
+        let unused = self.names.iter().enumerate().filter(first);
+        unused
+            .filter(|(at, (name, _))| !self.used[*at] && !name.is_empty())
+            .map(|(_, known)| *known)
+            .collect()
+    }
+}
+
+/// Finds sections of a list that have the same name, which is the value of `key`.
+pub(crate) fn unique(list: &Value<'_>, key: &str, kind: &str, reader: &mut Reader<'_>) {
+    let mut first: HashMap<&str, Place> = HashMap::new();
+    for name in list.items().iter().filter_map(|item| item.get(key)) {
+        let text = name.text().unwrap_or_default();
+        if let Some(first) = first.get(text).filter(|_| !reader.noted(name.place)) {
+            let what = format!(
+                "a {kind} named {text:?} is already {}",
+                reader.place(*first)
+            );
+            reader.error(name.place, what, "give it another name");
+        }
+        first.entry(text).or_insert(name.place);
+    }
+}
+
+/// The fix for a group that is not used.
+pub(crate) const REMOVE_GROUP: &str = "remove it, or name it in a site";
+
+/// Returns the warning about a group that is not used.
+pub(crate) fn unused_group(name: &str) -> String {
+    format!("no site or listener uses group {name:?}")
+}
+
+impl Reader<'_> {
+    /// Warns about each group and shard rule that is not used.
+    pub(crate) fn warn_unused(&mut self) {
+        for (name, place) in self.references.groups.unused() {
+            let kind = ProblemKind::UnusedGroup(name.to_owned());
+            self.warning_of_kind(kind, place, unused_group(name), REMOVE_GROUP);
+        }
+        for (name, place) in self.references.shards.unused() {
+            let what = format!("no site or listener uses shard rule {name:?}");
+            self.warning(place, what, "remove it, or refer to it with shard = ...");
+        }
+    }
+}
+
+macro_rules! reference {
+    ($name:ident, $known:ident, $key:literal, $kind:literal) => {
+        impl Field for $name {
+            type Rule = ();
+
+            fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+                let Some(text) = value.text() else {
+                    return wrong_type(value, "a string", "\"app\"", reader);
+                };
+                if let Some(position) = reader.references.$known.find(text) {
+                    return Some($name(position));
+                }
+                let names = reader.references.$known.names.iter();
+                let fix = match reader.nearest(text, names.map(|(name, _)| *name)) {
+                    Some(name) => format!("write {name:?}"),
+                    None => format!("add a [[{}]] with name = {text:?}", $key),
+                };
+                let what = format!("no {} is named {text:?}", $kind);
+                let kind = ProblemKind::UnknownName {
+                    list: $key,
+                    name: text.to_owned(),
+                };
+                reader.error_of_kind(kind, value.place, what, fix);
+                None
+            }
+
+            fn show(&self, names: &Names<'_>) -> Option<Shown> {
+                Some(Shown::text(
+                    names.$known.get(self.0).copied().unwrap_or_default(),
+                ))
+            }
+
+            fn placeholder() -> Self {
+                $name(0)
+            }
+        }
+    };
+}
+
+reference!(GroupRef, groups, "group", "group");
+reference!(ListenerRef, listeners, "listener", "listener");
+reference!(ShardRef, shards, "shard", "shard rule");

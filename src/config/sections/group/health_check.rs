@@ -1,0 +1,427 @@
+//! Settings for observing the health and the load of backends: checks, agents, load probes,
+//! metrics.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
+use crate::reader::fields::{DAY, MILLISECOND, SECOND, Secret, parse};
+use crate::reader::macros::{choices, section, texts};
+use crate::reader::problem::Reader;
+use crate::reader::regex_text::RegexText;
+use crate::reader::text::{NOT_IN_REQUESTS, checked, refuse, request_path};
+use crate::reader::units::Refusal;
+use crate::reader::value::{Data, Value};
+use crate::sections::rules::{HeaderLine, TemplatePart, header_line};
+use crate::sections::tls::GroupTls;
+
+/// Allowed intervals between checks. More than a hundred checks per second would overload a
+/// backend.
+const INTERVAL: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=DAY;
+
+section! {
+    /// Health checks. By default weir connects to each backend every two seconds, or less often if
+    /// there are more than a thousand; `check = false` turns that off. The results are combined
+    /// with heartbeats, agents, live traffic and external reports: a backend gets traffic as long
+    /// as none of these sources reports it down, even before its first check.
+    pub struct Check {
+        /// The kind of check. Keys for http imply "http", and service implies "grpc".
+        kind: CheckKind = CheckKind::Tcp;
+        /// For http: the method of the request.
+        method: Arc<str> = "GET".into(), as method;
+        /// For http: the path of the request.
+        path: Arc<str> = "/".into(), as request_path;
+        /// For http and grpc: the Host header. Default: the address.
+        host: Option<Arc<str>>, as host, like "app.internal";
+        /// For http: further headers of the request.
+        headers["header"]: Vec<HeaderLine>, as header, distinct 32, like ["X-Check: weir"];
+        /// For http: the statuses that pass.
+        expect: Vec<StatusRange> = vec![StatusRange(200, 399)], like ["200-399"];
+        /// For http: a regular expression (or plain text) that must match in the first 64 KiB of
+        /// the body.
+        body: Option<RegexText>, like "ok";
+        /// For grpc: the name of the service. Default: the health of the whole server.
+        service: Option<Arc<str>>, as service, like "shop.v1.Orders";
+        /// For tcp: texts to send and expect in turn, like tcp-check in HAProxy. The check passes
+        /// after the last step. "\r\n" ends a line, and "\u0000" is a zero byte.
+        dialogue: Vec<CheckStep>, like [{ send = "PING\r\n", expect = "PONG" }];
+        /// Port to check. Default: the backend's port.
+        port: Option<u16>, in 1..=u16::MAX, like 8080;
+        /// Use TLS for checks: with the settings of the group (true), or with settings of their
+        /// own, which have the keys of [group.tls]. A group without [group.tls] passes the TLS of
+        /// its clients through; true then accepts every certificate, because the clients verify it
+        /// themselves. Default: true if the group has [group.tls] and the check has no port of its
+        /// own.
+        tls: Option<CheckTls>, like { ca_file = "/etc/weir/ca.pem" };
+        /// Time between two checks, including those of a backend that went down a short time ago.
+        interval: Duration = 2 * SECOND, in INTERVAL;
+        /// The interval when the result changes or the response takes much longer than before.
+        /// Default: a quarter of interval.
+        interval_fast: Duration = (interval / 4).max(*INTERVAL.start()), in INTERVAL;
+        /// The interval after ten passes in a row. Default: interval.
+        interval_stable: Duration = interval, in INTERVAL;
+        /// A backend that is down is checked at the usual interval ten times, then at twice that,
+        /// and so on, up to this interval, as long as another backend of the group is healthy. So a
+        /// backend that was down for long returns later.
+        interval_down_max: Duration = (30 * SECOND).max(interval), in INTERVAL;
+        /// Each wait is shortened by a random share of up to this percentage, so that checks stay
+        /// spread out.
+        jitter_percent: u32 = 10, in 0..=50;
+        /// Timeout of a check. Default: the interval.
+        timeout: Duration = interval;
+        /// Consecutive passes that mark a backend up. The first check that passes comes after at
+        /// most interval, or later if the backend was down for long (see interval_down_max); the
+        /// others follow at interval_fast.
+        rise: u32 = 2, in 1..=100;
+        /// Consecutive failures that mark a backend down.
+        fall: u32 = 3, in 1..=100;
+        /// How long a new or recovered backend takes to reach its full share, starting at a tenth
+        /// of it. With a hashing policy, it gets its keys gradually.
+        slow_start: Duration = Duration::ZERO, in Duration::ZERO..=DAY;
+        /// A backend that sends heartbeats (POST /v1/heartbeat) is down if none arrives for this
+        /// time.
+        heartbeat_timeout: Duration = 10 * SECOND;
+        /// With true a backend that has never sent a heartbeat is down as well.
+        heartbeat_required: bool = false;
+    }
+    then check, false Check { kind: CheckKind::None, ..Check::default() }
+}
+
+/// Whether checks use TLS.
+#[derive(Clone, Debug, PartialEq)]
+pub enum CheckTls {
+    Off,
+    /// With the settings of the group.
+    On,
+    Own(Box<GroupTls>),
+}
+
+impl Field for CheckTls {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        match value.data {
+            Data::Boolean(false) => Some(CheckTls::Off),
+            Data::Boolean(true) => Some(CheckTls::On),
+            Data::Table(_) => {
+                GroupTls::read(value, None, reader).map(|tls| CheckTls::Own(tls.into()))
+            }
+            _ => wrong_type(value, "true, false or a table", "true", reader),
+        }
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        Some(Shown::Value(match self {
+            CheckTls::Off => false.into(),
+            CheckTls::On => true.into(),
+            CheckTls::Own(tls) => tls.show(names)?.into_value(),
+        }))
+    }
+
+    fn placeholder() -> Self {
+        CheckTls::Off
+    }
+}
+
+/// The keys of an http check; grpc checks have only the last one of them.
+const HTTP: &str = "method path header expect body host";
+
+section! {
+    /// A step of a dialogue.
+    pub struct CheckStep (inline) {
+        /// Text to send.
+        send: Option<Arc<str>>, as sent, like "PING\r\n";
+        /// A secret to send after that text, such as a password. To end its line, begin the next
+        /// step with send = "\r\n".
+        secret: Option<Secret>, as secret, like "a-long-random-text";
+        /// A regular expression (or plain text) that must match in the first 64 KiB that the
+        /// backend then sends.
+        expect: Option<RegexText>, like "PONG";
+    }
+}
+
+choices! {
+    pub enum CheckKind {
+        /// No checks.
+        None = "none",
+        /// weir connects to the backend.
+        Tcp = "tcp",
+        /// weir sends a request and expects a response.
+        Http = "http",
+        /// weir calls grpc.health.v1.Health/Check and expects SERVING.
+        Grpc = "grpc",
+    }
+}
+
+/// A range of statuses, both ends included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct StatusRange(pub u16, pub u16);
+
+impl Field for StatusRange {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        if let Data::Integer(_) = value.data {
+            return u16::read(value, Some(&(100..=599)), reader).map(|it| StatusRange(it, it));
+        }
+        if reader.key().name == "expect" {
+            parse(value, expected_statuses, reader)
+        } else {
+            parse(value, statuses, reader)
+        }
+    }
+
+    fn show(&self, _: &Names<'_>) -> Option<Shown> {
+        Some(Shown::text(self.to_string()))
+    }
+
+    fn placeholder() -> Self {
+        StatusRange(200, 399)
+    }
+}
+
+impl std::fmt::Display for StatusRange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.0 == self.1 {
+            write!(f, "{}", self.0)
+        } else {
+            write!(f, "{}-{}", self.0, self.1)
+        }
+    }
+}
+
+fn statuses(text: &str) -> Result<StatusRange, Refusal> {
+    if let [class @ b'1'..=b'5', b'x', b'x'] = text.as_bytes() {
+        let first = u16::from(class - b'0') * 100;
+        return Ok(StatusRange(first, first + 99));
+    }
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (status(first), status(last)) {
+        (Some(first), Some(last)) if first <= last => Ok(StatusRange(first, last)),
+        _ => refuse(
+            "is neither a status nor a range",
+            "write \"200\" or \"200-399\"",
+        ),
+    }
+}
+
+fn expected_statuses(text: &str) -> Result<StatusRange, Refusal> {
+    statuses(text).map_err(|(what, fix)| {
+        (
+            what,
+            fix + "; a text belongs into body (HTTP) or dialogue (TCP)",
+        )
+    })
+}
+
+fn status(text: &str) -> Option<u16> {
+    let status = text.trim().parse().ok()?;
+    (100..=599).contains(&status).then_some(status)
+}
+
+fn method(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_uppercase());
+    checked(
+        text,
+        sound,
+        NOT_IN_REQUESTS,
+        "write a value such as \"GET\"",
+    )
+}
+
+fn service(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = text.len() <= 256
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte));
+    let fix = "write a name such as \"shop.v1.Orders\"";
+    checked(text, sound, "is not the name of a service", fix)
+}
+
+/// Reads a header for the requests of checks, which must not contain variables.
+fn header(text: &str) -> Result<HeaderLine, Refusal> {
+    let line = header_line(text)?;
+    if line
+        .value
+        .iter()
+        .all(|part| matches!(part, TemplatePart::Text(_)))
+    {
+        Ok(line)
+    } else {
+        refuse(
+            "has a variable, which checks do not know",
+            "write {{ for a brace",
+        )
+    }
+}
+
+fn host(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte));
+    checked(
+        text,
+        sound,
+        NOT_IN_REQUESTS,
+        "write a value such as \"localhost\"",
+    )
+}
+
+fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if keys.get("kind").is_none() {
+        if keys.get("service").is_some() {
+            check.kind = CheckKind::Grpc;
+        } else if HTTP.split(' ').any(|key| keys.get(key).is_some()) {
+            check.kind = CheckKind::Http;
+        }
+    }
+    if check.kind != CheckKind::Http {
+        let refused = match check.kind {
+            CheckKind::Grpc => HTTP.trim_end_matches(" host"),
+            _ => HTTP,
+        };
+        let what = "is supported only by http checks";
+        let fix = "remove it, or write kind = \"http\"";
+        check.refuse(refused, keys, what, fix, reader);
+    }
+    if check.kind != CheckKind::Grpc {
+        let what = "is supported only by grpc checks";
+        let fix = "remove it, or write kind = \"grpc\"";
+        check.refuse("service", keys, what, fix, reader);
+    }
+    if check.kind != CheckKind::Tcp {
+        let what = "is supported only by tcp checks";
+        let fix = "remove it, or write kind = \"tcp\"";
+        check.refuse("dialogue", keys, what, fix, reader);
+    }
+    if let Some(list) = keys.get("expect").filter(|list| list.is_empty_list()) {
+        let fix = "write expect = [\"200-399\"]";
+        reader.error(list.place, "an empty list accepts no status", fix);
+    }
+    let interval = check.interval;
+    let [longer, shorter] = ["is longer than interval", "is shorter than interval"];
+    for (key, sound, what) in [
+        ("interval_fast", check.interval_fast <= interval, longer),
+        (
+            "interval_stable",
+            check.interval_stable >= interval,
+            shorter,
+        ),
+        (
+            "interval_down_max",
+            check.interval_down_max >= interval,
+            shorter,
+        ),
+    ] {
+        if let Some(written) = keys.get(key).filter(|_| !sound) {
+            let fix = "keep interval_fast <= interval <= interval_stable, interval_down_max";
+            reader.error(written.place, what, fix);
+        }
+    }
+}
+
+section! {
+    /// Agent checks, as in HAProxy: weir connects to a process on the backend's machine, which
+    /// replies with one line of words: up, down, fail, stopped (the last three with an optional #
+    /// and reason), ready, drain, maint, 75% or weight:N (a share of the configured weight, or a
+    /// weight up to it; 0 drains), maxconn:N (maximum requests in flight; 0 for no limit). What a
+    /// line does not mention keeps its last value, which only the agent can change; removing this
+    /// section and adding it again forgets all values. An unreachable agent is ignored and does not
+    /// count as a failure. The nodes of a cluster share the queries: see cluster.checking_nodes.
+    pub struct AgentConfig {
+        /// Port of the agents. Without it only backends with an agent_port are queried.
+        port: Option<u16>, in 1..=u16::MAX, like 9777;
+        /// Time between two queries.
+        interval: Duration = 2 * SECOND, in INTERVAL;
+        /// Timeout of a query. Default: the interval.
+        timeout: Duration = interval;
+        /// Text to send before the reply is read.
+        send: Option<Arc<str>>, as sent, like "app\n";
+    }
+}
+
+fn sent(text: &str) -> Result<Arc<str>, Refusal> {
+    let (what, fix) = (
+        "is empty or too long",
+        "write 1 to 1024 bytes, or omit the key",
+    );
+    checked(text, (1..=1024).contains(&text.len()), what, fix)
+}
+
+fn secret(text: &str) -> Result<(), Refusal> {
+    sent(text).map(drop)
+}
+
+section! {
+    /// Load probes, for policy = "adaptive": they query the total requests in flight of a backend,
+    /// which a single node of many cannot see. A probe is a GET of `path`; the backend reports its
+    /// load in an ORCA header, "endpoint-load-metrics: TEXT
+    /// named_metrics.requests_in_flight=7,named_metrics.latency_ms=31" (or JSON), or in such a line
+    /// in the body. The policy uses the reports if less than a 25th of the requests in flight are
+    /// this node's own. Otherwise, and without reports, it uses what the node itself sees, which is
+    /// more current.
+    pub struct LoadProbe {
+        /// The path of the probe request.
+        path: Arc<str> = "/load".into(), as request_path;
+        /// Port for the probes. Default: the backend's port.
+        port: Option<u16>, in 1..=u16::MAX, like 9100;
+        /// Number of probes for each request of this node.
+        rate: f64 = 3.0, in 0.01..=10.0;
+        /// Maximum number of probes per second, all backends of the group together.
+        rate_max: u32 = 2000, in 1..=20_000;
+        /// Timeout of a probe.
+        timeout: Duration = 100 * MILLISECOND;
+    }
+}
+
+section! {
+    /// Scrapes backend metrics in the Prometheus text format, for /v1/monitor and the policies. Use
+    /// "none" for a metric that does not exist.
+    pub struct Scrape {
+        /// The path of the metrics.
+        path: Arc<str> = "/metrics".into(), as request_path;
+        /// Port of the metrics. Default: the backend's port.
+        port: Option<u16>, in 1..=u16::MAX, like 9100;
+        /// Time between two scrapes of a backend.
+        interval: Duration = 5 * SECOND, in 100 * MILLISECOND..=DAY;
+        /// Timeout of a scrape. Default: the interval.
+        timeout: Duration = interval;
+        /// The metric of requests in flight, a gauge.
+        active: Option<Metric>, like "http_requests_in_flight";
+        /// The metric of the maximum number of concurrent requests, a gauge.
+        capacity: Option<Metric>, like "http_requests_max";
+        /// The metric of CPU time: seconds (a counter) or a share from 0 to 1.
+        cpu: Option<Metric> = Some(Metric("process_cpu_seconds_total".into()));
+        /// The metric of memory: bytes, or a share.
+        memory: Option<Metric> = Some(Metric("process_resident_memory_bytes".into()));
+        /// The metric of response times: a histogram or a summary in seconds.
+        latency: Option<Metric>, like "http_request_duration_seconds";
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metric(Arc<str>);
+
+impl Deref for Metric {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+texts! {
+    Metric, or "none": metric, |metric| metric.to_string(), Metric::default();
+}
+
+fn metric(text: &str) -> Result<Metric, Refusal> {
+    let sound = !text.is_empty()
+        && !text.starts_with(|first: char| first.is_ascii_digit())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte));
+    let fix = "write a name without labels, such as \"http_requests_in_flight\", or \"none\"";
+    checked(text, sound, "is not a valid metric name", fix).map(Metric)
+}

@@ -1,0 +1,376 @@
+//! Groups of backends: how a backend is chosen, and the settings that all backends of a group
+//! share.
+
+pub(crate) mod backend;
+pub(crate) mod backends_file;
+pub(crate) mod health_check;
+pub(crate) mod retry;
+pub(crate) mod sticky;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::ticks::Timeout;
+
+use super::listener::http2::{GroupHttp2, GroupProtocol};
+use super::listener::{HEAD_BYTES, TcpKeepalive};
+use super::node::buffer::BufferLimit;
+use super::rules::{RequestRules, ResponseRules};
+use super::shard::{ShardKey, ShardKeySource};
+use super::tls::GroupTls;
+use crate::reader::address::{self, Network};
+use crate::reader::declare::Section as _;
+use crate::reader::fields::{Bytes, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND};
+use crate::reader::macros::{choices, section};
+use crate::reader::problem::Reader;
+use crate::reader::text;
+use crate::reader::value::{Place, Value};
+use backend::{BackendState, Backends};
+use health_check::{AgentConfig, Check, CheckKind, LoadProbe, Scrape};
+use retry::{BreakerConfig, Outlier, Retry};
+use sticky::{Queue, StickyConfig};
+
+/// Maximum number of retries that a group may configure.
+pub const RETRIES_MAX: u32 = 15;
+
+section! {
+    /// A group of interchangeable backends.
+    pub struct GroupConfig {
+        /// Unique; used in metrics and logs.
+        name: Arc<str>, as text::name, like "app";
+        /// How a backend is chosen.
+        policy: PolicyKind = PolicyKind::Adaptive;
+        /// Number of backends that "least_request" compares for each request.
+        choices: u8 = 2, in 2..=16;
+        /// Maximum load of a backend, in percent of its share; beyond that, its clients go to the
+        /// next backend. For the hashing policies only.
+        bounded_load: Option<u32>, in 101..=10_000;
+        /// The key that the hashing policies hash, written as in a shard rule, but without json,
+        /// form, random and sni. A request without such a key may go to any backend. Default, and
+        /// always on tcp listeners: the client's address.
+        hash_on: Option<ShardKey>, like { header = "x-user" };
+        /// The name that the hashing policies hash together with the key. If you rename a group,
+        /// write its former name here, so that its clients keep their backends. Default: the name
+        /// of the group.
+        hash_name: Arc<str> = name.clone(), as text::name, like "app";
+        /// A second policy that is evaluated but not applied: metrics report how often it would
+        /// have chosen another backend, and which one (weir_backend_shadow_*). It can be any
+        /// policy, with the settings that it would have as the active one.
+        shadow: Option<PolicyKind>, like "adaptive";
+        /// Evaluate the shadow policy for one in this many requests.
+        shadow_every: u32 = 16, in 1..=1_000_000;
+        backends: Backends;
+        /// A file with further backends, read again whenever it changes: a JSON list of objects
+        /// with the keys of [[group.backend]], or, if its name ends in .toml, [[backend]] sections.
+        /// If the file is missing or invalid, nothing changes and all errors are logged. An entry
+        /// whose id or address is already in this group is skipped and logged. With this key, the
+        /// group needs no other backends.
+        backends_file: Option<PathBuf>, like "/etc/weir/app.json";
+        /// With this key the group may be without backends, and its requests then get this status.
+        empty_status: Option<u16>, in 400..=599, like 503;
+        /// Local addresses, or prefixes, from which to connect to the backends. They are used in
+        /// turn. Each has its own 64,000 or so ports for each backend address, so add addresses if
+        /// ports run out; an address without a free port is skipped. For backends of the other
+        /// address family, and without this key, the kernel chooses the address.
+        source: Vec<Network>, as address::source, distinct 256, like ["127.0.0.2", "127.0.1.0/28"];
+        /// Maximum number of retries after a failure that [group.retry] covers; 0 turns retries
+        /// off. A request that is refused on its last retry goes on to the remaining backends.
+        retries: u32 = 2, in 0..=RETRIES_MAX;
+        /// If an idempotent request has no response after this time, send a second copy to another
+        /// backend and use the first response. The 95th percentile of the response time is a common
+        /// value. Each hedge counts against the retry budget ([group.retry]); requests of sticky
+        /// clients are not hedged.
+        hedge: Option<Duration>, in MILLISECOND..=10 * SECOND;
+        /// Interval at which weir adjusts the weights, each by 5 % at most, to the performance of
+        /// the backends. Backends with long response times and many requests in flight get less
+        /// traffic, down to a twentieth of their weight; the others get more, up to their full
+        /// weight. For round_robin and random, which otherwise consider neither load nor response
+        /// time.
+        dynamic_weights: Option<Duration>, in 200 * MILLISECOND..=MINUTE;
+        /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
+        idle_connections_max: u32 = 1024, in 0..=1_000_000;
+        /// Which requests may use a connection on which the backend has served another client.
+        reuse: Reuse = Reuse::Always;
+        /// What happens to TCP sessions and upgraded connections whose backend goes down or into
+        /// maintenance.
+        on_down: OnDown = OnDown::Keep;
+        /// Accept malformed responses that old servers send, as HAProxy and nginx do: padded chunk
+        /// sizes, lines that end with a bare LF, Content-Length beside chunked, chunked in
+        /// HTTP/1.0, folded fields, control characters, more than 128 fields, responses that end
+        /// with a TLS connection without close_notify. Clients get a correct response, and the
+        /// connection to the backend is not used again. With false such a response becomes 502, or
+        /// is cut if it has begun: if it is unclear where one response ends, the next one may reach
+        /// the wrong client.
+        legacy_responses: bool = false;
+        /// Receive the body of a request, up to this size, before a backend gets the request. Slow
+        /// clients then occupy no worker of the application, an idempotent request can be retried
+        /// whatever its size, and a chunked body gets a Content-Length. Of a longer body this much
+        /// is received first, and the rest passes as it arrives; so does every body without this
+        /// key, or with "none". After its first minute, a body that arrives at less than 256 bytes
+        /// a second gets 408. gRPC calls and upgrades are never buffered. See also [buffer].
+        request_buffering: Option<BufferLimit>, like "100MiB";
+        /// How much of a response weir takes from a backend before a slow client has read it, so
+        /// that the backend is free for the next request. Nothing is delayed by this: clients get
+        /// each byte as soon as they can take it. The streams of an HTTP/2 client share this size.
+        response_buffering: BufferLimit = BufferLimit(Some(Bytes(MIB)));
+        adaptive: Adaptive;
+        /// The protocol of HTTP requests to the backends, and of health checks that have no port of
+        /// their own. Load probes and metrics always use HTTP/1.1.
+        protocol: GroupProtocol = GroupProtocol::Http1;
+        /// Begin each connection to a backend with a PROXY protocol header that names the client.
+        /// Such a connection serves one request. Health checks send the header as well, unless they
+        /// have a port of their own; load probes and metrics must have a port of their own. Not
+        /// available with TLS to the backends.
+        proxy_protocol: Option<ProxyProtocol>, like "v2";
+        timeouts: GroupTimeouts;
+        limits: GroupLimits;
+        request: RequestRules;
+        response: ResponseRules;
+        queue: Queue;
+        outlier: Outlier;
+        retry: Retry;
+        breaker: Option<BreakerConfig>;
+        check: Check;
+        agent: AgentConfig;
+        probe: Option<LoadProbe>;
+        scrape: Option<Scrape>;
+        sticky: Option<StickyConfig>;
+        tls: Option<GroupTls>;
+        http2: GroupHttp2;
+    }
+    then check_group
+}
+
+choices! {
+    pub enum Reuse {
+        /// All.
+        Always = "always",
+        /// All but the first request of each client connection: a backend that closes idle
+        /// connections without notice, or sends a late response, then harms no new client. Like
+        /// http-reuse safe in HAProxy.
+        Safe = "safe",
+    }
+}
+
+choices! {
+    pub enum OnDown {
+        /// They stay until one side ends them.
+        Keep = "keep",
+        /// They are reset, so that clients connect to another backend. For databases with a leader
+        /// that a health check finds. Like on-marked-down shutdown-sessions in HAProxy.
+        Close = "close",
+    }
+}
+
+choices! {
+    pub enum PolicyKind {
+        /// In turn, by weight and evenly spread: the weights 5, 1 and 1 give a a b a c a a. Each
+        /// worker has its own sequence. Weights whose cycle is longer than 4096 turns are rounded,
+        /// with a warning.
+        RoundRobin = "round_robin" | "roundrobin" | "static-rr" | "weighted_round_robin",
+        /// At random, by weight.
+        Random = "random",
+        /// The backend with the fewest requests in flight relative to its weight, over all workers;
+        /// idle backends take turns by weight. In a group of more than 16 backends, 8 that are
+        /// spread over the group are compared.
+        LeastConnections = "least_connections"
+            | "leastconn" | "least_conn" | "weighted_least_connections",
+        /// Of a few backends drawn at random by weight (see choices), the one with the fewest
+        /// requests in flight relative to its weight. The best choice for large groups.
+        LeastRequest = "least_request",
+        /// Of two backends drawn at random by weight, the one with the lower product of response
+        /// time and requests in flight. A slow response counts at once, and is forgotten within
+        /// about 10 seconds.
+        PeakEwma = "peak_ewma",
+        /// The backend with the lowest product of response time and requests in flight (over all
+        /// workers, relative to its weight). In a group of up to 16 backends all are compared, in a
+        /// larger one 7 drawn at random. Backends that are slow or that fail fast get less traffic.
+        /// Equal ones take turns by weight, and so do TCP connections, which have no response time.
+        Adaptive = "adaptive",
+        /// By a hash of the client's address (or see hash_on), with the most even shares. If the
+        /// backend drains, is full or was already tried, the hashing policies take the next one, in
+        /// an order that is the same on all nodes.
+        Maglev = "maglev" | "ip_hash" | "source",
+        /// The same with a ketama ring; shares are less even.
+        RingHash = "ring_hash",
+        /// The same with rendezvous hashing: when a backend leaves, only its own clients move.
+        Rendezvous = "rendezvous",
+    }
+}
+
+impl PolicyKind {
+    /// Reports whether the policy selects backends by a hash of a key.
+    #[must_use]
+    pub fn needs_key(self) -> bool {
+        matches!(
+            self,
+            PolicyKind::Maglev | PolicyKind::Rendezvous | PolicyKind::RingHash
+        )
+    }
+}
+
+section! {
+    /// Settings of "adaptive", all optional.
+    #[derive(Copy)]
+    pub struct Adaptive {
+        /// Number of backends compared for each request; in a group of up to 16 all are compared.
+        choices: u8 = 7, in 2..=16;
+        /// How long a backend is remembered as slow or fast: the time constant with which its
+        /// measurements decay towards the average of its group. A slow backend is tried again after
+        /// a few times this value. If responses are rare the time constant is longer: the time a
+        /// backend takes for fifty responses, but at most six times this value.
+        decay: Duration = 5 * SECOND, in MILLISECOND..=HOUR;
+        /// How much slower or faster than average, in percent, a backend may be and still count as
+        /// average. Among equal backends the differences are noise, and following them makes queues
+        /// longer. With less than one request in flight per backend the tolerance is smaller, down
+        /// to a third.
+        latency_tolerance_percent: u16 = 30, in 0..=1000;
+        /// A failure (as in [group.outlier], and status 429) counts as a response that took this
+        /// many times the average.
+        failure_penalty: u16 = 20, in 1..=1000;
+        /// Number of nodes that send to the same backends. Each node sees only its own requests in
+        /// flight, and assumes that the others have as many.
+        nodes: u16 = 1, in 1..=1000;
+    }
+}
+
+choices! {
+    pub enum ProxyProtocol {
+        /// A line of text.
+        V1 = "v1",
+        /// Binary.
+        V2 = "v2",
+    }
+}
+
+section! {
+    /// Timeouts on the side of the backends.
+    #[derive(Copy)]
+    pub struct GroupTimeouts {
+        /// Maximum time to establish a connection.
+        connect: Timeout = (5 * SECOND).into();
+        /// Longest wait for a response head, and longest pause within the body.
+        response: Timeout = (60 * SECOND).into();
+        /// How long to keep an unused connection. Set it below the backend's own idle timeout.
+        idle: Timeout = (60 * SECOND).into();
+        /// Longest silence on an upgraded connection (WebSocket).
+        tunnel: Timeout = HOUR.into();
+        /// How long TCP connections and upgraded ones stay open when their backend is removed.
+        removed: Timeout = (30 * MINUTE).into();
+        tcp_keepalive: TcpKeepalive;
+    }
+}
+
+section! {
+    /// Size limits of responses.
+    pub struct GroupLimits {
+        /// Maximum size of a response head; a longer one results in 502.
+        head_bytes: Bytes = Bytes(16 * KIB), in HEAD_BYTES;
+    }
+}
+
+fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    check_backends(group, keys, reader);
+    let policies = [group.policy, group.shadow.unwrap_or(group.policy)];
+    if !policies.contains(&PolicyKind::LeastRequest) {
+        let what = "applies only to least_request";
+        let fix = "remove it, or write policy = \"least_request\"";
+        group.refuse("choices", keys, what, fix, reader);
+    }
+    if !policies.contains(&PolicyKind::Adaptive) {
+        let what = "applies only to the adaptive policy";
+        let fix = "remove it, or write policy = \"adaptive\"";
+        group.refuse("adaptive probe", keys, what, fix, reader);
+    }
+    if !policies.into_iter().any(PolicyKind::needs_key) {
+        let what = "applies only to maglev, ring_hash and rendezvous";
+        let fix = "remove it, or write policy = \"rendezvous\"";
+        group.refuse("bounded_load hash_on", keys, what, fix, reader);
+    }
+    if !matches!(group.policy, PolicyKind::Random | PolicyKind::RoundRobin) {
+        let what = "applies only to round_robin and random";
+        let fix = "remove it, or write policy = \"round_robin\"";
+        group.refuse("dynamic_weights", keys, what, fix, reader);
+    }
+    if group.shadow.is_none() {
+        let what = "applies only with shadow";
+        let fix = "remove it, or write shadow = \"adaptive\"";
+        group.refuse("shadow_every", keys, what, fix, reader);
+    }
+    if group.tls.is_some() {
+        let what = "is not available with TLS to the backends";
+        let fix = "remove it; the backend can read X-Forwarded-For";
+        group.refuse("proxy_protocol", keys, what, fix, reader);
+    }
+    match group.protocol {
+        GroupProtocol::Http1 => {
+            let fix = "remove it, or write protocol = \"h2\"";
+            group.refuse("http2", keys, "applies only to HTTP/2", fix, reader);
+            let is_grpc = group.check.kind == CheckKind::Grpc;
+            if let Some(check) = keys.get("check").filter(|_| is_grpc) {
+                let fix = "write protocol = \"h2\"";
+                reader.error(check.place, "uses gRPC, which needs HTTP/2", fix);
+            }
+        }
+        GroupProtocol::Http2 => {
+            let what = "is not available with HTTP/2 to the backends";
+            let refused = "proxy_protocol legacy_responses";
+            group.refuse(refused, keys, what, "remove it", reader);
+        }
+    }
+    let source = group.hash_on.as_ref().map(|key| &key.source);
+    let fix = match source {
+        Some(ShardKeySource::Form(_) | ShardKeySource::Json(_) | ShardKeySource::Sni(_)) => {
+            "use a shard rule: the group is chosen before the body is read"
+        }
+        Some(ShardKeySource::Random(_)) => "write policy = \"random\"",
+        _ => return,
+    };
+    if let Some(written) = keys.get("hash_on") {
+        reader.error(written.place, "has a source that groups cannot use", fix);
+    }
+}
+
+impl GroupConfig {
+    /// Reports whether the group needs no backends in the configuration.
+    pub(crate) fn may_be_empty(&self) -> bool {
+        self.backends_file.is_some() || self.empty_status.is_some()
+    }
+}
+
+fn check_backends(group: &GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if group.may_be_empty() {
+        return;
+    }
+    match (keys.get("backends"), keys.get("backend")) {
+        (None, None) => {
+            let fix = if reader.reads_files() {
+                "add backends = [\"127.0.0.1:9001\"]"
+            } else {
+                "a group needs at least one backend: add another one, or remove the group"
+            };
+            reader.missing(keys.place, "backends", fix);
+        }
+        (Some(list), _) if group.backends.is_empty() => {
+            let fix = "write at least one, such as backends = [\"127.0.0.1:9001\"]";
+            if !reader.noted(list.place) {
+                reader.error(list.place, "a group needs at least one backend", fix);
+            }
+        }
+        _ => check_traffic(group, keys.place, reader),
+    }
+}
+
+/// Warns if no backend accepts new traffic.
+pub(crate) fn check_traffic(group: &GroupConfig, place: Place, reader: &mut Reader<'_>) {
+    let accepts_traffic = group
+        .backends
+        .iter()
+        .any(|backend| backend.weight > 0 && backend.state == BackendState::Ready);
+    if !accepts_traffic {
+        let what = "no backend in this group accepts new traffic";
+        let fix = "give one a weight above 0 and state = \"ready\"";
+        reader.warning(place, what, fix);
+    }
+}

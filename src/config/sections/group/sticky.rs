@@ -1,0 +1,121 @@
+//! Sticky sessions, and the queue of a group.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::reader::declare::Section as _;
+use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
+use crate::reader::macros::{choices, section};
+use crate::reader::problem::Reader;
+use crate::reader::text::{checked, refuse};
+use crate::reader::units::Refusal;
+use crate::reader::value::Value;
+
+section! {
+    /// Sticky sessions, by a cookie or by the client's address. A client stays with its first
+    /// backend as long as that exists, is not in maintenance and not at a limit; a draining backend
+    /// keeps its clients for a while.
+    pub struct StickyConfig {
+        /// Name of the cookie. Its value is a signed hash of the backend's id: it is valid on every
+        /// node and after a restart, and clients cannot forge it to choose a backend.
+        cookie: Option<Arc<str>>, as cookie_name, like "weir";
+        /// Key for the signature: at least 16 characters, the same on all nodes.
+        secret: Option<Secret>, as secret, like "at least 16 characters, the same on all nodes";
+        /// How long a browser keeps the cookie. Default: until the browser is closed.
+        ttl: Option<Duration>, in SECOND..=DAY;
+        /// Send the cookie over HTTPS only.
+        secure: bool = false;
+        /// Which cross-site requests carry the cookie. "none" needs secure = true.
+        same_site: SameSite = SameSite::Lax;
+        /// Use the client's address instead of a cookie. If a backend is added or removed, only the
+        /// clients that it gains or loses move. While a backend is unavailable, each of its clients
+        /// goes to one other backend, always the same.
+        source: bool = false;
+        /// How long clients stay with a draining backend. After that their new requests go to other
+        /// backends, while requests in flight finish. "none": until the drain ends. The API and
+        /// weir ctl can override it for a single drain.
+        drain_timeout: Option<Duration> = Some(30 * MINUTE), in Duration::ZERO..=DAY;
+    }
+    then check
+}
+
+choices! {
+    pub enum SameSite {
+        /// Those that follow a link.
+        Lax = "lax",
+        /// None.
+        Strict = "strict",
+        /// All; browsers require `secure` with it.
+        None = "none",
+    }
+}
+
+fn check(sticky: &mut StickyConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    match (keys.get("cookie"), sticky.source) {
+        (Some(_), true) => {
+            let what = "cookie and source cannot be combined";
+            reader.error(keys.place, what, "keep one of the two");
+        }
+        (None, false) => {
+            let fix = "write cookie = \"NAME\", or source = true";
+            reader.error(keys.place, "needs either cookie or source", fix);
+        }
+        (None, true) => {
+            let what = "applies only to cookies";
+            let fix = "remove it, or write cookie = \"NAME\" instead of source";
+            sticky.refuse("secret ttl secure same_site", keys, what, fix, reader);
+        }
+        (Some(_), false) if keys.get("secret").is_none() => {
+            let fix = "add secret = \"at least 16 characters, the same on all nodes\"";
+            reader.missing(keys.place, "secret", fix);
+        }
+        (Some(_), false) => {}
+    }
+    if let (Some(written), SameSite::None, false) =
+        (keys.get("same_site"), sticky.same_site, sticky.secure)
+    {
+        let fix = "write secure = true, or same_site = \"lax\"";
+        reader.error(
+            written.place,
+            "is rejected by browsers unless secure is true",
+            fix,
+        );
+    }
+}
+
+/// Checks that all browsers and servers accept the name of a cookie.
+fn cookie_name(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = (1..=64).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    let fix = "write letters, digits, '-' and '_' only";
+    checked(text, sound, "is not a valid cookie name", fix)
+}
+
+fn secret(text: &str) -> Result<(), Refusal> {
+    let fix = "write at least 16 random characters";
+    match text.len() {
+        16.. => Ok(()),
+        _ => refuse("is too short to prevent forged cookies", fix),
+    }
+}
+
+section! {
+    /// The queue in which requests and TCP connections wait, in order of arrival, while all their
+    /// backends are at a limit of requests or connections. A request that waits too long, or finds
+    /// the queue full, gets 503 with Retry-After; a TCP connection is reset. A client that ends its
+    /// connection while it waits, or only its sending half, leaves the queue.
+    ///
+    /// Requests also wait while all backends refuse connections, so that a restart of the
+    /// application is a pause for its clients. One of them tries a backend every 50ms. When the
+    /// backends have refused connections for the whole timeout, further requests get 503 at once.
+    #[derive(Copy)]
+    pub struct Queue {
+        /// Maximum number of waiting requests, over all workers; 0 turns the queue off. Requests
+        /// that only wait for this node's part of a shared limit do not count.
+        requests_max: u32 = 1024, in 0..=1_000_000;
+        /// Maximum time that a request may wait.
+        timeout: Duration = 5 * SECOND;
+    }
+}

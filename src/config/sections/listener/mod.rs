@@ -1,0 +1,408 @@
+//! Listeners: the addresses that clients connect to.
+
+pub(crate) mod http2;
+pub(crate) mod http3;
+pub(crate) mod unix_socket;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::address::Address;
+use weir_base::ticks::Timeout;
+
+use super::rate_limit::RateLimit;
+use super::shard::ShardKeySource;
+use super::site;
+use super::site::route::exact_path;
+use super::tls::{self, ListenerTls};
+use crate::Config;
+use crate::reader::address::{Network, overlap};
+use crate::reader::declare::Section as _;
+use crate::reader::fields::{Bytes, HOUR, KIB, SECOND};
+use crate::reader::macros::{choices, one_of, section};
+use crate::reader::problem::Reader;
+use crate::reader::references::{GroupRef, ListenerRef, ShardRef};
+use crate::reader::text::{header_name, name, pseudonym};
+use crate::reader::value::{Place, Value};
+use crate::validate::own_interfaces::AddressRefusal;
+use crate::validate::shard_chains::Chains;
+use http2::Http2;
+use http3::Http3;
+use unix_socket::SocketFile;
+
+/// Allowed values of `head_bytes`. A head must fit into preallocated buffers, and browsers need 1
+/// KiB.
+pub(super) const HEAD_BYTES: std::ops::RangeInclusive<u64> = KIB..=64 * KIB;
+
+/// Default of `timeouts.idle` for HTTP, as in nginx.
+const IDLE: Duration = Duration::from_secs(75);
+
+section! {
+    /// A listener: one or several addresses on which weir accepts connections. Repeat the section
+    /// for each listener.
+    pub struct ListenerConfig {
+        /// Unique; used in metrics and logs.
+        name: Arc<str>, as name, like "web";
+        /// IP address and port, the path of a unix socket such as "unix:/run/web.sock", or a list
+        /// of up to 16. "0.0.0.0:80" is every IPv4 address, "[::]:80" every IPv6 address; neither
+        /// includes the other. A reload opens sockets for new addresses and leaves the others open.
+        /// All clients of a unix socket count as one, written "unix:" in logs and lists of
+        /// networks, unless a PROXY protocol header or a trusted proxy names them.
+        addresses["address"]: Vec<Address>, distinct 16, like "0.0.0.0:80";
+        /// Permissions and owner of the file of a unix socket when weir creates it. A reload does
+        /// not change them.
+        unix_socket: SocketFile;
+        /// The protocol of the clients.
+        protocol: Protocol = Protocol::Http;
+        destination: Option<DestinationRef>;
+        /// Maximum number of connections that the kernel queues until weir accepts them (capped by
+        /// net.core.somaxconn).
+        backlog: u32 = 4096, in 1..=65_535;
+        /// Listen even if another process listens on this address. The kernel then spreads the
+        /// connections over both. With false that is an error, except during an upgrade. If the
+        /// address is a unix socket, weir replaces the socket of the other process, which then gets
+        /// no further connections.
+        share_port: bool = false;
+        /// Which worker gets a connection.
+        steering: Steering = Steering::Hash;
+        /// Maximum open connections, over all workers; further ones wait until others end.
+        connections_max: u32 = 100_000, in 1..=100_000_000;
+        /// Maximum open connections of one client, over all workers; further ones are reset. IPv6
+        /// addresses with the same first 64 bits count as one client. Connections from
+        /// trusted_proxies are not limited.
+        connections_max_per_client: Option<u32>, in 1..=1_000_000;
+        /// Addresses or networks of the clients that may use this listener, whatever the site;
+        /// others get 403, or a reset on a tcp listener. Without this key, all clients may use it.
+        allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];
+        /// Addresses or networks of clients that may not use this listener, even if allow contains
+        /// them.
+        deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];
+        /// Rate limits for each client. Requests beyond them get 429 with Retry-After; a tcp
+        /// listener resets the connection.
+        rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
+            requests = 100, burst = 200
+        };
+        /// Headers that describe the client to the backend.
+        forwarded: ForwardedHeaders = ForwardedHeaders::XForwarded;
+        /// Addresses or networks of the proxies in front of this listener. weir believes them when
+        /// they name the client in client_address_header: the client is the last address in it that
+        /// is not one of these proxies. That address is used everywhere: in logs, limits, shard
+        /// rules and hashes. The forwarding headers and the X-Request-Id of these proxies are kept
+        /// and extended; those of other clients are removed.
+        trusted_proxies: Vec<Network>, distinct 1024, like ["10.0.0.0/8", "fd00::/8"];
+        /// The header in which trusted proxies name the client: "x-forwarded-for", "forwarded" (RFC
+        /// 7239), or one of a CDN, such as "cf-connecting-ip".
+        client_address_header: Arc<str> = "x-forwarded-for".into(), as header_name;
+        /// Addresses or networks whose connections must begin with a PROXY protocol header, version
+        /// 1 or 2, which names the client. "0.0.0.0/0" and "::/0" mean all. If another address
+        /// sends such a header, an http listener refuses it, and a tcp listener relays it as data;
+        /// use allow to keep other addresses out.
+        proxy_protocol_from: Vec<Network>, distinct 1024, like ["10.0.0.5", "10.1.0.0/24"];
+        /// Add an X-Request-Id to each request. If a trusted proxy has sent one, weir keeps it and
+        /// uses it everywhere: for the backend, in the response, in logs and in {request_id}.
+        request_id: bool = true;
+        /// Add the epoch and the backend's id to each response: X-Weir-Epoch, X-Weir-Backend.
+        decision_headers: bool = false;
+        /// Name of weir in the Via header. Without this key, weir adds no Via.
+        via: Option<Arc<str>>, as pseudonym, like "weir";
+        /// A path at which weir itself answers: 200, or 503 while it drains, or does not reach the
+        /// backends although other nodes do. It is meant for load balancers in front. Requests for
+        /// it are neither routed nor logged.
+        monitor_path: Option<String>, as exact_path, like "/healthz";
+        timeouts: ListenerTimeouts;
+        limits: ListenerLimits;
+        tls: Option<ListenerTls>;
+        http2: Option<Http2>;
+        http3: Option<Http3>;
+    }
+    then check
+}
+
+section! {
+    /// The address of a listener on one node.
+    pub struct NodeAddress (inline) {
+        /// Name of the listener.
+        listener: Arc<str>, as name, like "web";
+        /// Replaces all addresses of the listener.
+        addresses["address"]: Vec<Address>, distinct 16, like "10.0.0.2:80";
+    }
+    then check_node_address
+}
+
+choices! {
+    pub enum Protocol {
+        /// HTTP/1.1, HTTP/2 and HTTP/3; each request is routed on its own.
+        Http = "http",
+        /// Bytes are relayed unchanged to the group. Of the keys below, only those for connections
+        /// apply: backlog to rate_limit, proxy_protocol_from, shard, tls, timeouts.idle,
+        /// timeouts.tcp_keepalive, and timeouts.head if it waits for a TLS hello.
+        Tcp = "tcp",
+    }
+}
+
+choices! {
+    pub enum Steering {
+        /// The worker that the kernel chooses by a hash of addresses and ports.
+        Hash = "hash",
+        /// The worker whose CPU received the first packet, so that the connection stays on the CPU
+        /// that serves its network card queue (Linux 6.2). Use it only if the card's interrupts are
+        /// spread over the CPUs of the workers; see tuning/.
+        Cpu = "cpu",
+    }
+}
+
+choices! {
+    pub enum ForwardedHeaders {
+        /// `X-Forwarded-For` and `X-Forwarded-Proto`.
+        XForwarded = "x-forwarded",
+        /// RFC 7239 `Forwarded`.
+        Forwarded = "forwarded",
+        /// None at all.
+        None = "none",
+    }
+}
+
+one_of! {
+    /// Where a tcp listener relays its connections to.
+    #[derive(Copy, Eq, Hash, PartialOrd, Ord)]
+    pub enum DestinationRef {
+        /// The group that gets the connections of a tcp listener. If sites name the listener, it
+        /// gets those without a TLS handshake, and those whose handshake names no host of a site;
+        /// without it they are closed. The requests to an http listener go to its sites.
+        Group(GroupRef) = "group", like "app";
+        /// Instead of group: the shard rule that selects the group. Its key is client_address,
+        /// random or sni.
+        Shard(ShardRef) = "shard", like "by-tenant";
+    }
+}
+
+section! {
+    /// Timeouts on the side of the clients.
+    #[derive(Copy)]
+    pub struct ListenerTimeouts {
+        /// Maximum time from the first byte of a request head to its last.
+        head: Timeout = (10 * SECOND).into();
+        /// Longest pause between two requests. It should be longer than the idle timeout of a load
+        /// balancer in front, which is often 60 s: otherwise weir may close a connection just when
+        /// the next request arrives. On a tcp listener: longest silence in both directions; the
+        /// default there is "1h".
+        idle: Timeout = IDLE.into();
+        tcp_keepalive: TcpKeepalive;
+    }
+}
+
+section! {
+    /// Probes by the kernel on a silent connection. If none is answered, because the other machine
+    /// or the network is gone, the connection ends.
+    #[derive(Copy)]
+    pub struct TcpKeepalive (inline) {
+        /// Silence before the first probe; "none" sends no probes.
+        idle: Option<Duration> = Some(60 * SECOND), in SECOND..=8 * HOUR;
+        /// Time between two probes.
+        interval: Duration = 10 * SECOND, in SECOND..=8 * HOUR;
+        /// Number of unanswered probes that ends the connection.
+        count: u32 = 6, in 1..=127;
+    }
+}
+
+section! {
+    /// Limits of requests and of the connections that carry them.
+    pub struct ListenerLimits {
+        /// Maximum size of a request head; a longer one gets 431.
+        head_bytes: Bytes = Bytes(16 * KIB), in HEAD_BYTES;
+        /// Maximum number of fields in a request head.
+        fields: usize = 100, in 1..=128;
+        /// Maximum size of a request target, not more than head_bytes; a longer one gets 414.
+        target_bytes: Bytes = Bytes(8 * KIB).min(head_bytes), in 1..=*HEAD_BYTES.end();
+        /// Maximum number of requests on one connection before it is closed, or "none".
+        requests_per_connection: Option<u32>, in 1..=u32::MAX - 1;
+        /// Maximum age of a connection, counted from its first request, or "none". The next request
+        /// after that time is served, but asks the client to open another connection (Connection:
+        /// close, or GOAWAY), so that long connections such as gRPC channels spread over new nodes.
+        /// Nothing in progress is cut. Each connection gets up to 10 % less, so that clients do not
+        /// all reconnect at once.
+        age_max: Option<Duration>, in SECOND..=365 * 24 * HOUR, like "1h";
+    }
+    then check_limits
+}
+
+impl ListenerLimits {
+    /// Returns the maximum number of requests on one connection; `u32::MAX` for no limit.
+    #[inline]
+    #[must_use]
+    pub fn requests_max(&self) -> u32 {
+        self.requests_per_connection.unwrap_or(u32::MAX)
+    }
+}
+
+fn check_limits(limits: &mut ListenerLimits, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let written = keys.get("target_bytes");
+    if let Some(written) = written.filter(|_| limits.target_bytes > limits.head_bytes) {
+        let head = limits.head_bytes.0;
+        let what = format!("exceeds head_bytes ({head}), which includes the target");
+        let fix = "lower target_bytes or raise head_bytes";
+        reader.error(written.place, what, fix);
+    }
+}
+
+fn check_node_address(own: &mut NodeAddress, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    require_address(&own.addresses, keys, reader);
+}
+
+/// Checks that there is an address.
+fn require_address(addresses: &[Address], keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let written = keys.get("address");
+    if addresses.is_empty() && written.is_none_or(Value::is_empty_list) {
+        reader.missing(keys.place, "address", "add address = \"0.0.0.0:80\"");
+    }
+}
+
+fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    require_address(&listener.addresses, keys, reader);
+    if listener.addresses.iter().all(|it| it.port() > 0) {
+        let what = "applies only to a unix socket";
+        let fix = "remove it, or write an address such as \"unix:/run/web.sock\"";
+        listener.refuse("unix_socket", keys, what, fix, reader);
+    }
+    let is_tcp = listener.protocol == Protocol::Tcp;
+    let destination = keys.get("group").or_else(|| keys.get("shard"));
+    if let Some(destination) = destination.filter(|_| !is_tcp) {
+        let what = "applies only to a tcp listener";
+        let fix = "write it in a [[site]] section, or protocol = \"tcp\"";
+        reader.error(destination.place, what, fix);
+    }
+    tls::complete(listener);
+    http3::check(listener, keys, reader);
+    let idle = keys
+        .get("timeouts")
+        .and_then(|timeouts| timeouts.get("idle"));
+    if is_tcp && idle.is_none() {
+        listener.timeouts.idle = HOUR.into();
+    }
+}
+
+/// Keys that a tcp listener does not have.
+const HTTP: &str = "forwarded trusted_proxies client_address_header request_id \
+                    decision_headers via monitor_path limits http2 timeouts";
+
+/// Replaces the addresses of listeners that have another address on this node (`listen`).
+pub(crate) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+    let written = root.get("listen").map_or(&[][..], Value::items);
+    let are_in_store = config.listeners.is_empty();
+    for (own, keys) in config.node_addresses.iter().zip(written) {
+        let mut listeners = config.listeners.iter_mut();
+        match listeners.find(|listener| listener.name == own.listener) {
+            Some(listener) => {
+                Arc::make_mut(listener).addresses.clone_from(&own.addresses);
+            }
+            None if are_in_store => {}
+            None => {
+                let what = format!("no listener is named {:?}", &*own.listener);
+                reader.warning(keys.place, what, "remove it, or correct the name");
+            }
+        }
+    }
+}
+
+/// Checks the addresses of all listeners, their keys, and the shard rules that they use.
+pub(crate) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> Chains {
+    check_addresses(config, root, reader);
+    let chains = Chains::of(config);
+    chains.check(config, root, reader);
+    let written = root.get("listener").map_or(&[][..], Value::items);
+    let named: HashSet<&ListenerRef> = config.sites.iter().flat_map(|it| &it.listeners).collect();
+    for (at, (listener, keys)) in config.listeners.iter().zip(written).enumerate() {
+        let rule = match listener.destination {
+            Some(DestinationRef::Shard(rule)) => Some(rule),
+            _ => None,
+        };
+        if listener.protocol == Protocol::Tcp {
+            let mut plain = ListenerConfig::clone(listener);
+            // Sets the timeouts that do apply to a tcp listener to their defaults, so that they are
+            // not reported.
+            plain.timeouts.idle = IDLE.into();
+            plain.timeouts.tcp_keepalive = TcpKeepalive::default();
+            let has_sites = named.contains(&ListenerRef(at));
+            if has_sites || rule.is_some_and(|rule| chains.need_hello(rule)) {
+                plain.timeouts.head = (10 * SECOND).into();
+            }
+            let what = "does not apply to a tcp listener";
+            let fix = "remove it, or write protocol = \"http\"";
+            plain.refuse(HTTP, keys, what, fix, reader);
+            check_rates(&listener.rate_limits, keys, reader);
+            let has_destination = keys.get("group").or_else(|| keys.get("shard")).is_some();
+            if !has_destination && !has_sites {
+                let fix = "add group = \"app\", or name the listener in a [[site]]";
+                reader.missing(keys.place, "group", fix);
+            }
+        }
+        if let Some((rule, written)) = rule.zip(keys.get("shard")) {
+            chains.check_keys(rule, config, listener.protocol, written, reader);
+        }
+    }
+    site::check_all(config, &chains, root, reader);
+    chains
+}
+
+/// Checks that limits on relayed connections are by address: nothing else is known of clients.
+pub(super) fn check_rates(limits: &[RateLimit], keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let written = keys.get("rate_limit").map_or(&[][..], Value::as_list);
+    for (limit, keys) in limits.iter().zip(written) {
+        let source = limit.key.as_ref().map(|key| &key.source);
+        if let (Some(key), Some(source)) = (keys.get("key"), source)
+            && !matches!(source, ShardKeySource::ClientAddress(_))
+        {
+            let fix = "remove it to limit each client by its address";
+            reader.error(key.place, "is not available for relayed connections", fix);
+        }
+    }
+}
+
+/// Reports addresses that are used twice, by listeners or by the admin interface.
+fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+    let address_of = |value: &Value<'_>| value.text()?.parse::<Address>().ok();
+    let admin = root.get("admin").into_iter();
+    let admin = admin
+        .flat_map(|admin| [admin.get("address"), admin.get("health_address")])
+        .flatten()
+        .map(|value| (value, address_of(value)));
+    let listeners = root.get("listener").map_or(&[][..], Value::items).iter();
+    let listeners = listeners
+        .zip(&config.listeners)
+        .flat_map(|(keys, listener)| {
+            let written = keys.get("address").map_or(&[][..], Value::as_list);
+            let is_sound = written.iter().all(|value| address_of(value).is_some());
+            // The key `listen` may give a listener more addresses than its section has. Those are
+            // reported at the place of the first address in the section.
+            let place = |at: usize| written.get(at).or(written.first());
+            let addresses = listener.addresses.iter().enumerate();
+            let addresses =
+                addresses.filter_map(move |(at, it)| Some((place(at)?, Some(it.clone()))));
+            addresses.filter(move |_| is_sound)
+        });
+    let own = config.own_interfaces();
+    // Addresses by port, because only addresses with the same port can overlap.
+    let mut seen: HashMap<u16, Vec<(Address, Place)>> = HashMap::new();
+    for (value, address) in admin.chain(listeners) {
+        let Some(address) = address else { continue };
+        if let Address::Unix(_) = address
+            && let Some(interface) = own.reached_at(&address)
+        {
+            let what = format!("{address} {}", AddressRefusal::Own(interface));
+            reader.error(value.place, what, "use another path");
+        }
+        let same_port = seen.entry(address.port()).or_default();
+        if let Some((other, first)) = same_port.iter().find(|(other, _)| overlap(other, &address)) {
+            let place = reader.place(*first);
+            let what = if *other == address {
+                format!("{address} is already used {place}")
+            } else {
+                format!("{address} overlaps with {other} {place}")
+            };
+            let fix = "use another port, or one listener for both";
+            reader.error(value.place, what, fix);
+        }
+        same_port.push((address, value.place));
+    }
+}

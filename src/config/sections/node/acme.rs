@@ -1,0 +1,55 @@
+//! The authority that certificates are ordered from (ACME, RFC 8555).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crate::reader::fields::Secret;
+use crate::reader::macros::section;
+use crate::reader::text::checked;
+use crate::reader::units::Refusal;
+
+section! {
+    /// The ACME authority from which weir orders certificates: Let's Encrypt by default. It orders
+    /// one for each host of a site, unless you have one for it or the site says otherwise (see
+    /// certificate in [[site]]), and each [[certificate]] that has names. By ordering a certificate
+    /// you accept the authority's terms of service.
+    pub struct AcmeConfig {
+        /// Your e-mail address, which weir sends to the authority when it registers.
+        email: Option<Arc<str>>, as email, like "admin@example.org";
+        /// URL of the authority's directory. To try things out, use the staging directory of Let's
+        /// Encrypt, which has no strict limits:
+        /// "https://acme-staging-v02.api.letsencrypt.org/directory".
+        directory: Arc<str> = "https://acme-v02.api.letsencrypt.org/directory".into(), as directory;
+        /// PEM file with the CA certificates for verifying the directory's certificate. Default:
+        /// those that the system trusts.
+        ca_file: Option<PathBuf>, like "/etc/weir/private-ca.pem";
+        /// File that keeps the certificates and their private keys. Not used with [store], which
+        /// keeps them instead.
+        storage: PathBuf = "/var/lib/weir/acme.json".into();
+        /// The account at the authority, with its key. weir writes it when it registers.
+        account: Option<Secret>, like "{}";
+    }
+}
+
+fn email(text: &str) -> Result<Arc<str>, Refusal> {
+    let is_sound = text.split_once('@').is_some_and(|(name, host)| {
+        !name.is_empty()
+            && host.contains('.')
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && !b",:;<>".contains(&byte))
+    });
+    let fix = "write for example \"admin@example.org\"";
+    checked(text, is_sound, "is not an e-mail address", fix)
+}
+
+fn directory(text: &str) -> Result<Arc<str>, Refusal> {
+    let rest = text.strip_prefix("https://").unwrap_or_default();
+    let is_sound = !rest.is_empty() && !rest.starts_with('/') && text.bytes().all(is_of_url);
+    let fix = "write the https URL of the authority's directory";
+    checked(text, is_sound, "is not the URL of an ACME directory", fix)
+}
+
+fn is_of_url(byte: u8) -> bool {
+    byte.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(&byte)
+}

@@ -1,0 +1,114 @@
+//! Limits on how much a client may send.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::shard::{ShardKey, ShardKeySource};
+use crate::reader::address::Network;
+use crate::reader::fields::{DAY, SECOND};
+use crate::reader::macros::section;
+use crate::reader::problem::Reader;
+use crate::reader::text::name;
+use crate::reader::units::duration_text;
+use crate::reader::value::Value;
+
+/// Maximum time until a client that has used up its burst can send another burst.
+const REFILL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+section! {
+    /// A limit on the requests of each client. It applies to all workers together. In a cluster,
+    /// the nodes count together if it permits at most 10 requests a second; of a higher rate, each
+    /// serving node permits an equal part.
+    pub struct RateLimit (inline) {
+        /// Number of requests in the time `per`; on a tcp listener, of connections.
+        requests: u32, in 1..=1_000_000, like 100;
+        per: Duration = SECOND, in SECOND..=DAY;
+        /// Number of requests that may come at once after a pause.
+        burst: u32 = requests, in 1..=1_000_000;
+        /// Limit by this key instead of the client's address. It is written like the key of a shard
+        /// rule, but without json, form, random and sni. Requests without the key are limited by
+        /// address, an IPv6 address by its first 64 bits.
+        key: Option<ShardKey>, like { header = "x-api-key" };
+        /// Addresses or networks of clients that this limit neither counts nor refuses.
+        exempt: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        /// Limits with the same zone count together, in whichever listener, site or route they are.
+        /// They need the same requests, per, burst and key. Without a zone a limit counts alone,
+        /// and one in [site_defaults] counts for each site separately.
+        zone: Option<Arc<str>>, as name, like "login";
+    }
+    then check
+}
+
+impl RateLimit {
+    /// Reports whether two limits can count together.
+    pub(crate) fn counts_like(&self, other: &RateLimit) -> bool {
+        (self.requests, self.per, self.burst) == (other.requests, other.per, other.burst)
+            && self.key == other.key
+    }
+}
+
+impl fmt::Display for RateLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (requests, burst, per) = (self.requests, self.burst, duration_text(&self.per));
+        write!(f, "{requests} requests per {per}, burst {burst}, for each ")?;
+        match self.key.as_ref().map(|key| &key.source) {
+            Some(ShardKeySource::Header(name)) => write!(f, "header {name}"),
+            Some(ShardKeySource::GrpcMetadata(name)) => write!(f, "gRPC metadata {name}"),
+            Some(ShardKeySource::Cookie(name)) => write!(f, "cookie {name}"),
+            Some(ShardKeySource::Query(name)) => write!(f, "query parameter {name}"),
+            Some(ShardKeySource::PathSegment(number)) => write!(f, "path segment {number}"),
+            Some(ShardKeySource::Path(_)) => f.write_str("path"),
+            Some(ShardKeySource::Url(_)) => f.write_str("URL"),
+            Some(ShardKeySource::Host(_)) => f.write_str("host"),
+            Some(ShardKeySource::ClientCertificate(field)) => {
+                write!(f, "{} of the client's certificate", field.name())
+            }
+            Some(ShardKeySource::Method(_)) => f.write_str("method"),
+            Some(
+                ShardKeySource::ClientAddress(_)
+                | ShardKeySource::Form(_)
+                | ShardKeySource::Json(_)
+                | ShardKeySource::Random(_)
+                | ShardKeySource::Sni(_),
+            )
+            | None => f.write_str("client address"),
+        }?;
+        match &self.zone {
+            Some(zone) => write!(f, ", in zone {zone}"),
+            None => Ok(()),
+        }
+    }
+}
+
+fn check(limit: &mut RateLimit, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let source = limit.key.as_ref().map(|key| &key.source);
+    if let (
+        Some(
+            ShardKeySource::Form(_)
+            | ShardKeySource::Json(_)
+            | ShardKeySource::Random(_)
+            | ShardKeySource::Sni(_),
+        ),
+        Some(written),
+    ) = (source, keys.get("key"))
+    {
+        let fix = "use a header, a cookie or a query parameter";
+        reader.error(
+            written.place,
+            "has a source that rate limits cannot use",
+            fix,
+        );
+    }
+    if let (Some(zone), None) = (keys.get("zone"), keys.get("requests")) {
+        let what = "does not refer to a rate that is defined elsewhere";
+        let fix = "write the same requests, per, burst and key in each limit of the zone";
+        reader.warning(zone.place, what, fix);
+    }
+    let refill = limit.per.as_secs_f64() * f64::from(limit.burst) / f64::from(limit.requests);
+    if refill > REFILL_MAX.as_secs_f64() && !reader.noted(keys.place) {
+        let place = keys.get("burst").map_or(keys.place, |burst| burst.place);
+        let what = "takes more than 30 days to be available again";
+        reader.error(place, what, "lower burst, or raise requests");
+    }
+}

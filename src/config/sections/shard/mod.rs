@@ -1,0 +1,590 @@
+//! Shard rules: a key, a function, and a result for every key.
+//!
+//! Duplicate keys and overlapping ranges are rejected, so that the order of the file never decides
+//! which group gets a key.
+
+pub(crate) mod ranges;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::limits::{SHARD_KEY_BYTES_MAX, SHARD_POINTER_TOKENS_MAX};
+
+use super::group::backend::Time;
+use super::listener::DestinationRef;
+use super::tls::CertificateField;
+use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
+use crate::reader::fields::{Bytes, DAY, KIB, MIB, SECOND};
+use crate::reader::macros::{one_of, section, words};
+use crate::reader::problem::Reader;
+use crate::reader::references::{GroupRef, ShardRef};
+use crate::reader::text::{field_name, header_name, label, name, parameter_name, refuse};
+use crate::reader::units::Refusal;
+use crate::reader::value::{Data, Place, Value};
+use ranges::KeyRange;
+
+pub use weir_hashing::HashAlgorithm;
+
+/// Maximum number of groups that one function spreads keys over.
+const GROUPS_MAX: usize = 65_536;
+
+/// Separates the values of a joined key.
+pub const KEY_SEPARATOR: u8 = b'|';
+
+section! {
+    /// Shard rules: a key from the request, and a function that maps keys to groups. A listener or
+    /// route uses a rule by shard = "by-tenant". Wherever a rule names a group, it can name another
+    /// rule instead, which then decides by its own key: { key = "eu", shard = "eu-tenants" } in a
+    /// list, { shard = "eu-tenants" } elsewhere. A request passes up to 8 rules.
+    pub struct ShardConfig {
+        /// Unique.
+        name: Arc<str>, as name, like "by-tenant";
+        /// The source of the key, or a list of several, whose values are joined to one key:
+        /// "eu|acme" for [{ header = "x-region" }, { json = "/tenant" }]. In a value, "|" becomes
+        /// %7C and "%" becomes %25, so that different values never give the same key. The first
+        /// source without a usable value decides whether the key is missing, malformed or
+        /// oversized.
+        key: Vec<ShardKey>, distinct 8, like { header = "x-tenant" };
+        /// Maximum length of a key in bytes, including a joined key; a longer key is oversized.
+        key_bytes_max: usize = 256, in 1..=SHARD_KEY_BYTES_MAX;
+        function: ShardFunction;
+        /// The previous mapping of keys. The API writes it when a change has handover = "10m". For
+        /// that time, the previous group of a key is its second choice.
+        handover: Option<HandoverConfig>, like {
+            window = "10m", since = "2026-01-31T12:00:00Z", modulo = ["app", "api"]
+        };
+        /// Group for keys that the function does not map. Without a default, requests with such
+        /// keys are rejected (404).
+        default: Option<TargetRef>, like "app";
+        /// Labels that a backend must have to get requests of this rule, in every group, including
+        /// default and the groups for missing, malformed and oversized keys. A plain label matches
+        /// with any value or none ("zone" matches "zone=eu"), a label with a value only the same
+        /// value. Other backends are not candidates at all: keys are hashed over the matching
+        /// backends only, and do not move when another backend changes. Requiring a label that no
+        /// backend of a group has is an error, unless the group has a backends_file; while no
+        /// backend in that file has the label either, requests get 503. A rule with labels can lead
+        /// to groups only.
+        require: Vec<Arc<str>>, as label, distinct 32, like ["zone"];
+        /// Handling of requests whose key is missing or empty: "reject" (400; 413 for a body),
+        /// "default", or { group = "app" }. A tcp listener resets rejected connections.
+        missing: ShardOutcome = ShardOutcome::Reject;
+        /// The same for a malformed key: ambiguous, not decodable, wrong type for the function.
+        malformed: ShardOutcome = ShardOutcome::Reject;
+        /// The same for an oversized key: too long, or too far into the body.
+        oversized: ShardOutcome = ShardOutcome::Reject;
+        /// The same for a body with a Content-Encoding, which weir does not decompress ("reject":
+        /// 415). For json and form only.
+        compressed: ShardOutcome = ShardOutcome::Reject;
+    }
+    then check
+}
+
+section! {
+    /// The source of a key, for a shard rule or a hashing policy.
+    pub struct ShardKey (inline) {
+        source: ShardKeySource;
+        /// For json and form: the request is buffered until the value is found, up to this size of
+        /// its body, within timeouts.body.
+        body_bytes: Bytes = Bytes(64 * KIB), in 1..=MIB;
+    }
+    then check_key
+}
+
+one_of! {
+    pub enum ShardKeySource {
+        /// The value of this header. If there are two different values, the key is malformed,
+        /// because a backend might read the other one; the same applies to cookies and queries.
+        /// Headers named in Connection are ignored.
+        Header(Arc<str>) = "header", as header_name, like "x-tenant";
+        /// The value of this cookie, not decoded.
+        Cookie(Arc<str>) = "cookie", as field_name, like "session";
+        /// The value of this query parameter, decoded.
+        Query(Arc<str>) = "query", as parameter_name, like "tenant";
+        /// The value of this gRPC metadata key. If its name ends in -bin, the decoded bytes are the
+        /// key: "acme" for YWNtZQ==.
+        GrpcMetadata(Arc<str>) = "grpc_metadata", as header_name, like "tenant-bin";
+        /// The path as routes compare it, without the query.
+        Path(bool) = "path", in true, like true;
+        /// This segment of the path as routes compare it, counted from 1.
+        PathSegment(u32) = "path_segment", in 1..=1000, like 2;
+        /// The path and the query, as sent.
+        Url(bool) = "url", in true, like true;
+        /// The host: lower case, no port; an IPv6 address without brackets.
+        Host(bool) = "host", in true, like true;
+        /// The method, as sent.
+        Method(bool) = "method", in true, like true;
+        /// The client's address as text; ::ffff:a.b.c.d is written as IPv4.
+        ClientAddress(bool) = "client_address", in true, like true;
+        /// A part of the client's certificate (requires client_auth): "subject" as in RFC 4514, or
+        /// "fingerprint", its SHA-256 digest.
+        ClientCertificate(CertificateField) = "client_certificate", like "subject";
+        /// A new random number for each request (shard rules only). With hash it splits requests by
+        /// weight, such as 5 % for a canary release. To keep each client in one group, use another
+        /// key.
+        Random(bool) = "random", in true, like true;
+        /// An RFC 6901 pointer to a value in a JSON body (shard rules only): a string, an integer,
+        /// true or false. Data after the value is not parsed, so a later member of the same name is
+        /// ignored. If two members of the same name on the path come before the value, the key is
+        /// malformed.
+        Json(Arc<str>) = "json", as pointer, like "/user/id";
+        /// A field of a form in the body (shard rules only), decoded. Bodies of any type but
+        /// application/x-www-form-urlencoded have no key. The whole form is read, because the key
+        /// is malformed if there are two different values, even if one of them is in the query. A
+        /// key whose field begins or ends with ";" is malformed too, because some backends take ";"
+        /// for a separator.
+        Form(Arc<str>) = "form", as parameter_name, like "tenant";
+        /// The server name in the TLS hello (shard rules of tcp listeners only), which must arrive
+        /// within timeouts.head and 16 KiB.
+        Sni(bool) = "sni", in true, like true;
+    }
+}
+
+one_of! {
+    /// The function that maps a key to a group.
+    pub enum ShardFunction {
+        /// Single keys.
+        Map(Vec<MapEntry>) = "map", like [{ key = "acme", group = "app" }];
+        /// Prefixes of keys; the longest match wins.
+        Prefix(Vec<PrefixEntry>) = "prefix", like [{ prefix = "eu-", group = "app" }];
+        /// Ranges of integers, both ends included (other keys are malformed), or of strings,
+        /// compared by bytes, "to" excluded. An omitted bound is open.
+        Ranges(Vec<KeyRange>) = "ranges", like [{ from = 0, to = 999, group = "app" }];
+        /// The key modulo the number of groups in this list. The key may be an integer of any
+        /// length; other keys are hashed first.
+        Modulo(Vec<TargetRef>) = "modulo", like ["app", "api"];
+        /// A consistent hash over groups.
+        Hash(ShardHash) = "hash", like { groups = [{ group = "a" }, { group = "b" }] };
+    }
+}
+
+section! {
+    /// Keys of one group.
+    pub struct MapEntry (inline) {
+        /// A key, or a list.
+        keys["key"]: Vec<Arc<str>>, like "acme";
+        destination: DestinationRef;
+    }
+}
+
+section! {
+    /// Prefixes of keys of one group.
+    pub struct PrefixEntry (inline) {
+        /// A prefix, or a list.
+        keys["prefix"]: Vec<Arc<str>>, like "eu-";
+        destination: DestinationRef;
+    }
+}
+
+section! {
+    /// A consistent hash over groups. Groups are identified by name, but with jump by their
+    /// position in the list: then add groups only at the end, and set weight 0 instead of removing
+    /// one.
+    pub struct ShardHash (inline) {
+        algorithm: HashAlgorithm = HashAlgorithm::Rendezvous;
+        /// The groups, each once.
+        groups: Vec<HashGroup>, like [{ group = "a" }, { group = "b" }];
+        /// Skips a group that has more than this percentage of its share of the requests in flight
+        /// on this node.
+        bounded_load: Option<u32>, in 101..=1000, like 125;
+    }
+    then check_hash
+}
+
+section! {
+    pub struct HashGroup (inline) {
+        destination: DestinationRef;
+        weight: u32 = 1, in 0..=65_535;
+    }
+}
+
+words! {
+    HashAlgorithm {
+        /// Rendezvous hashing: no key moves between groups that stay.
+        Rendezvous = "rendezvous",
+        /// Maglev hashing: the most even shares.
+        Maglev = "maglev",
+        /// Ketama.
+        RingHash = "ring_hash",
+        /// Jump hash: no table; the order of the groups matters.
+        Jump = "jump",
+    }
+}
+
+section! {
+    /// The mapping before a change of a shard rule: for a while, the former group of a key is its
+    /// second choice.
+    pub struct HandoverConfig (inline) {
+        window: Duration, in SECOND..=DAY, like "10m";
+        /// Start of the handover.
+        since: Time, like "2026-01-31T12:00:00Z";
+        /// The previous source of the key. Default: the present one.
+        key: Vec<ShardKey>, distinct 8, like { header = "x-tenant" };
+        function: ShardFunction;
+        /// The previous default group.
+        default: Option<TargetRef>, like "app";
+    }
+}
+
+/// The outcome for a request that has no usable key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardOutcome {
+    /// Sent to the default of the rule.
+    Default,
+    /// Rejected.
+    Reject,
+    To(DestinationRef),
+}
+
+section! {
+    /// A group or a shard rule, written as a table.
+    struct TargetTable (inline) {
+        destination: DestinationRef;
+    }
+}
+
+/// A group, written as its name, or a shard rule, written as a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TargetRef(pub DestinationRef);
+
+impl Field for TargetRef {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        let destination = match &value.data {
+            Data::Table(_) => TargetTable::read(value, None, reader)?.destination,
+            _ => DestinationRef::Group(GroupRef::read(value, None, reader)?),
+        };
+        Some(TargetRef(destination))
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match self.0 {
+            DestinationRef::Group(group) => group.show(names),
+            destination => TargetTable { destination }.show(names),
+        }
+    }
+
+    fn placeholder() -> Self {
+        TargetRef(DestinationRef::Group(GroupRef(0)))
+    }
+}
+
+impl Field for ShardOutcome {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        const ALLOWED: &str = "\"reject\", \"default\" or { group = \"app\" }";
+        match &value.data {
+            Data::Table(_) => {
+                let found = TargetTable::read(value, None, reader)?;
+                Some(ShardOutcome::To(found.destination))
+            }
+            Data::Text(word) => match &**word {
+                "default" => Some(ShardOutcome::Default),
+                "reject" => Some(ShardOutcome::Reject),
+                word => {
+                    let fix = match reader.nearest(word, ["default", "reject"]) {
+                        Some(word) => format!("write {word:?}"),
+                        None => format!("write {ALLOWED}"),
+                    };
+                    reader.error(value.place, format!("unknown value {word:?}"), fix);
+                    None
+                }
+            },
+            _ => wrong_type(value, "a string or a table", ALLOWED, reader),
+        }
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match self {
+            ShardOutcome::Default => Some(Shown::text("default")),
+            ShardOutcome::Reject => Some(Shown::text("reject")),
+            ShardOutcome::To(destination) => {
+                let destination = *destination;
+                TargetTable { destination }.show(names)
+            }
+        }
+    }
+
+    fn placeholder() -> Self {
+        ShardOutcome::Reject
+    }
+}
+
+impl ShardConfig {
+    /// Returns every group that the rule itself names, including those in its handover, sorted.
+    pub fn groups(&self) -> BTreeSet<GroupRef> {
+        let named = self.named_destinations().into_iter();
+        let groups = named.filter_map(|to| match to {
+            DestinationRef::Group(group) => Some(group),
+            DestinationRef::Shard(_) => None,
+        });
+        groups.collect()
+    }
+
+    /// Returns every destination that the rule names, including those in its handover, sorted.
+    pub(crate) fn named_destinations(&self) -> BTreeSet<DestinationRef> {
+        let mut destinations = self.destinations();
+        if let Some(before) = &self.handover {
+            destinations.extend(before.function.destinations());
+            destinations.extend(before.default.map(|default| default.0));
+        }
+        destinations
+    }
+
+    /// Returns every rule to which this rule leads, sorted.
+    pub(crate) fn next_rules(&self) -> BTreeSet<ShardRef> {
+        let destinations = self.destinations().into_iter();
+        let rules = destinations.filter_map(|to| match to {
+            DestinationRef::Group(_) => None,
+            DestinationRef::Shard(rule) => Some(rule),
+        });
+        rules.collect()
+    }
+
+    fn destinations(&self) -> BTreeSet<DestinationRef> {
+        let mut destinations = self.function.destinations();
+        destinations.extend(self.default.map(|default| default.0));
+        let outcomes = [
+            self.missing,
+            self.malformed,
+            self.oversized,
+            self.compressed,
+        ];
+        destinations.extend(outcomes.into_iter().filter_map(|outcome| match outcome {
+            ShardOutcome::Default | ShardOutcome::Reject => None,
+            ShardOutcome::To(destination) => Some(destination),
+        }));
+        destinations
+    }
+}
+
+impl ShardKey {
+    fn is_in_body(&self) -> bool {
+        matches!(
+            self.source,
+            ShardKeySource::Form(_) | ShardKeySource::Json(_)
+        )
+    }
+}
+
+impl ShardFunction {
+    /// Returns every destination that the function can lead to, sorted.
+    fn destinations(&self) -> BTreeSet<DestinationRef> {
+        match self {
+            ShardFunction::Hash(hash) => hash.groups.iter().map(|it| it.destination).collect(),
+            ShardFunction::Map(entries) => entries.iter().map(|it| it.destination).collect(),
+            ShardFunction::Modulo(targets) => targets.iter().map(|target| target.0).collect(),
+            ShardFunction::Prefix(entries) => entries.iter().map(|it| it.destination).collect(),
+            ShardFunction::Ranges(ranges) => ranges.iter().map(|it| it.destination).collect(),
+        }
+    }
+}
+
+impl HandoverConfig {
+    /// Returns the end of the handover, as time since 1970.
+    #[must_use]
+    pub fn until(&self) -> Duration {
+        self.since.0 + self.window
+    }
+}
+
+fn check(shard: &mut ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    shard.require.sort_unstable();
+    match keys.get("key") {
+        None => reader.missing(keys.place, "key", "add key = { header = \"x-tenant\" }"),
+        Some(list) if list.is_empty_list() => {
+            let fix = "write key = { header = \"x-tenant\" }";
+            reader.error(list.place, "the list is empty", fix);
+        }
+        Some(_) => {}
+    }
+    check_function(&shard.function, keys, reader);
+    if let (Some(before), Some(keys)) = (&shard.handover, keys.get("handover")) {
+        check_function(&before.function, keys, reader);
+    }
+    if shard.key.len() > 1 {
+        check_joined(shard, keys, reader);
+    }
+    if let Some(written) = keys.get("require")
+        && !shard.require.is_empty()
+        && !shard.next_rules().is_empty()
+    {
+        let fix = "move it to the rules that name the groups";
+        let what = "cannot be combined with another shard rule";
+        reader.error(written.place, what, fix);
+    }
+    for key in ["missing", "malformed", "oversized", "compressed"] {
+        let outcome = keys
+            .get(key)
+            .filter(|value| value.text() == Some("default"));
+        if let (Some(written), None) = (outcome, shard.default) {
+            let fix = "add default = \"app\" to the rule, or write \"reject\"";
+            reader.error(written.place, "the rule has no default group", fix);
+        }
+    }
+    if let Some(written) = keys
+        .get("compressed")
+        .filter(|written| !reader.noted(written.place))
+        && !shard.key.iter().any(ShardKey::is_in_body)
+        && shard.compressed != ShardOutcome::Reject
+    {
+        let what = "applies only to json and form, because only bodies are compressed";
+        reader.error(written.place, what, "remove it, or take the key from json");
+    }
+}
+
+/// Reports keys that can never be the result of joining several values.
+fn check_joined(shard: &ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if let (ShardFunction::Ranges(ranges), Some(list)) = (&shard.function, keys.get("ranges"))
+        && !ranges.iter().all(KeyRange::is_of_texts)
+    {
+        let fix = "write the bounds as strings";
+        reader.error(
+            list.place,
+            "a key joined from several values is never an integer",
+            fix,
+        );
+    }
+    let entries = keys.get("map").map_or(&[][..], Value::items);
+    let listed = entries.iter().filter_map(|entry| entry.get("key"));
+    for value in listed.flat_map(Value::as_list) {
+        let text = value.text().unwrap_or_default();
+        if !text.is_empty() && !is_joined(text, shard.key.len()) {
+            let what = format!("{text:?} is not a key of {} values", shard.key.len());
+            let fix = "write it like \"eu|acme\", with %7C for | and %25 for % in a value";
+            reader.error(value.place, what, fix);
+        }
+    }
+}
+
+/// Reports whether a text can be a key that is joined from this number of values.
+fn is_joined(text: &str, values: usize) -> bool {
+    let parts: Vec<&str> = text.split(char::from(KEY_SEPARATOR)).collect();
+    parts.len() == values
+        && parts.iter().all(|part| {
+            let mut after_percent = part.split('%').skip(1);
+            !part.is_empty()
+                && after_percent.all(|rest| rest.starts_with("25") || rest.starts_with("7C"))
+        })
+}
+
+fn check_key(key: &mut ShardKey, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if !key.is_in_body() {
+        let what = "applies only to json and form";
+        let fix = "remove it, or take the key from json";
+        key.refuse("body_bytes", keys, what, fix, reader);
+    }
+}
+
+fn check_hash(hash: &mut ShardHash, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let Some(list) = keys.get("groups") else {
+        let fix = "add groups = [{ group = \"a\" }, { group = \"b\" }]";
+        return reader.missing(keys.place, "groups", fix);
+    };
+    let mut first: HashMap<DestinationRef, Place> = HashMap::new();
+    for (entry, written) in hash.groups.iter().zip(list.items()) {
+        if let Some(first) = first
+            .get(&entry.destination)
+            .filter(|_| !reader.noted(written.place))
+        {
+            let what = format!("is already listed {}", reader.place(*first));
+            reader.error(written.place, what, "write it once, with a larger weight");
+        }
+        first.entry(entry.destination).or_insert(written.place);
+    }
+    if let Some(written) = keys.get("bounded_load")
+        && hash.bounded_load.is_some()
+        && hash
+            .groups
+            .iter()
+            .any(|entry| matches!(entry.destination, DestinationRef::Shard(_)))
+    {
+        let fix = "remove it, or list groups only";
+        reader.error(written.place, "a shard rule has no load of its own", fix);
+    }
+    if !hash.groups.is_empty() && hash.groups.iter().all(|entry| entry.weight == 0) {
+        let fix = "give one a weight above 0";
+        reader.error(list.place, "all groups have weight 0", fix);
+    }
+}
+
+/// Checks that the lists of a function are not too long, and that no key occurs twice.
+fn check_function(function: &ShardFunction, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if let (ShardFunction::Ranges(ranges), Some(list)) = (function, keys.get("ranges")) {
+        ranges::check(ranges, list, reader);
+    }
+    let spread = keys.get("hash").and_then(|hash| hash.get("groups"));
+    for (list, max) in [
+        (keys.get("map"), 1_000_000),
+        (keys.get("prefix"), 1_000_000),
+        (keys.get("ranges"), 1_000_000),
+        (keys.get("modulo"), GROUPS_MAX),
+        (spread, GROUPS_MAX),
+    ] {
+        let Some(list) = list else { continue };
+        if list.is_empty_list() {
+            let fix = "write at least one entry, or remove the rule";
+            reader.error(list.place, "the list is empty", fix);
+        }
+        if let Some(excess) = list.items().get(max) {
+            let what = format!("too many entries: {}", list.items().len());
+            reader.error(excess.place, what, format!("write at most {max}"));
+        }
+    }
+    for name in ["map", "prefix"] {
+        let key = if name == "map" { "key" } else { name };
+        let entries = keys.get(name).map_or(&[][..], Value::items);
+        check_keys(entries, key, reader);
+    }
+}
+
+fn check_keys(entries: &[Value<'_>], name: &'static str, reader: &mut Reader<'_>) {
+    let mut first: HashMap<&str, Place> = HashMap::new();
+    for entry in entries {
+        let Some(written) = entry.get(name) else {
+            let sample = if name == "key" { "acme" } else { "eu-" };
+            reader.missing(entry.place, name, format!("add {name} = {sample:?}"));
+            continue;
+        };
+        if written.is_empty_list() {
+            reader.error(written.place, "the list is empty", "remove the entry");
+        }
+        for value in written.as_list() {
+            let Some(text) = value.text() else { continue };
+            if let Some(first) = first.get(text) {
+                let what = format!("{text:?} is already {}", reader.place(*first));
+                reader.error(value.place, what, "remove one of the two");
+            } else if text.is_empty() && name == "key" {
+                let fix = "use missing = ... to route requests without a key";
+                reader.error(value.place, "an empty key counts as missing", fix);
+            } else if text.len() > SHARD_KEY_BYTES_MAX {
+                let fix = format!("write at most {SHARD_KEY_BYTES_MAX} bytes");
+                reader.error(value.place, "is too long for a key", fix);
+            }
+            first.entry(text).or_insert(value.place);
+        }
+    }
+}
+
+/// Checks a JSON pointer.
+fn pointer(text: &str) -> Result<Arc<str>, Refusal> {
+    const BYTES_MAX: usize = 1024;
+    if !text.is_empty() && !text.starts_with('/') {
+        return refuse("does not begin with '/'", format!("write \"/{text}\""));
+    }
+    if text
+        .split('~')
+        .skip(1)
+        .any(|rest| !rest.starts_with(['0', '1']))
+    {
+        let fix = "write ~0 for a tilde and ~1 for a slash inside a name (RFC 6901)";
+        return refuse("has an invalid '~' escape", fix);
+    }
+    if text.len() > BYTES_MAX || text.matches('/').count() > SHARD_POINTER_TOKENS_MAX {
+        let fix = format!("write at most {SHARD_POINTER_TOKENS_MAX} names and {BYTES_MAX} bytes");
+        return refuse("is too long", fix);
+    }
+    Ok(text.into())
+}

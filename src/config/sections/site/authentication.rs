@@ -1,0 +1,151 @@
+//! Authentication of clients: by a name and a password, or by another service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::reader::address::HttpUrl;
+use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
+use crate::reader::macros::{one_of, section};
+use crate::reader::problem::Reader;
+use crate::reader::text::{checked, refuse};
+use crate::reader::units::Refusal;
+use crate::reader::value::Value;
+use crate::sections::rules::changeable;
+
+one_of! {
+    /// The authentication of the clients of a route.
+    pub enum Authentication {
+        /// Clients need a name and a password (RFC 7617). Without TLS both can be read on the way.
+        Basic(BasicAuth) = "basic_auth", like { users = "${file:/etc/weir/users}" };
+        /// Another service decides about each request, as with auth_request in nginx and
+        /// forwardAuth in Traefik.
+        Forward(ForwardAuth) = "forward_auth", like {
+            url = "http://127.0.0.1:9091/verify", set_header = ["remote-user"]
+        };
+    }
+}
+
+section! {
+    /// Names and passwords of clients.
+    pub struct BasicAuth (inline) {
+        /// Lines of NAME:HASH, as htpasswd writes them with -B (bcrypt), -2 or -5 (SHA-crypt), or
+        /// without an option ($apr1$, which is much easier to crack). A reload reads a changed
+        /// file. The access log has the name of a user whose password was right.
+        users: Secret, as users, like "${file:/etc/weir/users}";
+        /// Name of the protected area; browsers show it.
+        realm: Arc<str> = "weir".into(), as realm;
+        /// Header with the name of the user, for the backends. weir removes the client's header of
+        /// this name from all requests to the site, also on routes without authentication.
+        user_header: Option<Arc<str>>, as changeable, like "x-user";
+        /// Maximum number of wrong passwords in a minute for one user name from one address. After
+        /// that, this name gets 429 there, even with the right password. Only a password that is
+        /// cached for this address still passes, for up to 600 wrong ones in a minute. If an
+        /// address reaches the number with several names, further passwords from it wait for a
+        /// second. Behind a proxy this needs trusted_proxies or proxy_protocol_from, or all clients
+        /// share an address. Routes with the same users share this limit.
+        attempts_max: u32 = 20, in 1..=1_000_000;
+        /// How long a password that was right is remembered after its last use.
+        cache: Duration = 5 * MINUTE, in Duration::ZERO..=DAY;
+    }
+}
+
+section! {
+    /// A service that decides about requests.
+    pub struct ForwardAuth (inline) {
+        /// URL of the service. It gets a GET with the headers of the request, and with the
+        /// request's method, host and target in X-Forwarded-Method, -Host and -Uri. A status of 2xx
+        /// admits the request. Any other response goes to the client, but if the service responds
+        /// with 5xx or not at all, the client gets 503. The target is as the client sent it, so a
+        /// service that decides by path must decode it. Paths with a ".." segment or a leading "//"
+        /// get 400.
+        url: HttpUrl, like "http://127.0.0.1:9091/verify";
+        /// Maximum time until the response of the service is complete.
+        timeout: Duration = 2 * SECOND;
+        /// Headers that weir copies from the response of the service to the request for the
+        /// backend. weir removes the client's headers of these names from all requests to the site,
+        /// also on routes without authentication. A route that needs one of them can restore it:
+        /// request.set_header = "Authorization: {http_authorization}".
+        set_header: Vec<Arc<str>>, as changeable, distinct 32, like ["remote-user"];
+        /// If the service admits a request and sets cookies, such as a renewed session, add them to
+        /// the response for the client, with Cache-Control: private.
+        pass_cookies: bool = true;
+    }
+}
+
+impl Authentication {
+    /// Returns the names of the headers that it sets for the backends.
+    #[must_use]
+    pub fn headers(&self) -> &[Arc<str>] {
+        match self {
+            Authentication::Basic(basic) => basic.user_header.as_slice(),
+            Authentication::Forward(forward) => &forward.set_header,
+        }
+    }
+}
+
+/// Checks that a site or route without authentication does not have a method for it.
+pub(super) fn check(
+    is_needed: bool,
+    method: Option<&Authentication>,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    if let (Some(written), false, Some(_)) = (keys.get("authentication"), is_needed, method) {
+        let what = "cannot be combined with basic_auth or forward_auth";
+        reader.error(written.place, what, "remove one of the two");
+    }
+}
+
+/// Returns the names and hashes in the lines of a file of users. Empty lines and those that begin
+/// with `#` are skipped.
+pub fn users_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| line.split_once(':').unwrap_or((line, "")))
+}
+
+/// Checks lines of users. The messages do not contain the hashes.
+fn users(text: &str) -> Result<(), Refusal> {
+    const FIX: &str = "write it with htpasswd -B";
+    let mut users = (1..).zip(users_in(text)).peekable();
+    if users.peek().is_none() {
+        return refuse("has no users", FIX);
+    }
+    match users.find(|(_, (name, hash))| name.is_empty() || !is_known_hash(hash)) {
+        Some((_, (name, ""))) if name.starts_with(['/', '.']) => refuse(
+            "is a path, not lines of NAME:HASH",
+            "write users = \"${file:PATH}\"",
+        ),
+        Some((number, _)) => {
+            let what = format!("user {number} has no password hashed by bcrypt, SHA-crypt or apr1");
+            refuse(what, FIX)
+        }
+        None => Ok(()),
+    }
+}
+
+/// Reports whether a password is hashed by bcrypt, SHA-crypt or MD5-crypt.
+fn is_known_hash(hash: &str) -> bool {
+    let is_bcrypt = ["$2a$", "$2b$", "$2y$"]
+        .iter()
+        .any(|id| hash.starts_with(id));
+    let is_md5 = ["$apr1$", "$1$"]
+        .iter()
+        .filter_map(|id| hash.strip_prefix(id)?.split_once('$'))
+        .any(|(salt, digest)| salt.len() <= 8 && digest.len() == 22);
+    is_bcrypt && hash.len() == 60 || is_md5 || hash.starts_with("$5$") || hash.starts_with("$6$")
+}
+
+fn realm(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = (1..=256).contains(&text.len())
+        && !text.contains(['"', '\\'])
+        && !text.contains(char::is_control);
+    checked(
+        text,
+        sound,
+        "cannot be a realm",
+        "write a text without quotes",
+    )
+}

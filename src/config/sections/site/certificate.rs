@@ -1,0 +1,198 @@
+//! Certificates of sites.
+//!
+//! **Each host that no `[[certificate]]` has gets one of its own**, as in Caddy, instead of one for
+//! all hosts of a site. An authority accepts or refuses an order as a whole. So one name whose DNS
+//! record is missing or wrong would otherwise keep all others without a certificate, and a further
+//! host would need a new certificate for all. Authorities limit the number of orders by registered
+//! domain, mostly to 50 a week. For more hosts below one domain, use a wildcard.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::SiteConfig;
+use super::route::HostPattern;
+use crate::Config;
+use crate::reader::declare::{Field, Names, Shown, wrong_type};
+use crate::reader::problem::{ProblemKind, Reader};
+use crate::reader::value::{Data, Value};
+use crate::sections::listener::{ListenerConfig, Protocol};
+use crate::sections::node::store::StoreConfig;
+
+/// Domains for which no public authority issues certificates: those of RFC 6761, 6762 (with the
+/// private ones of its appendix G), 7686 and 9476, and `.internal`, which ICANN has reserved.
+const RESERVED: [&str; 18] = [
+    "alt",
+    "arpa",
+    "corp",
+    "example",
+    "example.com",
+    "example.net",
+    "example.org",
+    "home",
+    "internal",
+    "intranet",
+    "invalid",
+    "lan",
+    "local",
+    "localhost",
+    "onion",
+    "private",
+    "test",
+    "localdomain",
+];
+
+/// The certificate that an operator has chosen for a site.
+#[derive(Clone, Debug, PartialEq)]
+pub enum SiteCertificate {
+    /// The `[[certificate]]` with this name.
+    Named(Arc<str>),
+    /// None is ordered; one that has a host of the site is used.
+    NotOrdered,
+}
+
+impl Field for SiteCertificate {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        match &value.data {
+            Data::Boolean(false) => Some(SiteCertificate::NotOrdered),
+            Data::Text(name) => Some(SiteCertificate::Named((&**name).into())),
+            _ => wrong_type(value, "the name of a certificate or false", "false", reader),
+        }
+    }
+
+    fn show(&self, _: &Names<'_>) -> Option<Shown> {
+        Some(match self {
+            SiteCertificate::Named(name) => Shown::text(name),
+            SiteCertificate::NotOrdered => Shown::Value(false.into()),
+        })
+    }
+
+    fn placeholder() -> Self {
+        SiteCertificate::NotOrdered
+    }
+}
+
+impl Config {
+    /// Returns the hosts, as they are written, of the sites that must be reachable over TLS even
+    /// without a certificate of their own; `None` if there is no such site.
+    #[must_use]
+    pub fn hosts_over_tls(&self) -> Option<BTreeSet<Arc<str>>> {
+        let mut sites = self
+            .sites
+            .iter()
+            .filter(|site| site.certificate != Some(SiteCertificate::NotOrdered))
+            .filter(|site| self.is_served_over_tls(site))
+            .peekable();
+        sites.peek()?;
+        let hosts = sites.flat_map(|site| &site.hosts);
+        Some(hosts.map(|host| host.to_string().into()).collect())
+    }
+
+    /// Returns the hosts for each of which weir orders a certificate by itself, unless the operator
+    /// has one in a file.
+    #[must_use]
+    pub fn automatic_hosts(&self) -> BTreeSet<&str> {
+        match self.obstacle_to_orders() {
+            None => self.hosts_to_order(),
+            Some(_) => BTreeSet::new(),
+        }
+    }
+
+    /// Returns the hosts of [`Config::automatic_hosts`] even if weir cannot order certificates.
+    #[must_use]
+    pub fn hosts_to_order(&self) -> BTreeSet<&str> {
+        // A certificate with the name of a host would be overwritten.
+        let others = self.certificates.iter().filter(|it| !it.automatic);
+        let taken: HashSet<&str> = others
+            .flat_map(|it| it.names.iter().chain(&it.name))
+            .map(|name| &**name)
+            .collect();
+        let sites = self.sites.iter().filter(|site| site.certificate.is_none());
+        sites
+            .filter(|site| self.is_served_over_tls(site))
+            .flat_map(|site| &site.hosts)
+            .filter_map(|host| match host {
+                HostPattern::Exact(name) => Some(&**name),
+                HostPattern::Wildcard(_) => None,
+            })
+            .filter(|name| is_public(name) && !taken.contains(name))
+            .collect()
+    }
+
+    /// Returns why weir cannot order certificates for the hosts of sites; `None` if it can.
+    #[must_use]
+    pub fn obstacle_to_orders(&self) -> Option<&'static str> {
+        let is_shared = self.store.as_ref().is_some_and(StoreConfig::is_shared);
+        let can_answer =
+            |it: &Arc<ListenerConfig>| it.answers_http_challenges() || it.answers_tls_challenges();
+        if self.cluster.is_some() && !is_shared {
+            Some("the nodes of [cluster] have no store in common; add etcd to [store]")
+        } else if self.cluster.is_none() && is_shared {
+            Some("private keys are stored in etcd only encrypted; add [cluster] with key_file")
+        } else if !self.listeners.iter().any(can_answer) {
+            Some(
+                "no listener can answer the authority; add an http listener without tls on port 80",
+            )
+        } else {
+            None
+        }
+    }
+
+    fn is_served_over_tls(&self, site: &SiteConfig) -> bool {
+        let mut listeners = self.listeners_of(site);
+        !site.is_passed_through()
+            && listeners.any(|(_, it)| {
+                let uses_all = (it.tls.as_ref()).is_some_and(|tls| tls.certificates.is_empty());
+                it.protocol == Protocol::Http && uses_all
+            })
+    }
+}
+
+/// Reports whether public authorities issue certificates for a host name.
+fn is_public(name: &str) -> bool {
+    let is_in = |domain: &&str| {
+        let rest = name.strip_suffix(domain);
+        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    name.contains('.')
+        && !name.contains('_')
+        && name.parse::<IpAddr>().is_err()
+        && !RESERVED.iter().any(is_in)
+}
+
+/// Checks that the certificates that sites name exist, and that each host has only one of them:
+/// clients choose a certificate by the name alone, whatever the listener is.
+pub(crate) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+    let known: HashSet<&str> = config
+        .certificates
+        .iter()
+        .filter_map(|it| it.name.as_deref())
+        .collect();
+    let written = root.get("site").map_or(&[][..], Value::items);
+    let mut chosen: HashMap<&HostPattern, &str> = HashMap::new();
+    for (site, keys) in config.sites.iter().zip(written) {
+        let (Some(SiteCertificate::Named(name)), Some(written)) =
+            (&site.certificate, keys.get("certificate"))
+        else {
+            continue;
+        };
+        if !known.contains(&**name) {
+            let what = format!("no certificate is named {name:?}");
+            let fix = match reader.nearest(name, known.iter().copied()) {
+                Some(name) => format!("write {name:?}"),
+                None => format!("add a [[certificate]] with name = {name:?}"),
+            };
+            let kind = ProblemKind::UnknownCertificate(name.to_string());
+            reader.error_of_kind(kind, written.place, what, fix);
+        }
+        for host in &site.hosts {
+            if let Some(other) = chosen.insert(host, name).filter(|other| *other != &**name) {
+                let what =
+                    format!("another site with the host {host} has the certificate {other:?}");
+                reader.error(written.place, what, "name the same certificate in both");
+            }
+        }
+    }
+}

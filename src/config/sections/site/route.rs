@@ -1,0 +1,483 @@
+//! Routes: their conditions, and what happens to the requests that match.
+//!
+//! Paths are compared in their normalised form (see `balance::route::matcher`), so a pattern that
+//! is not in that form could never match and is rejected.
+
+use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
+use std::sync::Arc;
+
+use weir_base::ticks::Timeout;
+
+use super::authentication::{self, Authentication};
+use super::compression::Compression;
+use super::cors::{self, Cors};
+use super::mirror::{self, MirrorConfig};
+use super::replies::{ErrorPage, FixedResponse, Redirect};
+use super::{SiteConfig, SiteLimits};
+use crate::reader::address::Network;
+use crate::reader::declare::Section as _;
+use crate::reader::macros::{one_of, section, texts};
+use crate::reader::problem::Reader;
+use crate::reader::references::{GroupRef, ShardRef, unique};
+use crate::reader::regex_text::RegexText;
+use crate::reader::switch::Switch;
+use crate::reader::text::{
+    field_value, header_name, host_name, label, method, name, parameter_name, refuse,
+};
+use crate::reader::units::Refusal;
+use crate::reader::value::Value;
+use crate::sections::group::RETRIES_MAX;
+use crate::sections::listener::DestinationRef;
+use crate::sections::node::buffer::BufferLimit;
+use crate::sections::rate_limit::RateLimit;
+use crate::sections::rules::{RequestRules, ResponseRules};
+use crate::sections::tls::CertificateField;
+use crate::validate::unreachable_routes::{self, conditions_of};
+
+/// Maximum length of a path pattern.
+const PATTERN_BYTES_MAX: usize = 1024;
+/// Maximum number of routes per listener.
+const ROUTES_MAX: usize = 16_384;
+section! {
+    /// Routes, in order; the first match wins. A route matches if all of its conditions match; an
+    /// omitted condition matches everything. A route that can never match because of earlier ones
+    /// is an error, or a warning if one of those has return, as a maintenance page does.
+    pub struct RouteConfig {
+        /// Unique in its site; optional.
+        name: Option<Arc<str>>, as name, like "api";
+        /// A host of the site, or a list, if the route is not for all of them; written like hosts.
+        hosts["host"]: Vec<HostPattern>, distinct 4096, like [
+            "api.example.org", "*.api.example.org"
+        ];
+        /// The whole path, or a list. Paths are compared without query, percent-decoded, and with
+        /// empty, "." and ".." segments resolved, so that /x/../admin and /%61dmin are /admin;
+        /// write patterns in that form. The backend receives the path as the client sent it.
+        ///
+        /// If a route of a site has a path, weir responds with 400 to paths that a backend could
+        /// read differently: those with a ".." segment in any encoding or with a "\", and those
+        /// that begin with "//".
+        path: Vec<String>, as exact_path, distinct 4096, like "/api";
+        /// The beginning of the path, or a list. It is compared byte by byte, as in nginx, Envoy
+        /// and HAProxy: "/api" also matches /apidocs. To match the segment, write path = "/api" and
+        /// path_prefix = "/api/". A route with path and path_prefix matches either.
+        path_prefix: Vec<String>, as plain_path, distinct 4096, like "/api/";
+        /// A regular expression, or a list, in the syntax of the crate regex (no look-around, no
+        /// back-references; matching takes linear time). As in HAProxy and nginx it matches
+        /// anywhere in the path: "^/api" matches paths that begin with /api, '\.php$' paths that
+        /// end with .php. It is an alternative to path and path_prefix.
+        path_regex: Vec<RegexText>, distinct 4096, like "^/api-v[0-9]+/";
+        /// A method, or a list. Case-sensitive.
+        methods["method"]: Vec<Arc<str>>, as method, distinct 64, like ["GET", "HEAD"];
+        /// Headers, all of which must match.
+        headers["header"]: Vec<HeaderCondition>, distinct 16, like [
+            { name = "x-beta", value = "yes" }
+        ];
+        /// Tests of the client's certificate, as verified by client_auth; all must match.
+        client_certificate: Vec<CertificateCondition>, distinct 16, like [
+            { field = "subject", value = "CN=billing,O=Example" }
+        ];
+        /// Parameters of the query, all of which must match. Names and values are compared decoded.
+        query: Vec<QueryCondition>, distinct 16, like [{ name = "version", value = "2" }];
+        /// Addresses or networks of clients. Unlike allow, this is a condition: other clients may
+        /// match later routes.
+        client_address: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        /// The server name in the client's TLS handshake (SNI), or a list, written like host.
+        /// A client can ask for one name and send a request for another, so a route that protects
+        /// something needs `host`.
+        sni: Vec<HostPattern>, distinct 4096, like "api.example.org";
+        /// Conditions that the request must not match, with the same keys as above. In a list, it
+        /// must match none of them.
+        not: Vec<ExcludedRequests>, distinct 16, like { path_prefix = "/api/" };
+        /// Clients that may use this route; the access rules of the site apply as well. Access
+        /// rules of a route can be evaded if the backend finds the same file under another path
+        /// that does not match here: if it ignores letter case (Express, IIS) or ";x" (Tomcat),
+        /// reads "%5C" as "/" (IIS), or decodes twice.
+        allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        /// Clients that may not use this route, even if allow contains them.
+        deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];
+        /// Rate limits for each client on this route.
+        rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
+            requests = 5, per = "1m"
+        };
+        /// Error pages, instead of those of the site.
+        error_pages["error_page"]: Vec<ErrorPage>, distinct 64, like [
+            { status = 503, body = "{\"error\": \"unavailable\"}" }
+        ];
+        /// Compression, instead of that of the site; false turns it off.
+        compression: Option<Switch<Compression>>, like false;
+        /// CORS, instead of that of the site; false leaves it to the backends.
+        cors: Option<Switch<Cors>>, like { origins = "*" };
+        /// With false, clients need no authentication, although the site asks for one.
+        needs_authentication["authentication"]: bool = true;
+        authentication: Option<Authentication>;
+        action: Option<RouteAction>;
+        /// Size limits, instead of those of the site.
+        limits: Option<SiteLimits>, like { body_bytes = "1GB" };
+        timeouts: RouteTimeouts;
+        /// Maximum number of retries, instead of that of the group.
+        retries: Option<u32>, in 0..=RETRIES_MAX, like 0;
+        /// As for a group, and instead of the value of the site or the group.
+        request_buffering: Option<BufferLimit>, like "none";
+        /// As for a group, and instead of the value of the site or the group.
+        response_buffering: Option<BufferLimit>, like "32MiB";
+        /// The mirrors, instead of those of the site; false for none.
+        mirror: Vec<MirrorConfig>, distinct 16, like { group = "staging" };
+        /// As for a site.
+        ignore_client_abort: Option<bool>, like true;
+        /// Use only backends of the group that have these labels, as for shard rules below.
+        require: Vec<Arc<str>>, as label, distinct 32, like ["gpu", "zone=eu"];
+        request: RequestRules;
+        response: ResponseRules;
+    }
+    then check
+}
+
+one_of! {
+    /// What happens to requests. A route without these keys does what its site does.
+    pub enum RouteAction {
+        /// The group that gets the requests.
+        Group(GroupRef) = "group", like "app";
+        /// Instead of group: the shard rule that selects the group.
+        Shard(ShardRef) = "shard", like "by-tenant";
+        /// Instead of group: a redirect. The route does not match a request that is already at the
+        /// new address: a later route gets it, or the group of the site.
+        Redirect(Redirect) = "redirect", like { scheme = "https" };
+        /// Instead of group: a response that is always the same.
+        Return(FixedResponse) = "return", like { status = 404, body = "not here" };
+    }
+}
+
+section! {
+    /// Requests that a route leaves to later ones, by the same conditions.
+    pub struct ExcludedRequests (inline) {
+        hosts["host"]: Vec<HostPattern>, distinct 4096, like "api.example.org";
+        path: Vec<String>, as exact_path, distinct 4096, like "/api";
+        path_prefix: Vec<String>, as plain_path, distinct 4096, like "/api/";
+        path_regex: Vec<RegexText>, distinct 4096, like "^/api-v[0-9]+/";
+        methods["method"]: Vec<Arc<str>>, as method, distinct 64, like ["GET", "HEAD"];
+        headers["header"]: Vec<HeaderCondition>, distinct 16, like {
+            name = "x-beta", value = "yes"
+        };
+        client_certificate: Vec<CertificateCondition>, distinct 16, like {
+            field = "subject", value = "CN=billing,O=Example"
+        };
+        query: Vec<QueryCondition>, distinct 16, like { name = "version", value = "2" };
+        client_address: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        sni: Vec<HostPattern>, distinct 4096, like "api.example.org";
+    }
+    then check_excluded
+}
+
+section! {
+    pub struct HeaderCondition (inline) {
+        /// Name of the header; letter case does not matter.
+        name: Arc<str>, as header_name, like "x-beta";
+        /// The test that at least one value must pass, or that the header is absent.
+        test: HeaderTest;
+    }
+}
+
+section! {
+    pub struct CertificateCondition (inline) {
+        /// The part that is tested.
+        field: CertificateField = CertificateField::Subject;
+        /// The test, as for a header. With present = false the client must have no certificate.
+        test: HeaderTest;
+    }
+    then check_fingerprint
+}
+
+section! {
+    pub struct QueryCondition (inline) {
+        name: Arc<str>, as parameter_name, like "version";
+        /// The test that at least one value must pass, or that the parameter is absent.
+        test: HeaderTest;
+    }
+}
+
+section! {
+    /// Timeouts of a route, instead of those of its site and group.
+    #[derive(Copy)]
+    pub struct RouteTimeouts {
+        /// As for a site.
+        body: Option<Timeout>, like "5m";
+        /// As for a group. It also replaces retry.per_try_timeout.
+        response: Option<Timeout>, like "10m";
+        /// As for a group.
+        tunnel: Option<Timeout>, like "8h";
+    }
+}
+
+one_of! {
+    #[derive(Eq, Hash)]
+    pub enum HeaderTest {
+        /// A value equals this text.
+        Value(String) = "value", as field_value, like "yes";
+        /// A value begins with this text.
+        Prefix(String) = "prefix", as field_value, like "v2.";
+        /// This expression matches anywhere in a value, as for path_regex.
+        Regex(RegexText) = "regex", like "^[0-9]+$";
+        /// The header is present with any value, or absent.
+        Present(bool) = "present", like true;
+    }
+}
+
+/// A pattern for the host of a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum HostPattern {
+    /// This name (lower case, no final dot) or address (IPv6 without brackets).
+    Exact(String),
+    /// Any subdomain of this name: `example.org` was written `*.example.org`.
+    Wildcard(String),
+}
+
+texts! {
+    HostPattern: host_pattern, HostPattern::to_string, HostPattern::Exact(String::new());
+}
+
+impl fmt::Display for HostPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HostPattern::Exact(host) => f.write_str(host),
+            HostPattern::Wildcard(host) => write!(f, "*.{host}"),
+        }
+    }
+}
+
+impl HostPattern {
+    /// Reports whether a host name, without port and final dot, matches.
+    #[must_use]
+    pub fn matches(&self, host: &str) -> bool {
+        match self {
+            HostPattern::Exact(name) => name.eq_ignore_ascii_case(host),
+            HostPattern::Wildcard(name) => {
+                let start = host.len().checked_sub(name.len() + 1);
+                let rest = start.and_then(|start| host.get(start..)?.strip_prefix('.'));
+                rest.is_some_and(|rest| rest.eq_ignore_ascii_case(name)) && start > Some(0)
+            }
+        }
+    }
+}
+
+impl RouteAction {
+    /// Returns the destination of the requests; `None` if weir answers them itself.
+    #[must_use]
+    pub fn destination(&self) -> Option<DestinationRef> {
+        match self {
+            RouteAction::Group(group) => Some(DestinationRef::Group(*group)),
+            RouteAction::Shard(shard) => Some(DestinationRef::Shard(*shard)),
+            RouteAction::Redirect(_) | RouteAction::Return(_) => None,
+        }
+    }
+}
+
+impl ExcludedRequests {
+    /// Returns a route with these conditions.
+    #[must_use]
+    pub fn as_route(&self) -> RouteConfig {
+        let ExcludedRequests {
+            hosts,
+            path,
+            path_prefix,
+            path_regex,
+            methods,
+            headers,
+            client_certificate,
+            query,
+            client_address,
+            sni,
+        } = self.clone();
+        RouteConfig {
+            hosts,
+            path,
+            path_prefix,
+            path_regex,
+            methods,
+            headers,
+            client_certificate,
+            query,
+            client_address,
+            sni,
+            ..RouteConfig::default()
+        }
+    }
+}
+
+impl RouteConfig {
+    /// Reports whether every request matches.
+    #[must_use]
+    pub(crate) fn takes_all(&self) -> bool {
+        self.hosts.is_empty()
+            && self.path.is_empty()
+            && self.path_prefix.is_empty()
+            && self.path_regex.is_empty()
+            && self.methods.is_empty()
+            && conditions_of(self).is_empty()
+    }
+}
+
+fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    route.require.sort_unstable();
+    mirror::check_group(keys, reader);
+    cors::check_route(route, keys, reader);
+    refuse_empty_conditions(keys, reader);
+    authentication::check(
+        route.needs_authentication,
+        route.authentication.as_ref(),
+        keys,
+        reader,
+    );
+    if keys
+        .get("redirect")
+        .or_else(|| keys.get("return"))
+        .is_some()
+    {
+        let what = "cannot be combined with redirect or return";
+        let fix = "remove it: no backend gets these requests";
+        let refused = "require retries timeouts request_buffering response_buffering mirror \
+                       ignore_client_abort";
+        route.refuse(refused, keys, what, fix, reader);
+    }
+    if let (Some(written), Some(_)) = (keys.get("require"), keys.get("shard")) {
+        let fix = "move it to the [[shard]] section of the rule";
+        reader.error(written.place, "cannot be combined with shard", fix);
+    }
+}
+
+fn refuse_empty_conditions(keys: &Value<'_>, reader: &mut Reader<'_>) {
+    for key in [
+        "host",
+        "path",
+        "path_prefix",
+        "path_regex",
+        "method",
+        "client_address",
+        "sni",
+    ] {
+        if let Some(list) = keys.get(key).filter(|list| list.is_empty_list()) {
+            let fix = "write a value, or remove the key to match everything";
+            reader.error(list.place, "an empty list matches nothing", fix);
+        }
+    }
+}
+
+fn check_excluded(excluded: &mut ExcludedRequests, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    refuse_empty_conditions(keys, reader);
+    if excluded.as_route().takes_all() && !reader.noted(keys.place) {
+        let fix = "write a condition, such as not = { path_prefix = \"/api/\" }";
+        reader.error(keys.place, "excludes all requests", fix);
+    }
+}
+
+/// Checks a fingerprint, and rewrites it without colons and in lower case.
+fn check_fingerprint(
+    condition: &mut CertificateCondition,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let HeaderTest::Value(text) = &mut condition.test else {
+        return;
+    };
+    if condition.field == CertificateField::Fingerprint {
+        *text = text.replace(':', "").to_ascii_lowercase();
+        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let fix = "write the output of openssl x509 -noout -fingerprint -sha256";
+            reader.error(keys.place, "has no SHA-256 fingerprint", fix);
+        }
+    }
+}
+
+/// Checks the routes of a site together.
+pub(super) fn check_all(site: &SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let Some(written) = keys.get("route") else {
+        return;
+    };
+    let routes = &site.routes;
+    unique(written, "name", "route of this site", reader);
+    if let Some(excess) = written.items().get(ROUTES_MAX) {
+        let what = format!("too many routes: {}", routes.len());
+        let fix = format!("write at most {ROUTES_MAX} in one site");
+        reader.error(excess.place, what, fix);
+    }
+    unreachable_routes::check(site, written, reader);
+}
+
+pub(super) fn host_pattern(text: &str) -> Result<HostPattern, Refusal> {
+    const FIX: &str = "write it like \"api.example.org\" or \"*.example.org\"";
+    if text == "*" {
+        let fix = "remove host: a route without it matches every host";
+        return refuse("is not needed", fix);
+    }
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    if let Ok(address) = Ipv6Addr::from_str(bare.unwrap_or(text)) {
+        return Ok(HostPattern::Exact(address.to_string()));
+    }
+    if let Ok(address) = Ipv4Addr::from_str(text) {
+        return Ok(HostPattern::Exact(address.to_string()));
+    }
+    if let Some((host, port)) = text.rsplit_once(':')
+        && port.bytes().all(|byte| byte.is_ascii_digit())
+    {
+        let fix = format!("write \"{host}\": ports are not compared");
+        return refuse("has a port", fix);
+    }
+    let read = |name: &str| host_name(name).map_err(|what| (what, FIX.to_owned()));
+    match text.strip_prefix("*.") {
+        Some(rest) => Ok(HostPattern::Wildcard(read(rest)?)),
+        None if text.contains('*') => refuse("has a '*' outside a leading \"*.\"", FIX),
+        None => Ok(HostPattern::Exact(read(text)?)),
+    }
+}
+
+pub(crate) fn exact_path(text: &str) -> Result<String, Refusal> {
+    if text.ends_with("/.") || text.ends_with("/..") {
+        never_in_normal_form()
+    } else {
+        plain_path(text)
+    }
+}
+
+pub(crate) fn plain_path(text: &str) -> Result<String, Refusal> {
+    if text.ends_with('*') {
+        let fix = format!("write path_prefix = {:?}", text.trim_end_matches('*'));
+        return refuse("has a '*', which is not a wildcard here", fix);
+    }
+    if text.starts_with('^') {
+        let fix = format!("write path_regex = {text:?}");
+        return refuse("is a regular expression", fix);
+    }
+    if !text.starts_with('/') {
+        return refuse("does not begin with '/'", format!("write \"/{text}\""));
+    }
+    if text.len() > PATTERN_BYTES_MAX {
+        let fix = format!("write at most {PATTERN_BYTES_MAX} bytes");
+        return refuse("is too long", fix);
+    }
+    if text.contains(['?', '#']) || text.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
+        let fix = "write the path only; a query is not compared";
+        return refuse("has a character that is not part of a path", fix);
+    }
+    let hex = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_hexdigit);
+    let bytes = text.as_bytes();
+    if (0..bytes.len())
+        .any(|at| bytes[at] == b'%' && hex(bytes.get(at + 1)) && hex(bytes.get(at + 2)))
+    {
+        let fix = "write the character itself: paths are decoded before they are compared";
+        return refuse("is percent-encoded", fix);
+    }
+    if text.contains("//") || text.contains("/./") || text.contains("/../") {
+        return never_in_normal_form();
+    }
+    Ok(text.to_owned())
+}
+
+fn never_in_normal_form<T>() -> Result<T, Refusal> {
+    refuse(
+        "can never match: empty, '.' and '..' segments are resolved before paths are compared",
+        "write the path without them",
+    )
+}

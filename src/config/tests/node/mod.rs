@@ -1,0 +1,8 @@
+//! The sections of the node.
+
+use super::*;
+
+mod admin;
+mod cluster;
+mod logs;
+mod overload;

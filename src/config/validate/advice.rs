@@ -1,0 +1,177 @@
+//! Advice for a valid configuration whose backends look like application servers, or that offers
+//! HTTP/3.
+//!
+//! It is a guess from ports, paths and limits. So it is no warning, which would be logged at every
+//! start: only `weir check` shows it, and only until the key in question is written.
+
+use std::collections::BTreeMap;
+
+use weir_base::address::Address;
+
+use crate::Config;
+use crate::reader::address::{BackendAddress, HostAddress};
+use crate::sections::group::GroupConfig;
+use crate::sections::group::backend::BackendConfig;
+use crate::sections::listener::http2::GroupProtocol;
+use crate::sections::listener::http3::AltSvc;
+use crate::sections::listener::{ListenerConfig, Protocol};
+use crate::sections::site::route::RouteAction;
+
+/// A backend that takes no more requests at a time than this has few workers.
+const FEW_REQUESTS: u32 = 64;
+
+/// The default ports of gunicorn and uvicorn, of Rails and Express, and of puma.
+const APPLICATION_PORTS: [u16; 3] = [8000, 3000, 9292];
+
+const APPLICATION_SERVERS: [&str; 4] = ["gunicorn", "puma", "unicorn", "uvicorn"];
+
+/// Maximum number of groups that a hint names.
+const NAMES_MAX: usize = 3;
+
+const BUFFER: &str = "if this is an application server (gunicorn, uvicorn, puma, Node.js), write \
+    request_buffering = \"100MiB\" and response_buffering = \"32MiB\", so that slow clients occupy \
+    none of its workers, and a timeouts.idle below its keep-alive timeout (gunicorn: 2s, uvicorn \
+    and Node.js: 5s); request_buffering = \"none\" ends this hint";
+
+const FASTCGI: &str = "php-fpm speaks FastCGI, which weir does not; use a server such as Apache, \
+    nginx or FrankenPHP as the backend";
+
+/// Returns hints for the operator, one line each.
+#[must_use]
+pub fn advice(config: &Config) -> Vec<String> {
+    // For each group that gets HTTP requests, whether a site or route has chosen its buffering.
+    let mut is_chosen = BTreeMap::<usize, bool>::new();
+    for site in &config.sites {
+        let mut listeners = config.listeners_of(site);
+        if !listeners.any(|(_, listener)| listener.protocol == Protocol::Http) {
+            continue;
+        }
+        let routes = site.routes.iter();
+        let settings = routes.map(|route| (site.action_of(route), route.request_buffering));
+        for (action, limit) in settings.chain([(site.action.as_ref(), None)]) {
+            if let Some(RouteAction::Group(group)) = action {
+                let chosen = is_chosen.entry(group.0).or_default();
+                *chosen |= limit.or(site.request_buffering).is_some();
+            }
+        }
+    }
+    let (mut php, mut unbuffered) = (Vec::new(), Vec::new());
+    for (index, is_chosen) in is_chosen {
+        let group = &*config.groups[index];
+        let is_open = !is_chosen && group.request_buffering.is_none();
+        if group.backends.iter().any(is_php_fpm) {
+            php.push(group);
+        } else if is_open
+            && group.protocol == GroupProtocol::Http1
+            && group.backends.iter().any(is_application_server)
+        {
+            unbuffered.push(group);
+        }
+    }
+    let hints = [hint(&php, FASTCGI), hint(&unbuffered, BUFFER)];
+    let for_http3 = config.listeners.iter().filter_map(|it| http3_hint(it));
+    hints.into_iter().flatten().chain(for_http3).collect()
+}
+
+/// Returns what else HTTP/3 needs, unless a listener has stopped announcing it by Alt-Svc.
+fn http3_hint(listener: &ListenerConfig) -> Option<String> {
+    let http3 = listener.http3.filter(|http3| http3.alt_svc == AltSvc::H3)?;
+    let own_port = listener.addresses.first()?.port();
+    let port = http3.advertised_port.unwrap_or(own_port.into());
+    let (name, parameter) = match port {
+        443 => ("www".to_owned(), String::new()),
+        _ => (format!("_{port}._https.www"), format!(" port={port}")),
+    };
+    let target = if port == 443 { "." } else { "www" };
+    Some(format!(
+        "listener {}: HTTP/3 needs UDP port {port} open in firewalls; with a DNS record such as \
+         `{name} 3600 IN HTTPS 1 {target} alpn=\"h3,h2\"{parameter}` browsers use it from their \
+         first request on",
+        listener.name
+    ))
+}
+
+fn hint(groups: &[&GroupConfig], text: &str) -> Option<String> {
+    let names: Vec<_> = groups.iter().take(NAMES_MAX).map(|it| &*it.name).collect();
+    let names = names.join(", ");
+    match groups.len() {
+        0 => None,
+        1 => Some(format!("group {names}: {text}")),
+        2..=NAMES_MAX => Some(format!("groups {names}: {text}")),
+        count => Some(format!(
+            "groups {names} and {} more: {text}",
+            count - NAMES_MAX
+        )),
+    }
+}
+
+fn is_application_server(backend: &BackendConfig) -> bool {
+    let port = match &backend.address {
+        BackendAddress::Host(HostAddress::Name { port, .. }) => Some(*port),
+        BackendAddress::Host(HostAddress::Socket(address)) => {
+            address.socket_addr().map(|address| address.port())
+        }
+        BackendAddress::Service(_) => None,
+    };
+    backend.requests_max.is_some_and(|max| max <= FEW_REQUESTS)
+        || port.is_some_and(|port| APPLICATION_PORTS.contains(&port))
+        || APPLICATION_SERVERS.iter().any(|it| is_named(backend, it))
+}
+
+fn is_php_fpm(backend: &BackendConfig) -> bool {
+    is_named(backend, "fpm")
+}
+
+/// Reports whether the host name or the socket path of a backend contains `word`.
+fn is_named(backend: &BackendConfig, word: &str) -> bool {
+    match &backend.address {
+        BackendAddress::Host(HostAddress::Name { host, .. }) => host.contains(word),
+        BackendAddress::Host(HostAddress::Socket(address @ Address::Unix(_))) => {
+            address.to_string().contains(word)
+        }
+        BackendAddress::Host(HostAddress::Socket(_)) | BackendAddress::Service(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn advice_for(site: &str, group: &str) -> String {
+        let text = format!(
+            "[[site]]\nhosts = \"a.example\"\ngroup = \"app\"\n{site}\n\
+             [[group]]\nname = \"app\"\n{group}"
+        );
+        let config = crate::load(&text, "test.toml").unwrap_or_else(|errors| panic!("{errors}"));
+        advice(&config).join("\n")
+    }
+
+    #[test]
+    fn application_servers_are_recognised_by_port_socket_or_limit() {
+        for group in [
+            "backends = [\"127.0.0.1:8000\"]",
+            "backends = [\"web:3000\"]",
+            "backends = [\"unix:/run/gunicorn.sock\"]",
+            "[[group.backend]]\naddress = \"10.0.0.1:81\"\nrequests_max = 64",
+        ] {
+            assert_eq!(advice_for("", group), format!("group app: {BUFFER}"));
+        }
+        assert_eq!(advice_for("", "backends = [\"10.0.0.1:80\"]"), "");
+    }
+
+    #[test]
+    fn hint_ends_when_the_key_is_written_anywhere() {
+        let backends = "backends = [\"127.0.0.1:8000\"]";
+        let key = "request_buffering = \"none\"";
+        assert_eq!(advice_for(key, backends), "");
+        assert_eq!(advice_for("", &format!("{key}\n{backends}")), "");
+        let route = format!("[[site.route]]\npath = \"/upload\"\n{key}");
+        assert_eq!(advice_for(&route, backends), "");
+    }
+
+    #[test]
+    fn socket_of_php_fpm_gets_a_hint_about_fastcgi() {
+        let group = "backends = [\"unix:/run/php/php8.4-fpm.sock\"]";
+        assert_eq!(advice_for("", group), format!("group app: {FASTCGI}"));
+    }
+}

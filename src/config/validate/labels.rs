@@ -1,0 +1,175 @@
+//! Labels of backends: finds the backends that have the labels that a shard rule or a route
+//! requires, and checks that there are some.
+//!
+//! The labels that a rule requires apply to every group it leads to, including its default and its
+//! outcomes: a request that needs a label needs it wherever it is sent. If no backend of a group
+//! has the labels, each of these requests would get a 503, so it is reported as a mistake here,
+//! unless the group has a backends file that may add such a backend. Drained backends and those
+//! with weight 0 are included, because their state may change.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use crate::Config;
+use crate::reader::problem::Reader;
+use crate::reader::references::GroupRef;
+use crate::reader::value::Value;
+use crate::sections::shard::ShardConfig;
+use crate::sections::site::SiteConfig;
+use crate::sections::site::defaults::SITE_DEFAULTS;
+use crate::sections::site::route::RouteAction;
+
+/// Maximum number of combinations of a group and required labels. Each has a policy and tables of
+/// its own.
+const PAIRS_MAX: usize = 4096;
+
+impl Config {
+    /// Returns every group with the labels that a shard rule or a route requires of its backends.
+    /// The numbers are the position of the rule, or those of the site and its route.
+    pub fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>], [usize; 2])> {
+        let of_shards = self.shards.iter().enumerate().flat_map(|(at, shard)| {
+            let required = shard.required_labels();
+            required.map(move |(group, labels)| (group, labels, [at, usize::MAX]))
+        });
+        let of_routes = self.sites.iter().enumerate().flat_map(|(at, site)| {
+            let required = site.required_labels();
+            required.map(move |(group, labels, number)| (group, labels, [at, number]))
+        });
+        of_shards.chain(of_routes)
+    }
+}
+
+impl ShardConfig {
+    /// Returns the groups of whose backends the rule requires labels.
+    pub fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>])> {
+        let groups = (!self.require.is_empty()).then(|| self.groups());
+        let groups = groups.into_iter().flatten();
+        groups.map(|group| (group, &self.require[..]))
+    }
+}
+
+impl SiteConfig {
+    /// Returns the groups of whose backends a route requires labels, with the number of the route.
+    pub fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>], usize)> {
+        let routes = self.routes.iter().enumerate();
+        routes.filter_map(|(number, route)| match self.action_of(route)? {
+            RouteAction::Group(group) if !route.require.is_empty() => {
+                Some((*group, &route.require[..], number))
+            }
+            _ => None,
+        })
+    }
+}
+
+/// The positions of the backends that have each label. With this index, thousands of requirements
+/// can be compared with thousands of backends.
+pub struct LabelIndex<'l>(HashMap<&'l str, Vec<usize>>);
+
+impl<'l> LabelIndex<'l> {
+    /// Creates an index for the labels in `required`, of backends that are given by their labels.
+    pub fn new<'b>(
+        required: impl IntoIterator<Item = &'l [Arc<str>]>,
+        backends: impl IntoIterator<Item = &'b [Arc<str>]>,
+    ) -> Self {
+        let labels = required.into_iter().flatten();
+        let mut index: HashMap<&str, Vec<usize>> =
+            labels.map(|label| (&**label, Vec::new())).collect();
+        for (position, labels) in backends.into_iter().enumerate() {
+            for label in labels {
+                let name = label.split_once('=').map(|(name, _)| name);
+                for text in [Some(&**label), name].into_iter().flatten() {
+                    if let Some(known) = index.get_mut(text)
+                        && known.last() != Some(&position)
+                    {
+                        known.push(position);
+                    }
+                }
+            }
+        }
+        LabelIndex(index)
+    }
+
+    /// Returns the positions of the backends that have all of these labels, ascending. The
+    /// requirement `gpu` matches the labels `gpu` and `gpu=a100`; the requirement `gpu=a100`
+    /// matches only that label.
+    #[must_use]
+    pub fn satisfying(&self, required: &[Arc<str>]) -> Vec<usize> {
+        let mut lists: Vec<&[usize]> = required
+            .iter()
+            .map(|label| self.0.get(&**label))
+            .map(|list| list.map_or(&[][..], |it| it))
+            .collect();
+        lists.sort_by_key(|list| list.len());
+        let Some((shortest, others)) = lists.split_first() else {
+            return Vec::new();
+        };
+        let mut found = shortest.to_vec();
+        for list in others {
+            let mut list = list.iter().peekable();
+            found.retain(|position| {
+                while list.next_if(|other| *other < position).is_some() {}
+                list.peek() == Some(&position)
+            });
+        }
+        found
+    }
+}
+
+/// Notes each requirement that no backend of a group satisfies.
+pub(crate) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+    let [groups, sites, shards] =
+        ["group", "site", "shard"].map(|key| root.get(key).map_or(&[][..], Value::items));
+    let defaults = root
+        .get(SITE_DEFAULTS)
+        .and_then(|defaults| defaults.get("route"))
+        .map_or(&[][..], Value::items);
+    let mut pairs: BTreeMap<_, Vec<&Value<'_>>> = BTreeMap::new();
+    for (group, required, at) in config.required_labels() {
+        let rule = match at {
+            [shard, usize::MAX] => shards.get(shard),
+            // The first routes of each site are those of the defaults.
+            [site, route] => defaults.get(route).or_else(|| {
+                let own = sites.get(site)?.get("route")?.items();
+                own.get(route - defaults.len())
+            }),
+        };
+        let Some(written) = rule.and_then(|rule| rule.get("require")) else {
+            continue;
+        };
+        pairs.entry((group, required)).or_default().push(written);
+        if pairs.len() > PAIRS_MAX {
+            let what = "too many combinations of group and required labels";
+            let fix = format!("use at most {PAIRS_MAX} combinations");
+            return reader.error(written.place, what, fix);
+        }
+    }
+    let pairs: Vec<_> = pairs.into_iter().collect();
+    for pairs in pairs.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
+        let ((GroupRef(group), _), _) = pairs[0];
+        let (Some(group), Some(source)) = (config.groups.get(group), groups.get(group)) else {
+            continue;
+        };
+        // If the group has another mistake, the backend with the labels may be the one that was
+        // rejected. So nothing more is reported then.
+        if group.backends_file.is_some() || reader.noted(source.place) {
+            continue;
+        }
+        let required = pairs.iter().map(|((_, required), _)| *required);
+        let backends = group.backends.iter().map(|backend| &backend.labels[..]);
+        let index = LabelIndex::new(required, backends);
+        for ((_, required), written) in pairs {
+            if !index.satisfying(required).is_empty() {
+                continue;
+            }
+            let (name, labels) = (&*group.name, required.join(" and "));
+            for written in written {
+                if reader.noted(written.place) {
+                    continue;
+                }
+                let what = format!("no backend of group {name:?} has {labels}");
+                let fix = "add these labels to a backend, or require fewer";
+                reader.error(written.place, what, fix);
+            }
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Limits the memory of the tables that are made from a configuration. A few bytes of text, such as
+//! a large weight or a name with hundreds of addresses, can result in megabytes of tables, and a
+//! file may have thousands of them. Regular expressions are limited in `expression.rs`.
+//!
+//! A file is checked with the backends that it names itself. The planner applies [`Capacity`] again
+//! to those that are found by DNS or in files of backends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::{fmt, iter};
+
+use weir_hashing::MemberPlacement;
+
+use super::labels::LabelIndex;
+use crate::Config;
+use crate::reader::problem::Reader;
+use crate::reader::references::GroupRef;
+use crate::reader::value::{Place, Value};
+use crate::sections::group::backend::BACKENDS_MAX;
+use crate::sections::group::{GroupConfig, PolicyKind};
+use crate::sections::shard::{HashAlgorithm, ShardConfig, ShardFunction};
+
+const MIB: u64 = 1 << 20;
+
+/// Maximum size of all hash tables together; the largest takes 23 MiB.
+const TABLES_MIB_MAX: u64 = 256;
+
+/// Maximum number of backends of all groups together. A backend counts again for each set of
+/// required labels that it has, because the group has a subset for each.
+const ALL_BACKENDS_MAX: usize = 4 * BACKENDS_MAX;
+
+/// Checks that the tables of a configuration are not too large, and returns the space that is left.
+pub(crate) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> TableSpace {
+    let shards = shard_tables(config).map(|(at, bytes)| (item_place(root, "shard", at), bytes));
+    let mut beyond_room = beyond(shards).map(|place| (place, Shortage::HashTables));
+    let mut capacity = Capacity::of(config);
+    for (at, group) in config.groups.iter().enumerate() {
+        let backends: Vec<_> = group
+            .backends
+            .iter()
+            .map(|backend| (backend.weight, &backend.labels[..]))
+            .collect();
+        match capacity.take(GroupRef(at), &backends) {
+            // Too many backends in one group were reported when the group was read.
+            Ok(()) | Err((_, Shortage::Group)) => {}
+            Err((_, shortage)) => {
+                beyond_room.get_or_insert((item_place(root, "group", at), shortage));
+                break;
+            }
+        }
+    }
+    if let Some((place, shortage)) = beyond_room {
+        reader.error(place, shortage.to_string(), shortage.fix());
+    }
+    capacity.room
+}
+
+impl TableSpace {
+    /// Returns the space that is left after a change of a group, which must be in no
+    /// [`Config::required_labels`]. Returns `None` if there is not enough.
+    pub(crate) fn after_group(
+        self,
+        before: Option<&GroupConfig>,
+        now: &GroupConfig,
+    ) -> Option<TableSpace> {
+        let freed = before.map_or(0, |group| group.backends.len());
+        Some(TableSpace {
+            backends: (self.backends + freed).checked_sub(now.backends.len())?,
+            bytes: (self.bytes + before.map_or(0, own_bytes)).checked_sub(own_bytes(now))?,
+        })
+    }
+
+    /// Returns the space that is left after a change of a shard rule, or `None` if there is not
+    /// enough.
+    pub(crate) fn after_shard(self, before: &ShardConfig, now: &ShardConfig) -> Option<TableSpace> {
+        let [freed, needed] = [before, now].map(|shard| shard.table_bytes());
+        Some(TableSpace {
+            bytes: (self.bytes + freed).checked_sub(needed)?,
+            ..self
+        })
+    }
+}
+
+/// Returns the place of an element in a list of the configuration.
+fn item_place(root: &Value<'_>, list: &str, at: usize) -> Place {
+    let item = root.get(list).and_then(|list| list.items().get(at));
+    item.map_or(root.place, |item| item.place)
+}
+
+/// Returns the place of the table at which the sum of all sizes first exceeds the maximum.
+fn beyond(mut sizes: impl Iterator<Item = (Place, u64)>) -> Option<Place> {
+    let mut sum = 0;
+    let last = sizes.find(|(_, bytes)| {
+        sum += bytes;
+        sum > TABLES_MIB_MAX * MIB
+    });
+    last.map(|(place, _)| place)
+}
+
+/// Space in a routing table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TableSpace {
+    /// For backends; each counts again for every subset that it belongs to.
+    pub backends: usize,
+    /// For hash tables.
+    pub bytes: u64,
+}
+
+/// The space in a routing table for backends and their hash tables. Groups reserve it one by one.
+pub struct Capacity<'c> {
+    config: &'c Config,
+    subsets: BTreeSet<(GroupRef, &'c [Arc<str>])>,
+    room: TableSpace,
+}
+
+/// The limit that a configuration exceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The number of backends in one group.
+    Group,
+    Backends,
+    HashTables,
+}
+
+impl Shortage {
+    /// Returns the fix for the error message.
+    #[must_use]
+    pub fn fix(self) -> &'static str {
+        match self {
+            Shortage::Group => "divide the group, or use fewer backends",
+            Shortage::Backends => "use fewer backends, or require fewer different labels of them",
+            Shortage::HashTables => {
+                "write smaller weights of the same ratio, or use fewer hashing policies and rules"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Shortage::Group => write!(f, "a group has more than {BACKENDS_MAX} backends"),
+            Shortage::Backends => {
+                write!(
+                    f,
+                    "all groups together have more than {ALL_BACKENDS_MAX} backends"
+                )
+            }
+            Shortage::HashTables => {
+                write!(
+                    f,
+                    "all hash tables together take more than {TABLES_MIB_MAX} MiB"
+                )
+            }
+        }
+    }
+}
+
+impl<'c> Capacity<'c> {
+    /// Returns the space that is left for groups beside the shard rules of a configuration.
+    #[must_use]
+    pub fn of(config: &'c Config) -> Capacity<'c> {
+        let subsets = config.required_labels();
+        let rules: u64 = shard_tables(config).map(|(_, bytes)| bytes).sum();
+        Capacity {
+            config,
+            subsets: subsets.map(|(group, labels, _)| (group, labels)).collect(),
+            room: TableSpace {
+                backends: ALL_BACKENDS_MAX,
+                bytes: (TABLES_MIB_MAX * MIB).saturating_sub(rules),
+            },
+        }
+    }
+
+    /// Returns the space that is left beside groups and shard rules that take `taken`, for groups
+    /// with these subsets.
+    #[must_use]
+    pub fn beside(
+        config: &'c Config,
+        subsets: impl IntoIterator<Item = (GroupRef, &'c [Arc<str>])>,
+        taken: TableSpace,
+    ) -> Capacity<'c> {
+        Capacity {
+            config,
+            subsets: subsets.into_iter().collect(),
+            room: TableSpace {
+                backends: ALL_BACKENDS_MAX.saturating_sub(taken.backends),
+                bytes: (TABLES_MIB_MAX * MIB).saturating_sub(taken.bytes),
+            },
+        }
+    }
+
+    /// Returns the space that is left.
+    #[must_use]
+    pub fn left(&self) -> TableSpace {
+        self.room
+    }
+
+    /// Reserves space for the backends of a group, each given by its weight and labels.
+    ///
+    /// # Errors
+    /// If not all of them fit, returns how many do, counted from the first, and the exceeded limit.
+    pub fn take(
+        &mut self,
+        group: GroupRef,
+        backends: &[(u16, &[Arc<str>])],
+    ) -> Result<(), (usize, Shortage)> {
+        let subsets = self.subsets.range((group, &[][..])..);
+        let subsets: Vec<_> = subsets
+            .take_while(|(it, _)| *it == group)
+            .map(|(_, labels)| *labels)
+            .collect();
+        let mut shortage = None;
+        let mut count = backends.len();
+        if count > BACKENDS_MAX {
+            (count, shortage) = (BACKENDS_MAX, Some(Shortage::Group));
+        }
+        let labels = backends.iter().map(|(_, labels)| *labels);
+        let index = LabelIndex::new(subsets.iter().copied(), labels);
+        let mut places = vec![1; backends.len()];
+        for required in &subsets {
+            for position in index.satisfying(required) {
+                places[position] += 1;
+            }
+        }
+        let mut left = self.room.backends;
+        for (at, places) in places[..count].iter().enumerate() {
+            match left.checked_sub(*places) {
+                Some(rest) => left = rest,
+                None => {
+                    (count, shortage) = (at, Some(Shortage::Backends));
+                    break;
+                }
+            }
+        }
+        let bytes = |count: usize| -> u64 {
+            let subsets = subsets.iter().map(|required| index.satisfying(required));
+            iter::once((0..count).collect())
+                .chain(subsets)
+                .map(|positions: Vec<usize>| {
+                    let weights: Vec<u32> = positions
+                        .into_iter()
+                        .take_while(|position| *position < count)
+                        .map(|position| backends[position].0.into())
+                        .collect();
+                    policy_bytes(self.config.group(group), &weights)
+                })
+                .sum()
+        };
+        let mut needed = bytes(count);
+        if needed > self.room.bytes {
+            shortage = Some(Shortage::HashTables);
+            let (mut fits, mut beyond) = (0, count);
+            while beyond - fits > 1 {
+                let middle = usize::midpoint(fits, beyond);
+                if bytes(middle) <= self.room.bytes {
+                    fits = middle
+                } else {
+                    beyond = middle
+                }
+            }
+            (count, needed) = (fits, bytes(fits));
+        }
+        self.room.backends = left;
+        self.room.bytes -= needed.min(self.room.bytes);
+        shortage.map_or(Ok(()), |shortage| Err((count, shortage)))
+    }
+}
+
+/// Returns the size of the hash tables of each shard rule, with the position of the rule.
+fn shard_tables(config: &Config) -> impl Iterator<Item = (usize, u64)> {
+    let shards = config.shards.iter().enumerate();
+    shards.map(|(at, shard)| (at, shard.table_bytes()))
+}
+
+impl ShardConfig {
+    /// Returns the size of the rule's hash tables.
+    #[must_use]
+    pub fn table_bytes(&self) -> u64 {
+        let before = self.handover.iter().map(|before| &before.function);
+        before.chain([&self.function]).map(function_bytes).sum()
+    }
+}
+
+/// Returns the algorithms by which a group places keys, each of which needs a table.
+pub(crate) fn algorithms_of(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
+    let of_policies = [Some(group.policy), group.shadow]
+        .into_iter()
+        .flatten()
+        .filter_map(|policy| match policy {
+            PolicyKind::Maglev => Some(HashAlgorithm::Maglev),
+            PolicyKind::Rendezvous => Some(HashAlgorithm::Rendezvous),
+            PolicyKind::RingHash => Some(HashAlgorithm::RingHash),
+            _ => None,
+        });
+    let sticks_by_source = group.sticky.as_ref().is_some_and(|sticky| sticky.source);
+    let sticky = sticks_by_source.then_some(HashAlgorithm::Rendezvous);
+    of_policies.chain(sticky)
+}
+
+/// Returns the size of the hash tables that a group needs for all of its backends.
+fn own_bytes(group: &GroupConfig) -> u64 {
+    let weights = group.backends.iter().map(|backend| backend.weight.into());
+    policy_bytes(group, &weights.collect::<Vec<u32>>())
+}
+
+/// Returns the size of the hash tables that a group needs for backends with these weights.
+fn policy_bytes(group: &GroupConfig, weights: &[u32]) -> u64 {
+    let bytes: u64 = algorithms_of(group)
+        .map(|algorithm| MemberPlacement::table_bytes(algorithm, weights))
+        .sum();
+    // The policy of the backup backends has tables of its own.
+    let has_backups = group.backends.iter().any(|backend| backend.backup);
+    bytes * (1 + u64::from(has_backups))
+}
+
+fn function_bytes(function: &ShardFunction) -> u64 {
+    let ShardFunction::Hash(hash) = function else {
+        return 0;
+    };
+    let weights: Vec<u32> = hash.groups.iter().map(|entry| entry.weight).collect();
+    MemberPlacement::table_bytes(hash.algorithm, &weights)
+}
