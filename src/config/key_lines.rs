@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
+use crate::Config;
+use crate::load::refuse_dates;
 use crate::reader::declare::{Key, Section as _};
 use crate::reader::hints::find_key;
 use crate::reader::problem::{ConfigErrors, file_of};
 use crate::reader::source::{File, Source};
 use crate::reader::value::Value;
-use crate::{Config, refuse_dates};
 
 /// A site or a group in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,23 +12,25 @@ use std::fmt::Display;
 use std::slice;
 use std::sync::Arc;
 
+use crate::Config;
 use crate::reader::address::{BackendAddress, HostAddress};
 use crate::reader::declare::Field as _;
 use crate::reader::problem::{ConfigOrigin, KEPT_MAX, Problem, ProblemKind, Reader};
 use crate::reader::references::{GroupRef, REMOVE_GROUP, ShardRef, unused_group};
 use crate::reader::value::{Data, Object, Place, Value};
+use crate::sections::Derived;
+use crate::sections::certificate::CertificateConfig;
 use crate::sections::group::backend::{BACKENDS_MAX, BackendConfig};
 use crate::sections::group::{self, GroupConfig};
 use crate::sections::listener::{DestinationRef, ListenerConfig};
 use crate::sections::shard::ShardConfig;
+use crate::sections::site::SiteConfig;
 use crate::sections::site::certificate::SiteCertificate;
-use crate::sections::site::{self, SiteConfig};
-use crate::sections::tls::{self, CertificateConfig};
 use crate::validate::own_interfaces::OwnInterfaces;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::algorithms_of;
 use crate::validate::unreachable_routes::LOOKUPS_MAX;
-use crate::{CERTIFICATES_MAX, Config, Derived, GROUPS_MAX, SITES_MAX};
+use crate::validate::{CERTIFICATES_MAX, GROUPS_MAX, SITES_MAX, certificates, sites};
 use index::{ObjectIndex, destinations_of};
 
 /// The objects that a change touches. New ones come after all others of their kind.
@@ -201,7 +203,7 @@ impl Config {
 impl ChangedConfig<'_> {
     fn put_certificate(&mut self, keys: &Value<'_>, reader: &mut Reader<'_>) -> Option<()> {
         let certificate = Arc::new(CertificateConfig::read(keys, None, reader)?);
-        tls::check_ordered([&certificate], &self.config, slice::from_ref(keys), reader);
+        certificates::check_ordered([&certificate], &self.config, slice::from_ref(keys), reader);
         let certificates = &mut self.config.certificates;
         let positions = &mut self.index.positions.certificates;
         let name = certificate.name.clone()?;
@@ -334,7 +336,7 @@ impl ChangedConfig<'_> {
         }
         for (keys, position) in written.iter().zip(&positions) {
             let site = Arc::new(SiteConfig::read(keys, None, reader)?);
-            site::check_with_others(&site, &self.config, &self.index.chains, keys, reader);
+            sites::check_with_others(&site, &self.config, &self.index.chains, keys, reader);
             if requires_labels(&site)
                 || !self.has_certificate(&site)
                 || !self.has_own_hosts(&site)

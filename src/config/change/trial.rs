@@ -8,14 +8,15 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::index::destinations_of;
+use crate::Config;
 use crate::reader::problem::{Problem, ProblemKind};
 use crate::reader::references::GroupRef;
+use crate::sections::Derived;
 use crate::sections::group::GroupConfig;
 use crate::sections::listener::{DestinationRef, Protocol};
 use crate::sections::site::SiteConfig;
 use crate::sections::site::route::RouteAction;
 use crate::sections::site::tls::SiteTls;
-use crate::{Config, Derived};
 
 /// The end of the name of a site or group on trial. No configured name has this character.
 const SUFFIX: &str = "@trial";

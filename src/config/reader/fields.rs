@@ -16,7 +16,9 @@ use super::problem::Reader;
 use super::text::refuse;
 use super::units::{self, Refusal};
 use super::value::{Data, Place, Value};
-use crate::HIDDEN;
+
+/// Replaces secrets where a configuration is shown. No valid secret is this short.
+pub const HIDDEN: &str = "(hidden)";
 
 pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);

@@ -4,43 +4,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::declare::{Key, Names, Section as _, Shown, ShownKey, flattened};
+use super::declare::{Key, Section as _, Shown, ShownKey, flattened};
 use super::hints::find_key;
 use crate::Config;
-use crate::sections::site::defaults::SiteDefaults;
-
-impl Config {
-    /// Returns the effective configuration as TOML, with every default filled in. It loads to an
-    /// equal [`Config`].
-    #[must_use]
-    pub fn to_toml(&self) -> String {
-        self.print(false)
-    }
-
-    /// Returns the effective configuration as TOML, with every secret hidden.
-    #[must_use]
-    pub fn to_toml_without_secrets(&self) -> String {
-        self.print(true)
-    }
-
-    fn print(&self, hides_secrets: bool) -> String {
-        let names = Names {
-            hides_secrets,
-            listeners: self.listeners.iter().map(|it| &*it.name).collect(),
-            groups: self.groups.iter().map(|group| &*group.name).collect(),
-            shards: self.shards.iter().map(|shard| &*shard.name).collect(),
-        };
-        let mut keys = self.shown(&names);
-        if self.site_defaults != SiteDefaults::default()
-            && let Some((_, Shown::Tables(sites))) = keys.iter_mut().find(|(key, _)| key == "site")
-        {
-            for site in sites {
-                self.site_defaults.shorten(site, &names);
-            }
-        }
-        sections_to_toml(keys)
-    }
-}
 
 /// Returns these keys and sections as a file.
 #[must_use]

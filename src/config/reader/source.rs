@@ -12,7 +12,6 @@ use super::hints::find_key;
 use super::problem::{ConfigErrors, ConfigOrigin, Reader, file_of};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
-use crate::sections::site;
 
 /// Maximum number of files that one configuration may have: one for each site.
 const FILES_MAX: usize = 100_000;
@@ -210,10 +209,7 @@ impl Source {
                 others.for_each(|entry| merge(all, &mut positions, entry, reader));
             }
         }
-        site::complete(&mut root);
-        if !self.is_part {
-            site::add_listeners(&mut root);
-        }
+        Config::expand_shorthand(&mut root, self.is_part);
         root.number(&mut 0);
         self.replace_variables(&mut root, reader);
         self.complete_paths(&mut root, Config::KEYS);

@@ -1,5 +1,6 @@
-//! The declarations of all sections.
+//! The declarations of all keys. This file has the top level of a configuration.
 
+pub(crate) mod certificate;
 pub(crate) mod group;
 pub(crate) mod listener;
 pub(crate) mod node;
@@ -8,3 +9,285 @@ pub(crate) mod rules;
 pub(crate) mod shard;
 pub(crate) mod site;
 pub(crate) mod tls;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
+
+use crate::change::index::ObjectIndex;
+use crate::change::trial::TrialConfig;
+use crate::reader::address::{BackendAddress, HostAddress};
+use crate::reader::declare::{self, Field, Names, Section as _, Shown};
+use crate::reader::macros::section;
+use crate::reader::object_list::ObjectList;
+use crate::reader::print::sections_to_toml;
+use crate::reader::problem::{Problem, Reader};
+use crate::reader::references::{GroupRef, ShardRef};
+use crate::reader::units::Refusal;
+use crate::reader::value::{Place, Value};
+use crate::reader::{hints, text};
+use crate::validate::check;
+use certificate::CertificateConfig;
+use group::GroupConfig;
+use group::backend::BackendConfig;
+use listener::{ListenerConfig, NodeAddress};
+use node::access_log::AccessLog;
+use node::acme::AcmeConfig;
+use node::admin::Admin;
+use node::buffer::BufferConfig;
+use node::cluster::Cluster;
+use node::dns::Dns;
+use node::heartbeat::HeartbeatConfig;
+use node::kubernetes::KubernetesConfig;
+use node::log::Log;
+use node::overload::Overload;
+use node::process::{self, IoChoice, Workers};
+use node::shutdown::Shutdown;
+use node::store::StoreConfig;
+use node::tls::TlsConfig;
+use node::tracing::Tracing;
+use node::upgrade::Upgrade;
+use shard::ShardConfig;
+use site::defaults::SiteDefaults;
+use site::{SiteConfig, shorthand};
+
+section! {
+    /// A checked configuration, with every default filled in and every name resolved.
+    pub struct Config {
+        /// Further files to read, relative to this one; a `*` in the last part of a path matches
+        /// anything. Their [[site]], [[listener]], [[shard]], [[group]] and [[certificate]]
+        /// sections are added to those of this file; every other key may be in one file only. In
+        /// all files, ${NAME} in a string is replaced by an environment variable, ${file:/PATH} by
+        /// the content of a file, and $${ stands for a plain ${.
+        include: Vec<Arc<str>>, as in_files, like ["conf.d/*.toml"];
+        /// The user that weir switches to if it is started as root: "NAME" or "NAME:GROUP", by name
+        /// or number. weir binds the ports of its first configuration, and then has no privileges
+        /// and no supplementary groups. The user needs access to all files that weir uses. Without
+        /// this key, weir stays root and logs a warning. It is ignored if weir is started as
+        /// another user, as by its systemd unit.
+        user: Option<Arc<str>>, as process::user, like "weir";
+        /// CPUs that serve traffic. "auto" pins one worker to each CPU this process may run on, a
+        /// number sets the number of workers, and a list such as [2, 3] names the CPUs.
+        workers: Workers = Workers::Auto;
+        /// A CPU without a worker, for the control thread and its helpers: changes, health checks,
+        /// the API, the access log and passwords. workers = "auto" and a number of workers leave it
+        /// out. By default these threads share all CPUs with the workers.
+        control_cpu: Option<usize>, in 0..=process::CPU_MAX, like 0;
+        /// The interface to the kernel for network traffic.
+        io: IoChoice = IoChoice::Auto;
+        /// Microseconds for which a worker polls the queues of network cards before it sleeps (NAPI
+        /// busy polling, Linux 6.9); 0 turns it off. This trades CPU for latency: see tuning/.
+        busy_poll_us: u32 = 0, in 0..=10_000;
+        /// Addresses of listeners on this node, where they differ from those in the [[listener]]
+        /// sections, which are the same on all nodes that share a store.
+        node_addresses["listen"]: Vec<NodeAddress>, like [
+            { listener = "web", address = "10.0.0.2:80" }
+        ];
+        /// Seed of all hashes that map keys to groups and backends: those of shard rules, hashing
+        /// policies and stickiness by address. Nodes that should map a key alike need the same
+        /// seed. A different seed moves nearly every key, so the API cannot change it. A store
+        /// keeps the seed it was filled with: the one in the file or, if the file has none, a
+        /// random one, so that clients cannot choose keys that all go to one backend. `weir export`
+        /// includes the seed, so a node that is restored from its output maps keys as before.
+        hash_seed: u64 = 0, in 0..=i64::MAX as u64;
+        admin: Option<Admin>;
+        heartbeat: Option<HeartbeatConfig>;
+        cluster: Option<Cluster>;
+        store: Option<StoreConfig>;
+        kubernetes: Option<KubernetesConfig>;
+        log: Log;
+        access_log: Option<AccessLog>;
+        tracing: Option<Tracing>;
+        shutdown: Shutdown;
+        upgrade: Upgrade;
+        overload: Overload;
+        buffer: BufferConfig;
+        dns: Dns;
+        tls: TlsConfig;
+        acme: AcmeConfig;
+        certificates["certificate"]: ObjectList<CertificateConfig>;
+        listeners["listener"]: Vec<Arc<ListenerConfig>>;
+        /// Settings for all sites that do not say otherwise: every key of [[site]] except name,
+        /// hosts, listeners and the destination. Responses that weir sends before it knows the site
+        /// use its error pages, too. Its routes, [[site_defaults.route]], are tried before those of
+        /// each site, and have the same keys: one with return is a maintenance page for everything,
+        /// or a robots.txt.
+        ///
+        /// A site adds to the restrictions here instead of replacing them. This applies to deny,
+        /// rate_limit, the header rules of request and response, and each key of tls. A client must
+        /// be in both allow lists. A site's set_header replaces only the header of the same name.
+        /// To do without a restriction, a site writes an empty list, such as rate_limit = [], or
+        /// authentication = false, or tls.client_auth = false. weir warns if a site or route
+        /// replaces the authentication or a required client_auth with its own.
+        site_defaults: SiteDefaults;
+        sites["site"]: ObjectList<SiteConfig>;
+        shards["shard"]: ObjectList<ShardConfig>;
+        groups["group"]: ObjectList<GroupConfig>;
+        warnings: Derived<Vec<Problem>>;
+        index: Derived<Option<ObjectIndex>>;
+        trial: Derived<Option<Arc<TrialConfig>>>;
+    }
+    then check
+}
+
+/// What was found while a configuration was read, such as warnings about valid settings that look
+/// like mistakes. It is ignored when two configurations are compared.
+#[derive(Clone, Debug, Default)]
+pub struct Derived<T>(pub(crate) T);
+
+/// Rejects `include` in configurations that do not come from files. In those that do,
+/// [`Source`](crate::Source) has already replaced it by the content of the included files.
+fn in_files(_: &str) -> Result<Arc<str>, Refusal> {
+    text::refuse(
+        "is supported only in files",
+        "send the content of the files",
+    )
+}
+
+impl<T: Default> Field for Derived<T> {
+    type Rule = ();
+
+    const SHAPE: declare::Shape = declare::Shape::Flat;
+
+    fn read(_: &Value<'_>, _: Option<&()>, _: &mut Reader<'_>) -> Option<Self> {
+        Some(Derived::default())
+    }
+
+    fn show(&self, _: &Names<'_>) -> Option<Shown> {
+        None
+    }
+
+    fn placeholder() -> Self {
+        Derived::default()
+    }
+
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        Some(Derived::default())
+    }
+}
+
+impl<T> PartialEq for Derived<T> {
+    fn eq(&self, _: &Derived<T>) -> bool {
+        true
+    }
+}
+
+impl<T> std::ops::Deref for Derived<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+/// Reports whether the value of a key with this name must not be shown.
+#[must_use]
+pub fn is_secret(key: &str) -> bool {
+    static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+        let with_inner = |(_, key): &(String, &'static declare::Key)| {
+            let inner = key.table.filter(|table| table.inline);
+            std::iter::once(*key).chain(inner.map_or(&[][..], |table| table.keys))
+        };
+        let keys = hints::all_keys().iter().flat_map(with_inner);
+        keys.filter(|key| key.is_secret)
+            .map(|key| key.name)
+            .collect()
+    });
+    NAMES.contains(&key)
+}
+
+impl Config {
+    /// Adds to the values of a file what it may leave out. A part of a configuration gets no
+    /// default listeners.
+    pub(crate) fn expand_shorthand(root: &mut Value<'_>, is_part: bool) {
+        shorthand::complete(root);
+        if !is_part {
+            shorthand::add_listeners(root);
+        }
+    }
+
+    /// Returns the group that a listener or a route refers to.
+    #[must_use]
+    pub fn group(&self, group: GroupRef) -> &GroupConfig {
+        &self.groups[group.0]
+    }
+
+    /// Returns the shard rule that a listener or a route refers to.
+    #[must_use]
+    pub fn shard(&self, shard: ShardRef) -> &ShardConfig {
+        &self.shards[shard.0]
+    }
+
+    /// Returns at least the groups that depend on DNS or files, with their positions.
+    pub(crate) fn external_groups(&self) -> impl Iterator<Item = (usize, &GroupConfig)> {
+        let known = self.index.iter().flat_map(|index| &index.external).copied();
+        let all = (0..self.groups.len()).take_while(|_| self.index.is_none());
+        known.chain(all).map(|at| (at, &*self.groups[at]))
+    }
+
+    fn external_backends(&self) -> impl Iterator<Item = &BackendConfig> {
+        let groups = self.external_groups();
+        groups.flat_map(|(_, group)| group.backends.iter())
+    }
+
+    /// Returns every distinct name (host, port) of a configured backend, for the resolver.
+    pub fn backend_names(&self) -> impl Iterator<Item = (&str, u16)> {
+        let names = self
+            .external_backends()
+            .filter_map(|backend| match &backend.address {
+                BackendAddress::Host(HostAddress::Name { host, port }) => Some((&**host, *port)),
+                _ => None,
+            });
+        names.collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Returns every distinct name of SRV records, for the resolver.
+    pub fn service_names(&self) -> impl Iterator<Item = &str> {
+        let names = self
+            .external_backends()
+            .filter_map(|backend| match &backend.address {
+                BackendAddress::Service(name) => Some(&**name),
+                BackendAddress::Host(_) => None,
+            });
+        names.collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Returns every distinct backends file.
+    #[must_use]
+    pub fn backends_files(&self) -> BTreeSet<PathBuf> {
+        self.external_groups()
+            .filter_map(|(_, group)| group.backends_file.clone())
+            .collect()
+    }
+
+    /// Returns the effective configuration as TOML, with every default filled in. It loads to an
+    /// equal [`Config`].
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        self.print(false)
+    }
+
+    /// Returns the effective configuration as TOML, with every secret hidden.
+    #[must_use]
+    pub fn to_toml_without_secrets(&self) -> String {
+        self.print(true)
+    }
+
+    fn print(&self, hides_secrets: bool) -> String {
+        let names = Names {
+            hides_secrets,
+            listeners: self.listeners.iter().map(|it| &*it.name).collect(),
+            groups: self.groups.iter().map(|group| &*group.name).collect(),
+            shards: self.shards.iter().map(|shard| &*shard.name).collect(),
+        };
+        let mut keys = self.shown(&names);
+        if self.site_defaults != SiteDefaults::default()
+            && let Some((_, Shown::Tables(sites))) = keys.iter_mut().find(|(key, _)| key == "site")
+        {
+            for site in sites {
+                self.site_defaults.shorten(site, &names);
+            }
+        }
+        sections_to_toml(keys)
+    }
+}

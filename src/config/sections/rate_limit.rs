@@ -1,4 +1,4 @@
-//! Limits on how much a client may send.
+//! `rate_limit` of listeners, sites and routes: limits on the requests of each client.
 
 use std::fmt;
 use std::sync::Arc;

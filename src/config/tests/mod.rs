@@ -1,5 +1,6 @@
 //! Every mistake is found and reported with its place and a fix.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;

@@ -12,7 +12,7 @@ use crate::Config;
 use crate::reader::address::{BackendAddress, HostAddress};
 use crate::sections::group::GroupConfig;
 use crate::sections::group::backend::BackendConfig;
-use crate::sections::listener::http2::GroupProtocol;
+use crate::sections::group::http2::GroupProtocol;
 use crate::sections::listener::http3::AltSvc;
 use crate::sections::listener::{ListenerConfig, Protocol};
 use crate::sections::site::route::RouteAction;

@@ -116,7 +116,7 @@ impl<'l> LabelIndex<'l> {
 }
 
 /// Notes each requirement that no backend of a group satisfies.
-pub(crate) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let [groups, sites, shards] =
         ["group", "site", "shard"].map(|key| root.get(key).map_or(&[][..], Value::items));
     let defaults = root

@@ -298,7 +298,7 @@ impl OwnInterfaces {
 
 /// Rejects backends that are configured with an address of weir's own interfaces. Backends from DNS
 /// or from files are checked later, when a table is planned.
-pub(crate) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let own = config.own_interfaces();
     let groups = root.get("group").map_or(&[][..], Value::items);
     for (group, written) in config.groups.iter().zip(groups) {

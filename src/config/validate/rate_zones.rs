@@ -79,7 +79,7 @@ impl RateZones {
 }
 
 /// Checks that all limits of a zone agree.
-pub(crate) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
+pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let mut zones = RateZones::default();
     for (listener, keys) in config.listeners.iter().zip(items_of(root, "listener")) {
         zones.check(&listener.rate_limits, keys, reader);
@@ -103,7 +103,7 @@ pub(crate) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
 
 /// Checks that no request to a site is counted twice in a zone: by its listener, its site or its
 /// route.
-pub(crate) fn check_site(
+pub(super) fn check_site(
     site: &SiteConfig,
     config: &Config,
     keys: &Value<'_>,

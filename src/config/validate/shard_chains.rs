@@ -89,7 +89,7 @@ impl Chains {
     }
 
     /// Reports whether a rule on the way from `first` takes its key from a TLS hello.
-    pub(crate) fn need_hello(&self, first: ShardRef) -> bool {
+    pub(super) fn need_hello(&self, first: ShardRef) -> bool {
         let reached = self.reached.get(first.0);
         reached.is_some_and(|reached| reached.by_hello.is_some())
     }

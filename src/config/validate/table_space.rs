@@ -1,6 +1,6 @@
 //! Limits the memory of the tables that are made from a configuration. A few bytes of text, such as
 //! a large weight or a name with hundreds of addresses, can result in megabytes of tables, and a
-//! file may have thousands of them. Regular expressions are limited in `expression.rs`.
+//! file may have thousands of them. Regular expressions are limited in `regex_text.rs`.
 //!
 //! A file is checked with the backends that it names itself. The planner applies [`Capacity`] again
 //! to those that are found by DNS or in files of backends.
@@ -16,8 +16,9 @@ use crate::Config;
 use crate::reader::problem::Reader;
 use crate::reader::references::GroupRef;
 use crate::reader::value::{Place, Value};
+use crate::sections::group::GroupConfig;
 use crate::sections::group::backend::BACKENDS_MAX;
-use crate::sections::group::{GroupConfig, PolicyKind};
+use crate::sections::group::policy::PolicyKind;
 use crate::sections::shard::{HashAlgorithm, ShardConfig, ShardFunction};
 
 const MIB: u64 = 1 << 20;
@@ -30,7 +31,7 @@ const TABLES_MIB_MAX: u64 = 256;
 const ALL_BACKENDS_MAX: usize = 4 * BACKENDS_MAX;
 
 /// Checks that the tables of a configuration are not too large, and returns the space that is left.
-pub(crate) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> TableSpace {
+pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> TableSpace {
     let shards = shard_tables(config).map(|(at, bytes)| (item_place(root, "shard", at), bytes));
     let mut beyond_room = beyond(shards).map(|place| (place, Shortage::HashTables));
     let mut capacity = Capacity::of(config);

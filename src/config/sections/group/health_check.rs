@@ -1,24 +1,22 @@
-//! Settings for observing the health and the load of backends: checks, agents, load probes,
-//! metrics.
+//! `[group.check]`: health checks.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::tls::GroupTls;
 use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
-use crate::reader::fields::{DAY, MILLISECOND, SECOND, Secret, parse};
-use crate::reader::macros::{choices, section, texts};
+use crate::reader::fields::{DAY, SECOND, Secret, parse};
+use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
 use crate::reader::text::{NOT_IN_REQUESTS, checked, refuse, request_path};
 use crate::reader::units::Refusal;
 use crate::reader::value::{Data, Value};
 use crate::sections::rules::{HeaderLine, TemplatePart, header_line};
-use crate::sections::tls::GroupTls;
 
 /// Allowed intervals between checks. More than a hundred checks per second would overload a
 /// backend.
-const INTERVAL: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=DAY;
+pub(super) const INTERVAL: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=DAY;
 
 section! {
     /// Health checks. By default weir connects to each backend every two seconds, or less often if
@@ -322,27 +320,7 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
     }
 }
 
-section! {
-    /// Agent checks, as in HAProxy: weir connects to a process on the backend's machine, which
-    /// replies with one line of words: up, down, fail, stopped (the last three with an optional #
-    /// and reason), ready, drain, maint, 75% or weight:N (a share of the configured weight, or a
-    /// weight up to it; 0 drains), maxconn:N (maximum requests in flight; 0 for no limit). What a
-    /// line does not mention keeps its last value, which only the agent can change; removing this
-    /// section and adding it again forgets all values. An unreachable agent is ignored and does not
-    /// count as a failure. The nodes of a cluster share the queries: see cluster.checking_nodes.
-    pub struct AgentConfig {
-        /// Port of the agents. Without it only backends with an agent_port are queried.
-        port: Option<u16>, in 1..=u16::MAX, like 9777;
-        /// Time between two queries.
-        interval: Duration = 2 * SECOND, in INTERVAL;
-        /// Timeout of a query. Default: the interval.
-        timeout: Duration = interval;
-        /// Text to send before the reply is read.
-        send: Option<Arc<str>>, as sent, like "app\n";
-    }
-}
-
-fn sent(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn sent(text: &str) -> Result<Arc<str>, Refusal> {
     let (what, fix) = (
         "is empty or too long",
         "write 1 to 1024 bytes, or omit the key",
@@ -352,76 +330,4 @@ fn sent(text: &str) -> Result<Arc<str>, Refusal> {
 
 fn secret(text: &str) -> Result<(), Refusal> {
     sent(text).map(drop)
-}
-
-section! {
-    /// Load probes, for policy = "adaptive": they query the total requests in flight of a backend,
-    /// which a single node of many cannot see. A probe is a GET of `path`; the backend reports its
-    /// load in an ORCA header, "endpoint-load-metrics: TEXT
-    /// named_metrics.requests_in_flight=7,named_metrics.latency_ms=31" (or JSON), or in such a line
-    /// in the body. The policy uses the reports if less than a 25th of the requests in flight are
-    /// this node's own. Otherwise, and without reports, it uses what the node itself sees, which is
-    /// more current.
-    pub struct LoadProbe {
-        /// The path of the probe request.
-        path: Arc<str> = "/load".into(), as request_path;
-        /// Port for the probes. Default: the backend's port.
-        port: Option<u16>, in 1..=u16::MAX, like 9100;
-        /// Number of probes for each request of this node.
-        rate: f64 = 3.0, in 0.01..=10.0;
-        /// Maximum number of probes per second, all backends of the group together.
-        rate_max: u32 = 2000, in 1..=20_000;
-        /// Timeout of a probe.
-        timeout: Duration = 100 * MILLISECOND;
-    }
-}
-
-section! {
-    /// Scrapes backend metrics in the Prometheus text format, for /v1/monitor and the policies. Use
-    /// "none" for a metric that does not exist.
-    pub struct Scrape {
-        /// The path of the metrics.
-        path: Arc<str> = "/metrics".into(), as request_path;
-        /// Port of the metrics. Default: the backend's port.
-        port: Option<u16>, in 1..=u16::MAX, like 9100;
-        /// Time between two scrapes of a backend.
-        interval: Duration = 5 * SECOND, in 100 * MILLISECOND..=DAY;
-        /// Timeout of a scrape. Default: the interval.
-        timeout: Duration = interval;
-        /// The metric of requests in flight, a gauge.
-        active: Option<Metric>, like "http_requests_in_flight";
-        /// The metric of the maximum number of concurrent requests, a gauge.
-        capacity: Option<Metric>, like "http_requests_max";
-        /// The metric of CPU time: seconds (a counter) or a share from 0 to 1.
-        cpu: Option<Metric> = Some(Metric("process_cpu_seconds_total".into()));
-        /// The metric of memory: bytes, or a share.
-        memory: Option<Metric> = Some(Metric("process_resident_memory_bytes".into()));
-        /// The metric of response times: a histogram or a summary in seconds.
-        latency: Option<Metric>, like "http_request_duration_seconds";
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Metric(Arc<str>);
-
-impl Deref for Metric {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        &self.0
-    }
-}
-
-texts! {
-    Metric, or "none": metric, |metric| metric.to_string(), Metric::default();
-}
-
-fn metric(text: &str) -> Result<Metric, Refusal> {
-    let sound = !text.is_empty()
-        && !text.starts_with(|first: char| first.is_ascii_digit())
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte));
-    let fix = "write a name without labels, such as \"http_requests_in_flight\", or \"none\"";
-    checked(text, sound, "is not a valid metric name", fix).map(Metric)
 }

@@ -2,9 +2,9 @@
 
 pub(crate) mod http2;
 pub(crate) mod http3;
+pub(crate) mod tls;
 pub(crate) mod unix_socket;
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,23 +12,18 @@ use weir_base::address::Address;
 use weir_base::ticks::Timeout;
 
 use super::rate_limit::RateLimit;
-use super::shard::ShardKeySource;
-use super::site;
 use super::site::route::exact_path;
-use super::tls::{self, ListenerTls};
-use crate::Config;
-use crate::reader::address::{Network, overlap};
+use crate::reader::address::Network;
 use crate::reader::declare::Section as _;
 use crate::reader::fields::{Bytes, HOUR, KIB, SECOND};
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::Reader;
-use crate::reader::references::{GroupRef, ListenerRef, ShardRef};
+use crate::reader::references::{GroupRef, ShardRef};
 use crate::reader::text::{header_name, name, pseudonym};
-use crate::reader::value::{Place, Value};
-use crate::validate::own_interfaces::AddressRefusal;
-use crate::validate::shard_chains::Chains;
+use crate::reader::value::Value;
 use http2::Http2;
 use http3::Http3;
+use tls::ListenerTls;
 use unix_socket::SocketFile;
 
 /// Allowed values of `head_bytes`. A head must fit into preallocated buffers, and browsers need 1
@@ -36,7 +31,7 @@ use unix_socket::SocketFile;
 pub(super) const HEAD_BYTES: std::ops::RangeInclusive<u64> = KIB..=64 * KIB;
 
 /// Default of `timeouts.idle` for HTTP, as in nginx.
-const IDLE: Duration = Duration::from_secs(75);
+pub(crate) const IDLE: Duration = Duration::from_secs(75);
 
 section! {
     /// A listener: one or several addresses on which weir accepts connections. Repeat the section
@@ -279,130 +274,5 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
         .and_then(|timeouts| timeouts.get("idle"));
     if is_tcp && idle.is_none() {
         listener.timeouts.idle = HOUR.into();
-    }
-}
-
-/// Keys that a tcp listener does not have.
-const HTTP: &str = "forwarded trusted_proxies client_address_header request_id \
-                    decision_headers via monitor_path limits http2 timeouts";
-
-/// Replaces the addresses of listeners that have another address on this node (`listen`).
-pub(crate) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
-    let written = root.get("listen").map_or(&[][..], Value::items);
-    let are_in_store = config.listeners.is_empty();
-    for (own, keys) in config.node_addresses.iter().zip(written) {
-        let mut listeners = config.listeners.iter_mut();
-        match listeners.find(|listener| listener.name == own.listener) {
-            Some(listener) => {
-                Arc::make_mut(listener).addresses.clone_from(&own.addresses);
-            }
-            None if are_in_store => {}
-            None => {
-                let what = format!("no listener is named {:?}", &*own.listener);
-                reader.warning(keys.place, what, "remove it, or correct the name");
-            }
-        }
-    }
-}
-
-/// Checks the addresses of all listeners, their keys, and the shard rules that they use.
-pub(crate) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> Chains {
-    check_addresses(config, root, reader);
-    let chains = Chains::of(config);
-    chains.check(config, root, reader);
-    let written = root.get("listener").map_or(&[][..], Value::items);
-    let named: HashSet<&ListenerRef> = config.sites.iter().flat_map(|it| &it.listeners).collect();
-    for (at, (listener, keys)) in config.listeners.iter().zip(written).enumerate() {
-        let rule = match listener.destination {
-            Some(DestinationRef::Shard(rule)) => Some(rule),
-            _ => None,
-        };
-        if listener.protocol == Protocol::Tcp {
-            let mut plain = ListenerConfig::clone(listener);
-            // Sets the timeouts that do apply to a tcp listener to their defaults, so that they are
-            // not reported.
-            plain.timeouts.idle = IDLE.into();
-            plain.timeouts.tcp_keepalive = TcpKeepalive::default();
-            let has_sites = named.contains(&ListenerRef(at));
-            if has_sites || rule.is_some_and(|rule| chains.need_hello(rule)) {
-                plain.timeouts.head = (10 * SECOND).into();
-            }
-            let what = "does not apply to a tcp listener";
-            let fix = "remove it, or write protocol = \"http\"";
-            plain.refuse(HTTP, keys, what, fix, reader);
-            check_rates(&listener.rate_limits, keys, reader);
-            let has_destination = keys.get("group").or_else(|| keys.get("shard")).is_some();
-            if !has_destination && !has_sites {
-                let fix = "add group = \"app\", or name the listener in a [[site]]";
-                reader.missing(keys.place, "group", fix);
-            }
-        }
-        if let Some((rule, written)) = rule.zip(keys.get("shard")) {
-            chains.check_keys(rule, config, listener.protocol, written, reader);
-        }
-    }
-    site::check_all(config, &chains, root, reader);
-    chains
-}
-
-/// Checks that limits on relayed connections are by address: nothing else is known of clients.
-pub(super) fn check_rates(limits: &[RateLimit], keys: &Value<'_>, reader: &mut Reader<'_>) {
-    let written = keys.get("rate_limit").map_or(&[][..], Value::as_list);
-    for (limit, keys) in limits.iter().zip(written) {
-        let source = limit.key.as_ref().map(|key| &key.source);
-        if let (Some(key), Some(source)) = (keys.get("key"), source)
-            && !matches!(source, ShardKeySource::ClientAddress(_))
-        {
-            let fix = "remove it to limit each client by its address";
-            reader.error(key.place, "is not available for relayed connections", fix);
-        }
-    }
-}
-
-/// Reports addresses that are used twice, by listeners or by the admin interface.
-fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
-    let address_of = |value: &Value<'_>| value.text()?.parse::<Address>().ok();
-    let admin = root.get("admin").into_iter();
-    let admin = admin
-        .flat_map(|admin| [admin.get("address"), admin.get("health_address")])
-        .flatten()
-        .map(|value| (value, address_of(value)));
-    let listeners = root.get("listener").map_or(&[][..], Value::items).iter();
-    let listeners = listeners
-        .zip(&config.listeners)
-        .flat_map(|(keys, listener)| {
-            let written = keys.get("address").map_or(&[][..], Value::as_list);
-            let is_sound = written.iter().all(|value| address_of(value).is_some());
-            // The key `listen` may give a listener more addresses than its section has. Those are
-            // reported at the place of the first address in the section.
-            let place = |at: usize| written.get(at).or(written.first());
-            let addresses = listener.addresses.iter().enumerate();
-            let addresses =
-                addresses.filter_map(move |(at, it)| Some((place(at)?, Some(it.clone()))));
-            addresses.filter(move |_| is_sound)
-        });
-    let own = config.own_interfaces();
-    // Addresses by port, because only addresses with the same port can overlap.
-    let mut seen: HashMap<u16, Vec<(Address, Place)>> = HashMap::new();
-    for (value, address) in admin.chain(listeners) {
-        let Some(address) = address else { continue };
-        if let Address::Unix(_) = address
-            && let Some(interface) = own.reached_at(&address)
-        {
-            let what = format!("{address} {}", AddressRefusal::Own(interface));
-            reader.error(value.place, what, "use another path");
-        }
-        let same_port = seen.entry(address.port()).or_default();
-        if let Some((other, first)) = same_port.iter().find(|(other, _)| overlap(other, &address)) {
-            let place = reader.place(*first);
-            let what = if *other == address {
-                format!("{address} is already used {place}")
-            } else {
-                format!("{address} overlaps with {other} {place}")
-            };
-            let fix = "use another port, or one listener for both";
-            reader.error(value.place, what, fix);
-        }
-        same_port.push((address, value.place));
     }
 }

@@ -1,55 +1,19 @@
-//! weir's own log, the access log and tracing.
+//! `[access_log]`: the format and the destination of the access log.
 
 use std::net::SocketAddr;
-use std::path::{Component, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use weir_base::log_template::{CAPTURES_MAX, LogPart, LogTemplate, LogValue};
 
-use crate::reader::address::{HttpUrl, receiver};
-use crate::reader::declare::{Field, Names, Section as _, Shown, Table};
+use crate::reader::address::receiver;
+use crate::reader::declare::Section as _;
 use crate::reader::macros::{choices, one_of, section, texts};
 use crate::reader::problem::{Reader, nearest};
 use crate::reader::text::{self, refuse};
 use crate::reader::units::Refusal;
-use crate::reader::value::{Data, Value};
+use crate::reader::value::Value;
 use crate::sections::rules::split_template;
-
-section! {
-    /// weir's own log, on standard error.
-    pub struct Log {
-        /// The least urgent level that is printed. A reload or `weir ctl log-level` changes it.
-        level: LogLevel = LogLevel::Info;
-        /// The format of its lines.
-        format: LogFormat = LogFormat::Text;
-        /// The directory for the access logs of sites.
-        site_directory: PathBuf = "/var/log/weir".into();
-    }
-}
-
-choices! {
-    pub enum LogLevel {
-        /// A permanent failure.
-        Error = "error",
-        /// Worth an alert.
-        Warn = "warn",
-        /// State changes.
-        Info = "info",
-        /// Deviations from the expected.
-        Debug = "debug",
-        /// Every request.
-        Trace = "trace",
-    }
-}
-
-choices! {
-    pub enum LogFormat {
-        /// Human-readable text.
-        Text = "text",
-        /// One JSON object per line.
-        Json = "json",
-    }
-}
 
 section! {
     /// The access log: one line per request, with its route, group and backend. Without this
@@ -77,67 +41,6 @@ section! {
         sample: u32 = 1, in 1..=1_000_000;
     }
     then check_access_log
-}
-
-/// The access log of a site.
-#[derive(Clone, Debug, PartialEq)]
-pub enum SiteAccessLog {
-    /// The log of `[access_log]`, whatever the defaults are.
-    Shared,
-    Off,
-    File(SiteLogFile),
-}
-
-section! {
-    /// A file with the requests of a site.
-    #[derive(Eq)]
-    pub struct SiteLogFile (inline) {
-        /// The file to append to, in the directory log.site_directory.
-        path: Arc<str>, as site_log_path, like "shop.log";
-        /// The format of its lines.
-        format: AccessLogFormat = AccessLogFormat::Json;
-    }
-}
-
-impl Field for SiteAccessLog {
-    type Rule = ();
-
-    const TABLE: Option<&'static Table> = SiteLogFile::TABLE;
-
-    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
-        match value.data {
-            Data::Boolean(true) => Some(SiteAccessLog::Shared),
-            Data::Boolean(false) => Some(SiteAccessLog::Off),
-            _ => SiteLogFile::read(value, None, reader).map(SiteAccessLog::File),
-        }
-    }
-
-    fn show(&self, names: &Names<'_>) -> Option<Shown> {
-        match self {
-            SiteAccessLog::Shared => Some(Shown::Value(true.into())),
-            SiteAccessLog::Off => Some(Shown::Value(false.into())),
-            SiteAccessLog::File(file) => file.show(names),
-        }
-    }
-
-    fn placeholder() -> Self {
-        SiteAccessLog::Off
-    }
-}
-
-/// Reads the path of a file in `log.site_directory`. Sites can be changed by the API and by other
-/// nodes, which must not choose any file on this machine.
-fn site_log_path(text: &str) -> Result<Arc<str>, Refusal> {
-    let path = text::path(text)?;
-    let is_inside = path
-        .components()
-        .all(|part| matches!(part, Component::Normal(_)));
-    if is_inside {
-        return Ok(text.into());
-    }
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let fix = format!("write {name:?}, and its directory once as site_directory in [log]");
-    refuse("may lead outside of log.site_directory", fix)
 }
 
 one_of! {
@@ -346,20 +249,5 @@ fn log_receiver(text: &str) -> Result<LogReceiver, Refusal> {
                 "write the path of a socket (\"/dev/log\") or an address (\"10.0.0.1:514\")",
             ),
         }
-    }
-}
-
-section! {
-    /// Tracing: weir continues or starts a `traceparent` (W3C) and forwards it. Without this
-    /// section the header is forwarded unchanged.
-    pub struct Tracing {
-        /// The collector that receives spans, by OTLP over HTTP in JSON.
-        otlp: HttpUrl, like "http://127.0.0.1:4318/v1/traces";
-        /// Record one in this many of the traces that weir starts. Whoever started a trace before
-        /// weir decides whether it is recorded. On a listener with trusted_proxies only these
-        /// proxies decide; of the traces that other clients want recorded, one in this many is.
-        sample: u32 = 100, in 1..=1_000_000_000;
-        /// Service name in the traces.
-        service: Arc<str> = "weir".into();
     }
 }

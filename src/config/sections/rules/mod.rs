@@ -9,9 +9,8 @@ pub(crate) mod template;
 use std::sync::Arc;
 
 use super::site::route::plain_path;
-use crate::HIDDEN;
 use crate::reader::declare::{Field, Names, Shown};
-use crate::reader::fields::parse;
+use crate::reader::fields::{HIDDEN, parse};
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::{Reader, nearest};
 use crate::reader::regex_text::RegexText;

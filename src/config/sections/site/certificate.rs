@@ -6,7 +6,7 @@
 //! host would need a new certificate for all. Authorities limit the number of orders by registered
 //! domain, mostly to 50 a week. For more hosts below one domain, use a wildcard.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::SiteConfig;
 use super::route::HostPattern;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
-use crate::reader::problem::{ProblemKind, Reader};
+use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Value};
 use crate::sections::listener::{ListenerConfig, Protocol};
 use crate::sections::node::store::StoreConfig;
@@ -160,39 +160,4 @@ fn is_public(name: &str) -> bool {
         && !name.contains('_')
         && name.parse::<IpAddr>().is_err()
         && !RESERVED.iter().any(is_in)
-}
-
-/// Checks that the certificates that sites name exist, and that each host has only one of them:
-/// clients choose a certificate by the name alone, whatever the listener is.
-pub(crate) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
-    let known: HashSet<&str> = config
-        .certificates
-        .iter()
-        .filter_map(|it| it.name.as_deref())
-        .collect();
-    let written = root.get("site").map_or(&[][..], Value::items);
-    let mut chosen: HashMap<&HostPattern, &str> = HashMap::new();
-    for (site, keys) in config.sites.iter().zip(written) {
-        let (Some(SiteCertificate::Named(name)), Some(written)) =
-            (&site.certificate, keys.get("certificate"))
-        else {
-            continue;
-        };
-        if !known.contains(&**name) {
-            let what = format!("no certificate is named {name:?}");
-            let fix = match reader.nearest(name, known.iter().copied()) {
-                Some(name) => format!("write {name:?}"),
-                None => format!("add a [[certificate]] with name = {name:?}"),
-            };
-            let kind = ProblemKind::UnknownCertificate(name.to_string());
-            reader.error_of_kind(kind, written.place, what, fix);
-        }
-        for host in &site.hosts {
-            if let Some(other) = chosen.insert(host, name).filter(|other| *other != &**name) {
-                let what =
-                    format!("another site with the host {host} has the certificate {other:?}");
-                reader.error(written.place, what, "name the same certificate in both");
-            }
-        }
-    }
 }

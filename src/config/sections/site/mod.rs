@@ -5,6 +5,7 @@
 //! has no destination, the response is 404, never that of another site: otherwise a client could
 //! evade the access rules of a site by a request that none of its routes matches.
 
+pub(crate) mod access_log;
 pub(crate) mod authentication;
 pub(crate) mod certificate;
 pub(crate) mod compression;
@@ -13,15 +14,14 @@ pub(crate) mod defaults;
 pub(crate) mod mirror;
 pub(crate) mod replies;
 pub(crate) mod route;
+pub(crate) mod shorthand;
 pub(crate) mod tls;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use weir_base::ticks::Timeout;
 
 use super::listener::{ListenerConfig, Protocol};
-use super::node::access_log::SiteAccessLog;
 use super::node::buffer::BufferLimit;
 use super::rate_limit::RateLimit;
 use super::rules::{RequestRules, ResponseRules, response};
@@ -33,8 +33,8 @@ use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ListenerRef};
 use crate::reader::switch::Switch;
 use crate::reader::text::site_name;
-use crate::reader::value::{Data, Place, TableEntry, Value};
-use crate::validate::shard_chains::Chains;
+use crate::reader::value::Value;
+use access_log::SiteAccessLog;
 use authentication::Authentication;
 use certificate::SiteCertificate;
 use compression::Compression;
@@ -195,157 +195,6 @@ impl SiteConfig {
     }
 }
 
-/// Writes out what a file may leave out of a site: its name, if it has a host, and the group for
-/// the backends that it lists itself.
-pub(crate) fn complete(root: &mut Value<'_>) {
-    let Data::Table(keys) = &mut root.data else {
-        return;
-    };
-    let Some(sites) = keys.iter_mut().find(|entry| entry.key == "site") else {
-        return;
-    };
-    let Data::List(sites) = &mut sites.value.data else {
-        return;
-    };
-    let mut groups = Vec::new();
-    for site in sites {
-        let start = site.place.start as usize;
-        let name = site.get("name").and_then(Value::text).map(str::to_owned);
-        let name = name.or_else(|| default_name(site));
-        let (Data::Table(keys), Some(name)) = (&mut site.data, name) else {
-            continue;
-        };
-        let text = |key: &'static str| {
-            let text = Value::new(start, Data::Text(name.clone().into()));
-            TableEntry::new(key.into(), start, text)
-        };
-        if keys.iter().all(|entry| entry.key != "name") {
-            keys.push(text("name"));
-        }
-        let is_alone = keys.iter().all(|entry| entry.key != "group");
-        if let Some(at) = keys.iter().position(|entry| entry.key == "backends")
-            && is_alone
-        {
-            let backends = keys.remove(at);
-            let start = backends.start as usize;
-            keys.push(text("group"));
-            groups.push(Value::new(start, Data::Table(vec![text("name"), backends])));
-        }
-    }
-    append(keys, "group", groups);
-}
-
-/// Adds the listeners `http` and `https` to a configuration that has a site for them, but no http
-/// listener. A listener with TLS that serves no site would need a certificate, so it is left out.
-/// A section named `https` without an address only adds its keys to that listener.
-pub(crate) fn add_listeners(root: &mut Value<'_>) {
-    let listeners = root.get("listener").map_or(&[][..], Value::items);
-    if listeners.iter().any(|listener| {
-        listener.get("protocol").and_then(Value::text) != Some("tcp") && !extends_https(listener)
-    }) {
-        return;
-    }
-    let sites = root.get("site").map_or(&[][..], Value::items);
-    let Some(first) = sites.iter().find(|site| is_for(site, &["http", "https"])) else {
-        return;
-    };
-    let start = first.place.start as usize;
-    let needs_https = sites.iter().any(|site| is_for(site, &["https"]));
-    let Data::Table(keys) = &mut root.data else {
-        return;
-    };
-    let mut added = vec![listener_at(start, "http", 80)];
-    if let Some(written) = https_extension(keys) {
-        complete_https(written);
-    } else if needs_https {
-        let mut https = listener_at(start, "https", 443);
-        complete_https(&mut https);
-        added.push(https);
-    }
-    append(keys, "listener", added);
-}
-
-fn extends_https(listener: &Value<'_>) -> bool {
-    listener.get("name").and_then(Value::text) == Some("https") && listener.get("address").is_none()
-}
-
-/// Returns the section that adds keys to the listener `https`.
-fn https_extension<'k, 'v>(keys: &'k mut [TableEntry<'v>]) -> Option<&'k mut Value<'v>> {
-    let entry = keys.iter_mut().find(|entry| entry.key == "listener")?;
-    let Data::List(listeners) = &mut entry.value.data else {
-        return None;
-    };
-    listeners.iter_mut().find(|it| extends_https(it))
-}
-
-/// Adds the addresses of the listener `https` and its TLS, unless the section has them.
-fn complete_https(listener: &mut Value<'_>) {
-    let start = listener.place.start as usize;
-    let Data::Table(keys) = &mut listener.data else {
-        return;
-    };
-    for (key, data) in [
-        ("address", all_addresses(start, 443)),
-        ("tls", Data::Table(Vec::new())),
-    ] {
-        if keys.iter().all(|entry| entry.key != key) {
-            keys.push(TableEntry::new(key.into(), start, Value::new(start, data)));
-        }
-    }
-}
-
-/// Reports whether a site is served by one of these listeners, if they speak http.
-fn is_for(site: &Value<'_>, listeners: &[&str]) -> bool {
-    site.get("listeners").is_none_or(|named| {
-        let mut names = named.as_list().iter().filter_map(Value::text);
-        names.any(|name| listeners.contains(&name))
-    })
-}
-
-/// Returns the section of a listener for all IPv4 and IPv6 addresses.
-fn listener_at<'v>(start: usize, name: &'static str, port: u16) -> Value<'v> {
-    let keys = [
-        ("name", Data::Text(name.into())),
-        ("address", all_addresses(start, port)),
-    ];
-    let entries =
-        keys.map(|(key, data)| TableEntry::new(key.into(), start, Value::new(start, data)));
-    Value::new(start, Data::Table(entries.into()))
-}
-
-fn all_addresses<'v>(start: usize, port: u16) -> Data<'v> {
-    let addresses = ["0.0.0.0", "[::]"]
-        .map(|all| Value::new(start, Data::Text(format!("{all}:{port}").into())));
-    Data::List(addresses.into())
-}
-
-/// Adds sections to a list of sections, which may be missing.
-fn append<'v>(keys: &mut Vec<TableEntry<'v>>, key: &'static str, sections: Vec<Value<'v>>) {
-    if sections.is_empty() {
-        return;
-    }
-    match keys.iter_mut().find(|entry| entry.key == key) {
-        Some(TableEntry { value, .. }) => {
-            if let Data::List(known) = &mut value.data {
-                known.extend(sections);
-            }
-        }
-        None => {
-            let list = Value::new(0, Data::List(sections));
-            keys.push(TableEntry::new(key.into(), 0, list));
-        }
-    }
-}
-
-/// Returns the name of a site that has none: its first host, or "default" if it has no hosts.
-fn default_name(site: &Value<'_>) -> Option<String> {
-    let Some(hosts) = site.get("hosts") else {
-        return Some("default".to_owned());
-    };
-    let first = hosts.as_list().first()?.text()?;
-    (!first.contains('*')).then(|| first.trim_matches(['[', ']']).to_ascii_lowercase())
-}
-
 fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     for key in ["hosts", "listeners"] {
         if let Some(list) = keys.get(key).filter(|list| list.is_empty_list()) {
@@ -386,124 +235,6 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if let Some(defaults) = reader.site_defaults.clone() {
         defaults.complete(site, keys, reader);
         response::check_inherited(&site.response, keys, reader);
-    }
-}
-
-/// Checks what sites have in common: the listeners, and who gets the requests of a host.
-pub(super) fn check_all(
-    config: &Config,
-    chains: &Chains,
-    root: &Value<'_>,
-    reader: &mut Reader<'_>,
-) {
-    let written = root.get("site").map_or(&[][..], Value::items);
-    if let Some(keys) = root.get(SITE_DEFAULTS) {
-        check_routes(&config.site_defaults.routes, config, chains, keys, reader);
-    }
-    let mut owners: HashMap<(usize, Option<&HostPattern>), Place> = HashMap::new();
-    for (site, keys) in config.sites.iter().zip(written) {
-        check_with_others(site, config, chains, keys, reader);
-        let hosts = site.host_keys();
-        let place = keys.get("hosts").map_or(keys.place, |hosts| hosts.place);
-        for (at, _) in config.listeners_of(site) {
-            for host in &hosts {
-                let Some(first) = owners.insert((at, *host), place) else {
-                    continue;
-                };
-                if first == place || reader.noted(place) {
-                    continue;
-                }
-                let what = match host {
-                    Some(host) => format!("{host} belongs to another site"),
-                    None => "every other host belongs to another site".to_owned(),
-                };
-                let what = format!("{what} {}", reader.place(first));
-                let fix = "remove it from one of them, or serve them on different listeners";
-                reader.error(place, what, fix);
-            }
-        }
-    }
-}
-
-/// Checks a site together with its listeners and shard rules.
-pub(crate) fn check_with_others(
-    site: &SiteConfig,
-    config: &Config,
-    chains: &Chains,
-    keys: &Value<'_>,
-    reader: &mut Reader<'_>,
-) {
-    tls::check_listeners(site, config, keys, reader);
-    crate::validate::rate_zones::check_site(site, config, keys, reader);
-    if tls::relays(site, config) {
-        tls::check_relaying(site, config, chains, keys, reader);
-    } else {
-        check_http(site, config, chains, keys, reader);
-    }
-}
-
-/// Checks what only sites for HTTP have.
-fn check_http(
-    site: &SiteConfig,
-    config: &Config,
-    chains: &Chains,
-    keys: &Value<'_>,
-    reader: &mut Reader<'_>,
-) {
-    check_server_names(site, config, keys, reader);
-    let routes = config.site_defaults.own_routes(site);
-    check_routes(routes, config, chains, keys, reader);
-    check_shard(site.action.as_ref(), config, chains, keys, reader);
-    let idle = keys.get("timeouts").and_then(|it| it.get("idle"));
-    if let Some(written) = idle.filter(|_| site.timeouts.idle.is_some()) {
-        let what = "applies only to connections that are relayed";
-        let fix = "write timeouts.idle in the listener, or timeouts.tunnel in the group";
-        reader.error(written.place, what, fix);
-    }
-}
-
-/// Checks the shard rules of routes, which are written in the section `keys`.
-fn check_routes(
-    routes: &[RouteConfig],
-    config: &Config,
-    chains: &Chains,
-    keys: &Value<'_>,
-    reader: &mut Reader<'_>,
-) {
-    let written = keys.get("route").map_or(&[][..], Value::items);
-    for (route, keys) in routes.iter().zip(written) {
-        check_shard(route.action.as_ref(), config, chains, keys, reader);
-    }
-}
-
-fn check_shard(
-    action: Option<&RouteAction>,
-    config: &Config,
-    chains: &Chains,
-    keys: &Value<'_>,
-    reader: &mut Reader<'_>,
-) {
-    if let (Some(RouteAction::Shard(rule)), Some(written)) = (action, keys.get("shard")) {
-        chains.check_keys(*rule, config, Protocol::Http, written, reader);
-    }
-}
-
-/// Reports `sni` conditions that can never match, because no listener of the site has TLS.
-fn check_server_names(
-    site: &SiteConfig,
-    config: &Config,
-    keys: &Value<'_>,
-    reader: &mut Reader<'_>,
-) {
-    if config.listeners_of(site).any(|(_, it)| it.tls.is_some()) {
-        return;
-    }
-    let written = keys.get("route").map_or(&[][..], Value::items);
-    let used = written.iter().filter_map(|route| route.get("sni"));
-    for condition in used.filter(|it| !it.is_empty_list()) {
-        let what = "can never match: no listener of the site has tls";
-        let fix = "add [listener.tls], or remove the condition";
-        reader.error(condition.place, what, fix);
     }
 }
 

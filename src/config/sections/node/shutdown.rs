@@ -1,0 +1,19 @@
+//! `[shutdown]`: how the process stops.
+
+use std::time::Duration;
+
+use crate::reader::fields::{DAY, SECOND};
+use crate::reader::macros::section;
+
+section! {
+    /// How the process stops.
+    pub struct Shutdown {
+        /// How long requests in flight may take to finish after a signal to stop; "0s" aborts them
+        /// at once. An upgrade does not abort them.
+        drain_timeout: Duration = 30 * SECOND, in Duration::ZERO..=DAY;
+        /// How long idle client connections stay open during a drain. A request that arrives in
+        /// this time is answered, and the response announces that the connection closes. "0s"
+        /// closes idle connections at once.
+        drain_idle_timeout: Duration = SECOND, in Duration::ZERO..=DAY;
+    }
+}

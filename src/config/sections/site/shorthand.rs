@@ -1,0 +1,154 @@
+//! Expands the short form of a site in a file: adds its name, its group and the default listeners.
+
+use crate::reader::value::{Data, TableEntry, Value};
+
+/// Writes out what a file may leave out of a site: its name, if it has a host, and the group for
+/// the backends that it lists itself.
+pub(crate) fn complete(root: &mut Value<'_>) {
+    let Data::Table(keys) = &mut root.data else {
+        return;
+    };
+    let Some(sites) = keys.iter_mut().find(|entry| entry.key == "site") else {
+        return;
+    };
+    let Data::List(sites) = &mut sites.value.data else {
+        return;
+    };
+    let mut groups = Vec::new();
+    for site in sites {
+        let start = site.place.start as usize;
+        let name = site.get("name").and_then(Value::text).map(str::to_owned);
+        let name = name.or_else(|| default_name(site));
+        let (Data::Table(keys), Some(name)) = (&mut site.data, name) else {
+            continue;
+        };
+        let text = |key: &'static str| {
+            let text = Value::new(start, Data::Text(name.clone().into()));
+            TableEntry::new(key.into(), start, text)
+        };
+        if keys.iter().all(|entry| entry.key != "name") {
+            keys.push(text("name"));
+        }
+        let is_alone = keys.iter().all(|entry| entry.key != "group");
+        if let Some(at) = keys.iter().position(|entry| entry.key == "backends")
+            && is_alone
+        {
+            let backends = keys.remove(at);
+            let start = backends.start as usize;
+            keys.push(text("group"));
+            groups.push(Value::new(start, Data::Table(vec![text("name"), backends])));
+        }
+    }
+    append(keys, "group", groups);
+}
+
+/// Adds the listeners `http` and `https` to a configuration that has a site for them, but no http
+/// listener. A listener with TLS that serves no site would need a certificate, so it is left out.
+/// A section named `https` without an address only adds its keys to that listener.
+pub(crate) fn add_listeners(root: &mut Value<'_>) {
+    let listeners = root.get("listener").map_or(&[][..], Value::items);
+    if listeners.iter().any(|listener| {
+        listener.get("protocol").and_then(Value::text) != Some("tcp") && !extends_https(listener)
+    }) {
+        return;
+    }
+    let sites = root.get("site").map_or(&[][..], Value::items);
+    let Some(first) = sites.iter().find(|site| is_for(site, &["http", "https"])) else {
+        return;
+    };
+    let start = first.place.start as usize;
+    let needs_https = sites.iter().any(|site| is_for(site, &["https"]));
+    let Data::Table(keys) = &mut root.data else {
+        return;
+    };
+    let mut added = vec![listener_at(start, "http", 80)];
+    if let Some(written) = https_extension(keys) {
+        complete_https(written);
+    } else if needs_https {
+        let mut https = listener_at(start, "https", 443);
+        complete_https(&mut https);
+        added.push(https);
+    }
+    append(keys, "listener", added);
+}
+
+fn extends_https(listener: &Value<'_>) -> bool {
+    listener.get("name").and_then(Value::text) == Some("https") && listener.get("address").is_none()
+}
+
+/// Returns the section that adds keys to the listener `https`.
+fn https_extension<'k, 'v>(keys: &'k mut [TableEntry<'v>]) -> Option<&'k mut Value<'v>> {
+    let entry = keys.iter_mut().find(|entry| entry.key == "listener")?;
+    let Data::List(listeners) = &mut entry.value.data else {
+        return None;
+    };
+    listeners.iter_mut().find(|it| extends_https(it))
+}
+
+/// Adds the addresses of the listener `https` and its TLS, unless the section has them.
+fn complete_https(listener: &mut Value<'_>) {
+    let start = listener.place.start as usize;
+    let Data::Table(keys) = &mut listener.data else {
+        return;
+    };
+    for (key, data) in [
+        ("address", all_addresses(start, 443)),
+        ("tls", Data::Table(Vec::new())),
+    ] {
+        if keys.iter().all(|entry| entry.key != key) {
+            keys.push(TableEntry::new(key.into(), start, Value::new(start, data)));
+        }
+    }
+}
+
+/// Reports whether a site is served by one of these listeners, if they speak http.
+fn is_for(site: &Value<'_>, listeners: &[&str]) -> bool {
+    site.get("listeners").is_none_or(|named| {
+        let mut names = named.as_list().iter().filter_map(Value::text);
+        names.any(|name| listeners.contains(&name))
+    })
+}
+
+/// Returns the section of a listener for all IPv4 and IPv6 addresses.
+fn listener_at<'v>(start: usize, name: &'static str, port: u16) -> Value<'v> {
+    let keys = [
+        ("name", Data::Text(name.into())),
+        ("address", all_addresses(start, port)),
+    ];
+    let entries =
+        keys.map(|(key, data)| TableEntry::new(key.into(), start, Value::new(start, data)));
+    Value::new(start, Data::Table(entries.into()))
+}
+
+fn all_addresses<'v>(start: usize, port: u16) -> Data<'v> {
+    let addresses = ["0.0.0.0", "[::]"]
+        .map(|all| Value::new(start, Data::Text(format!("{all}:{port}").into())));
+    Data::List(addresses.into())
+}
+
+/// Adds sections to a list of sections, which may be missing.
+fn append<'v>(keys: &mut Vec<TableEntry<'v>>, key: &'static str, sections: Vec<Value<'v>>) {
+    if sections.is_empty() {
+        return;
+    }
+    match keys.iter_mut().find(|entry| entry.key == key) {
+        Some(TableEntry { value, .. }) => {
+            if let Data::List(known) = &mut value.data {
+                known.extend(sections);
+            }
+        }
+        None => {
+            let list = Value::new(0, Data::List(sections));
+            keys.push(TableEntry::new(key.into(), 0, list));
+        }
+    }
+}
+
+/// Returns the name of a site that has none: its first host, or "default" if it has no hosts.
+fn default_name(site: &Value<'_>) -> Option<String> {
+    let Some(hosts) = site.get("hosts") else {
+        return Some("default".to_owned());
+    };
+    let first = hosts.as_list().first()?.text()?;
+    (!first.contains('*')).then(|| first.trim_matches(['[', ']']).to_ascii_lowercase())
+}

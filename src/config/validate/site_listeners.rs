@@ -1,0 +1,151 @@
+//! Checks that the listeners of a site can serve it, and that a site whose connections are relayed
+//! has no keys for HTTP.
+
+use super::listeners::check_rates;
+use super::shard_chains::Chains;
+use crate::Config;
+use crate::reader::declare::Section as _;
+use crate::reader::problem::Reader;
+use crate::reader::value::Value;
+use crate::sections::listener::{ListenerConfig, Protocol};
+use crate::sections::site::route::RouteAction;
+use crate::sections::site::tls::SiteTls;
+use crate::sections::site::{SiteConfig, SiteTimeouts};
+
+/// Checks the listeners of a site: whether they can do what its `tls` says, and whether all of them
+/// relay connections, or none.
+pub(super) fn check_listeners(
+    site: &SiteConfig,
+    config: &Config,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let written = keys.get("listeners").map_or(&[][..], Value::as_list);
+    let relays = relays(site, config);
+    for (listener, written) in site.listeners.iter().zip(written) {
+        let Some(listener) = config.listeners.get(listener.0) else {
+            continue;
+        };
+        if let Some((what, fix)) = mistake(site, listener, relays) {
+            reader.error(written.place, what, fix);
+        }
+    }
+    if let Some(tls) = keys.get("tls")
+        && site.needs_tls()
+        && site.listeners.is_empty()
+        && !config.listeners.is_empty()
+        && config.listeners_of(site).next().is_none()
+    {
+        let fix = "add [listener.tls] to an http listener";
+        reader.error(tls.place, "has no effect: no listener has TLS", fix);
+    } else if keys.get("listeners").is_none()
+        && config.kubernetes.is_none()
+        && !config.listeners.is_empty()
+        && config
+            .listeners
+            .iter()
+            .all(|listener| listener.protocol == Protocol::Tcp)
+    {
+        // A file with such a site gets the default listeners, so an export would open other ports.
+        let fix = "add an http listener, or remove the site";
+        reader.error(keys.place, "is not served: there is no http listener", fix);
+    }
+}
+
+/// Returns why a listener cannot serve a site, and what to do.
+fn mistake(
+    site: &SiteConfig,
+    listener: &ListenerConfig,
+    relays: bool,
+) -> Option<(&'static str, &'static str)> {
+    let is_tcp = listener.protocol == Protocol::Tcp;
+    if relays && !is_tcp && !site.is_passed_through() {
+        return Some((
+            "is an http listener, but others of this site are tcp listeners",
+            "write a site for each kind of listener",
+        ));
+    }
+    match &site.tls {
+        _ if listener.tls.is_some() => None,
+        Some(SiteTls::Own(_)) if is_tcp => Some((
+            "relays TLS undecrypted, so tls of the site has no effect",
+            "add [listener.tls] to the listener, or remove tls from the site",
+        )),
+        Some(SiteTls::Own(_)) if site.client_auth().is_some() => Some((
+            "has no TLS, so clients could evade client_auth",
+            "remove it, or add [listener.tls] to the listener",
+        )),
+        Some(SiteTls::Passthrough) if !is_tcp => Some((
+            "has no TLS that could be passed through",
+            "remove it, or add [listener.tls] to the listener",
+        )),
+        _ => None,
+    }
+}
+
+/// Reports whether the connections of a site are relayed.
+pub(super) fn relays(site: &SiteConfig, config: &Config) -> bool {
+    site.is_passed_through() || names_tcp_listener(site, config)
+}
+
+fn names_tcp_listener(site: &SiteConfig, config: &Config) -> bool {
+    let mut named = site
+        .listeners
+        .iter()
+        .filter_map(|it| config.listeners.get(it.0));
+    named.any(|listener| listener.protocol == Protocol::Tcp)
+}
+
+/// Checks a site whose connections are relayed.
+pub(super) fn check_relaying(
+    site: &SiteConfig,
+    config: &Config,
+    chains: &Chains,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    const HTTP: &str = "route redirect return error_page basic_auth forward_auth limits request \
+                        response timeouts request_buffering response_buffering compression cors \
+                        mirror ignore_client_abort";
+    let defaults = &config.site_defaults;
+    let without_idle = SiteConfig {
+        // A printed site has the keys of the defaults as well.
+        authentication: own(&site.authentication, &defaults.authentication),
+        compression: own(&site.compression, &defaults.compression),
+        cors: own(&site.cors, &defaults.cors),
+        error_pages: own(&site.error_pages, &defaults.error_pages),
+        ignore_client_abort: own(&site.ignore_client_abort, &defaults.ignore_client_abort),
+        mirror: own(&site.mirror, &defaults.mirror),
+        limits: own(&site.limits, &defaults.limits),
+        request: own(&site.request, &defaults.request),
+        response: own(&site.response, &defaults.response),
+        request_buffering: own(&site.request_buffering, &defaults.request_buffering),
+        response_buffering: own(&site.response_buffering, &defaults.response_buffering),
+        timeouts: SiteTimeouts {
+            idle: None,
+            ..site.timeouts
+        },
+        ..site.clone()
+    };
+    let what = "applies to HTTP, but connections of this site are relayed";
+    let fix = "remove it, or serve the site on an http listener without tls = \"passthrough\"";
+    without_idle.refuse(HTTP, keys, what, fix, reader);
+    check_rates(&site.rate_limits, keys, reader);
+    if let (Some(RouteAction::Shard(rule)), Some(written)) = (&site.action, keys.get("shard")) {
+        chains.check_keys(*rule, config, Protocol::Tcp, written, reader);
+    }
+    if site.hosts.is_empty() && names_tcp_listener(site, config) && !reader.noted(keys.place) {
+        let fix = "add hosts = \"db.example.org\"; for all other connections, write group in the \
+                   tcp listener";
+        reader.missing(keys.place, "hosts", fix);
+    }
+}
+
+/// Returns a setting of a site, or that of an omitted key if all sites have it.
+fn own<T: Clone + Default + PartialEq>(setting: &T, of_all_sites: &T) -> T {
+    if setting == of_all_sites {
+        T::default()
+    } else {
+        setting.clone()
+    }
+}

@@ -1,0 +1,131 @@
+//! Checks sites against each other, and against their listeners and shard rules.
+
+use std::collections::HashMap;
+
+use super::shard_chains::Chains;
+use super::site_listeners;
+use crate::Config;
+use crate::reader::problem::Reader;
+use crate::reader::value::{Place, Value};
+use crate::sections::listener::Protocol;
+use crate::sections::site::SiteConfig;
+use crate::sections::site::defaults::SITE_DEFAULTS;
+use crate::sections::site::route::{HostPattern, RouteAction, RouteConfig};
+
+/// Checks what sites have in common: the listeners, and who gets the requests of a host.
+pub(super) fn check_all(
+    config: &Config,
+    chains: &Chains,
+    root: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let written = root.get("site").map_or(&[][..], Value::items);
+    if let Some(keys) = root.get(SITE_DEFAULTS) {
+        check_routes(&config.site_defaults.routes, config, chains, keys, reader);
+    }
+    let mut owners: HashMap<(usize, Option<&HostPattern>), Place> = HashMap::new();
+    for (site, keys) in config.sites.iter().zip(written) {
+        check_with_others(site, config, chains, keys, reader);
+        let hosts = site.host_keys();
+        let place = keys.get("hosts").map_or(keys.place, |hosts| hosts.place);
+        for (at, _) in config.listeners_of(site) {
+            for host in &hosts {
+                let Some(first) = owners.insert((at, *host), place) else {
+                    continue;
+                };
+                if first == place || reader.noted(place) {
+                    continue;
+                }
+                let what = match host {
+                    Some(host) => format!("{host} belongs to another site"),
+                    None => "every other host belongs to another site".to_owned(),
+                };
+                let what = format!("{what} {}", reader.place(first));
+                let fix = "remove it from one of them, or serve them on different listeners";
+                reader.error(place, what, fix);
+            }
+        }
+    }
+}
+
+/// Checks a site together with its listeners and shard rules.
+pub(crate) fn check_with_others(
+    site: &SiteConfig,
+    config: &Config,
+    chains: &Chains,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    site_listeners::check_listeners(site, config, keys, reader);
+    super::rate_zones::check_site(site, config, keys, reader);
+    if site_listeners::relays(site, config) {
+        site_listeners::check_relaying(site, config, chains, keys, reader);
+    } else {
+        check_http(site, config, chains, keys, reader);
+    }
+}
+
+/// Checks what only sites for HTTP have.
+fn check_http(
+    site: &SiteConfig,
+    config: &Config,
+    chains: &Chains,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    check_server_names(site, config, keys, reader);
+    let routes = config.site_defaults.own_routes(site);
+    check_routes(routes, config, chains, keys, reader);
+    check_shard(site.action.as_ref(), config, chains, keys, reader);
+    let idle = keys.get("timeouts").and_then(|it| it.get("idle"));
+    if let Some(written) = idle.filter(|_| site.timeouts.idle.is_some()) {
+        let what = "applies only to connections that are relayed";
+        let fix = "write timeouts.idle in the listener, or timeouts.tunnel in the group";
+        reader.error(written.place, what, fix);
+    }
+}
+
+/// Checks the shard rules of routes, which are written in the section `keys`.
+fn check_routes(
+    routes: &[RouteConfig],
+    config: &Config,
+    chains: &Chains,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let written = keys.get("route").map_or(&[][..], Value::items);
+    for (route, keys) in routes.iter().zip(written) {
+        check_shard(route.action.as_ref(), config, chains, keys, reader);
+    }
+}
+
+fn check_shard(
+    action: Option<&RouteAction>,
+    config: &Config,
+    chains: &Chains,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    if let (Some(RouteAction::Shard(rule)), Some(written)) = (action, keys.get("shard")) {
+        chains.check_keys(*rule, config, Protocol::Http, written, reader);
+    }
+}
+
+/// Reports `sni` conditions that can never match, because no listener of the site has TLS.
+fn check_server_names(
+    site: &SiteConfig,
+    config: &Config,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    if config.listeners_of(site).any(|(_, it)| it.tls.is_some()) {
+        return;
+    }
+    let written = keys.get("route").map_or(&[][..], Value::items);
+    let used = written.iter().filter_map(|route| route.get("sni"));
+    for condition in used.filter(|it| !it.is_empty_list()) {
+        let what = "can never match: no listener of the site has tls";
+        let fix = "add [listener.tls], or remove the condition";
+        reader.error(condition.place, what, fix);
+    }
+}
