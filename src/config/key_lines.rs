@@ -71,7 +71,10 @@ fn written(
         name: object.get("name")?.text()?.into(),
         file: previous
             .filter(|previous| *previous.file == *file.name)
-            .map_or_else(|| file.name.as_str().into(), |it| Arc::clone(&it.file)),
+            .map_or_else(
+                || file.name.as_str().into(),
+                |previous| Arc::clone(&previous.file),
+            ),
         keys: keys.collect(),
     })
 }

@@ -91,8 +91,14 @@ impl ObjectIndex {
         for site in &config.sites {
             index.add_site(site, config);
         }
-        let of_listeners = config.listeners.iter().filter_map(|it| it.destination);
-        let of_shards = config.shards.iter().flat_map(|it| it.named_destinations());
+        let of_listeners = config
+            .listeners
+            .iter()
+            .filter_map(|listener| listener.destination);
+        let of_shards = config
+            .shards
+            .iter()
+            .flat_map(|shard| shard.named_destinations());
         let of_defaults = destinations_of(&config.site_defaults);
         for destination in of_listeners.chain(of_shards).chain(of_defaults) {
             index.add_use(destination);

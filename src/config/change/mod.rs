@@ -243,8 +243,8 @@ impl ChangedConfig<'_> {
         }
         for keys in keys.get("backend").map_or(&[][..], Value::items) {
             let backend = BackendConfig::read(keys, None, reader)?;
-            let mut others = group.backends.iter().filter(|it| it.id != backend.id);
-            if !self.may_have(&backend) || others.any(|it| it.address == backend.address) {
+            let mut others = group.backends.iter().filter(|other| other.id != backend.id);
+            if !self.may_have(&backend) || others.any(|other| other.address == backend.address) {
                 return None;
             }
             group.backends.put(backend);
@@ -456,7 +456,8 @@ fn requires_labels(site: &SiteConfig) -> bool {
 /// Reports whether the backends of a group satisfy the same requirements as before, and the subsets
 /// for these take the same space.
 fn has_same_labels(before: &GroupConfig, now: &GroupConfig) -> bool {
-    let [old, new] = [before, now].map(|group| group.backends.iter().map(|it| &it.labels));
+    let [old, new] =
+        [before, now].map(|group| group.backends.iter().map(|backend| &backend.labels));
     let mut algorithms = algorithms_of(before).chain(algorithms_of(now));
     before.backends_file == now.backends_file && old.eq(new) && algorithms.next().is_none()
 }

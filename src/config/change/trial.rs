@@ -151,11 +151,11 @@ impl JoinedConfig<'_> {
         let listener = present
             .listeners
             .iter()
-            .find(|it| it.destination == destination);
+            .find(|listener| listener.destination == destination);
         let rule = present
             .shards
             .iter()
-            .find(|it| it.groups().contains(&group));
+            .find(|rule| rule.groups().contains(&group));
         let what = match (listener, rule) {
             (Some(listener), _) => format!(
                 "it gets the connections of listener {}, which have no responses to judge",
@@ -243,7 +243,7 @@ impl JoinedConfig<'_> {
                 let of_routes = sites[side]
                     .routes
                     .iter()
-                    .filter_map(|it| it.action.as_ref());
+                    .filter_map(|route| route.action.as_ref());
                 of_routes.chain(&sites[side].action)
             });
             let destinations = actions.filter_map(RouteAction::destination);

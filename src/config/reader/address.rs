@@ -121,7 +121,8 @@ pub(crate) fn overlap(left: &Address, right: &Address) -> bool {
     let (Address::Ip(left), Address::Ip(right)) = (left, right) else {
         return left == right;
     };
-    let (a, b) = (left.ip().to_canonical(), right.ip().to_canonical());
+    let a = left.ip().to_canonical();
+    let b = right.ip().to_canonical();
     let any = a.is_unspecified() || b.is_unspecified();
     left.port() == right.port() && (a == b || (any && a.is_ipv4() == b.is_ipv4()))
 }

@@ -53,16 +53,15 @@ impl Key {
         distinct: Option<usize>,
         allowed: fn() -> String,
     ) -> Key {
-        let (words, table, shape) = (T::WORDS, T::TABLE, T::SHAPE);
         Key {
             name,
             about,
             like,
             distinct,
             allowed,
-            words,
-            table,
-            shape,
+            words: T::WORDS,
+            table: T::TABLE,
+            shape: T::SHAPE,
             is_secret: T::IS_SECRET,
             is_path: T::IS_PATH,
         }
@@ -437,13 +436,11 @@ impl<T: Field + PartialEq> Field for Vec<T> {
     const SHAPE: Shape = Shape::List;
 
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
-        let items = match &value.data {
-            Data::List(items) => items,
-            _ if T::TABLE.is_some_and(|table| !table.inline) => {
-                return not_a_section(value, reader);
-            }
-            _ => std::slice::from_ref(value),
-        };
+        let is_list = matches!(value.data, Data::List(_));
+        if !is_list && T::TABLE.is_some_and(|table| !table.inline) {
+            return not_a_section(value, reader);
+        }
+        let items = value.as_list();
         let distinct = reader.key().distinct;
         if let Some(max) = distinct.filter(|max| items.len() > *max) {
             let what = format!("too many values: {}", items.len());
@@ -461,10 +458,12 @@ impl<T: Field + PartialEq> Field for Vec<T> {
                 }
                 continue;
             };
-            let is_known = match items.len() {
-                _ if distinct.is_none() => false,
-                ..=COMPARED_MAX => list.contains(&element),
-                _ => !printed.insert(format!("{:?}", element.show(&Names::default()))),
+            let is_known = if distinct.is_none() {
+                false
+            } else if items.len() <= COMPARED_MAX {
+                list.contains(&element)
+            } else {
+                !printed.insert(format!("{:?}", element.show(&Names::default())))
             };
             if is_known {
                 let what = match item.text() {
@@ -579,7 +578,8 @@ pub(crate) fn wrong_type<T>(
 }
 
 pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Option<T> {
-    let (key, path) = (reader.key(), reader.section());
+    let key = reader.key();
+    let path = reader.section();
     let (wanted, fix) = match key.shape {
         Shape::List => (
             "a list of tables",
@@ -590,7 +590,7 @@ pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Op
     if key.table.is_some_and(|table| table.inline) {
         return wrong_type(value, wanted, "{ ... }", reader);
     }
-    let (what, fix) = (format!("expected {wanted}, found {}", value.kind()), fix);
+    let what = format!("expected {wanted}, found {}", value.kind());
     reader.error(value.place, what, fix);
     None
 }

@@ -97,7 +97,8 @@ macro_rules! numbers {
                     }
                     return wrong_type(value, "an integer", "1", reader);
                 };
-                let (found, range) = (number.try_into().ok(), rule.unwrap_or(&(0..=<$type>::MAX)));
+                let found = number.try_into().ok();
+                let range = rule.unwrap_or(&(0..=<$type>::MAX));
                 within(found, range, &number, value.place, <$type>::to_string, reader)
             }
 
@@ -129,8 +130,15 @@ impl Field for f64 {
             Data::Integer(number) => number as f64,
             _ => return wrong_type(value, "a number", "1.5", reader),
         };
-        let (range, show) = (rule.unwrap_or(&ANY), f64::to_string);
-        within(Some(number), range, &number, value.place, show, reader)
+        let range = rule.unwrap_or(&ANY);
+        within(
+            Some(number),
+            range,
+            &number,
+            value.place,
+            f64::to_string,
+            reader,
+        )
     }
 
     fn show(&self, _: &Names<'_>) -> Option<Shown> {
@@ -192,8 +200,15 @@ impl Field for Duration {
         let time = units::duration(text)
             .map_err(|(what, fix)| reader.error(value.place, what, fix))
             .ok()?;
-        let (range, show) = (rule.unwrap_or(&TIMES), units::duration_text);
-        within(Some(time), range, &text, value.place, show, reader)
+        let range = rule.unwrap_or(&TIMES);
+        within(
+            Some(time),
+            range,
+            &text,
+            value.place,
+            units::duration_text,
+            reader,
+        )
     }
 
     fn show(&self, _: &Names<'_>) -> Option<Shown> {
@@ -252,9 +267,17 @@ impl Field for Bytes {
         let bytes = bytes
             .map_err(|(what, fix)| reader.error(value.place, what, fix))
             .ok()?;
-        let (range, show) = (rule.unwrap_or(&SIZES), units::size_text);
-        let written = show(&bytes);
-        within(Some(bytes), range, &written, value.place, show, reader).map(Bytes)
+        let range = rule.unwrap_or(&SIZES);
+        let written = units::size_text(&bytes);
+        within(
+            Some(bytes),
+            range,
+            &written,
+            value.place,
+            units::size_text,
+            reader,
+        )
+        .map(Bytes)
     }
 
     fn show(&self, _: &Names<'_>) -> Option<Shown> {
@@ -291,10 +314,12 @@ pub(crate) fn parse<T>(
     match read(text) {
         Ok(read) => Some(read),
         Err((what, fix)) => {
-            let quoted = match reader.content_of(value.place) {
-                _ if text.len() <= QUOTED_BYTES_MAX => format!("{text:?}"),
-                Some(file) => format!("{file} ({} bytes)", text.len()),
-                None => format!("a text of {} bytes", text.len()),
+            let quoted = if text.len() <= QUOTED_BYTES_MAX {
+                format!("{text:?}")
+            } else if let Some(file) = reader.content_of(value.place) {
+                format!("{file} ({} bytes)", text.len())
+            } else {
+                format!("a text of {} bytes", text.len())
             };
             reader.error(value.place, format!("{quoted} {what}"), fix);
             None
@@ -321,13 +346,13 @@ impl Field for Secret {
         let Some(text) = value.text() else {
             return wrong_type(value, "a string", "\"a-long-random-text\"", reader);
         };
-        let checked = match rule {
-            _ if text == HIDDEN => refuse(
+        let checked = if text == HIDDEN {
+            refuse(
                 "is hidden: this was exported without secrets",
                 "write it, or use weir export --with-secrets",
-            ),
-            Some(check) => check(text),
-            None => Ok(()),
+            )
+        } else {
+            rule.map_or(Ok(()), |check| check(text))
         };
         checked
             .map_err(|(what, fix)| reader.error(value.place, what, fix))

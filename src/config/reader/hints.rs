@@ -359,7 +359,8 @@ fn only_shallowest(paths: impl Iterator<Item = &'static str> + Clone) -> Option<
 
 /// Returns the fix for an unknown key in `section` that stands for the one at `path`.
 fn move_to(path: &str, section: &str, begin: Place, reader: &Reader<'_>) -> String {
-    let (prefix, parent) = (prefix_of(section), parent(path));
+    let prefix = prefix_of(section);
+    let parent = parent(path);
     let is_main_section = section.is_empty() && is_section(path);
     match path.strip_prefix(&prefix) {
         Some(_) if is_section(path) && is_list(path) && reader.reads_files() => {
@@ -371,7 +372,8 @@ fn move_to(path: &str, section: &str, begin: Place, reader: &Reader<'_>) -> Stri
             && !parent.is_empty()
             && section.starts_with(&prefix_of(parent)) =>
         {
-            let (around, inside) = (header(parent), header(section));
+            let around = header(parent);
+            let inside = header(section);
             let place = reader.place(begin);
             let key = last(path);
             format!("write {key} directly below {around}: {inside} begins {place}")

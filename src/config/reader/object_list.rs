@@ -313,7 +313,7 @@ mod tests {
             (list(&[]), vec!["a", "b", "c"], vec![]),
         ] {
             let names = |one: &ObjectList<&'static str>, other| -> Vec<_> {
-                one.objects_not_in(other).map(|it| **it).collect()
+                one.objects_not_in(other).map(|object| **object).collect()
             };
             assert_eq!(names(&before, &after), removed);
             assert_eq!(names(&after, &before), added);
@@ -325,7 +325,7 @@ mod tests {
         let before: ObjectList<usize> = (0..4 * CHUNK).map(Arc::new).collect();
         let mut after = before.clone();
         after[CHUNK] = Arc::new(0);
-        let copied = before.iter().filter(|it| Arc::strong_count(it) > 1);
+        let copied = before.iter().filter(|object| Arc::strong_count(object) > 1);
         assert_eq!(copied.count(), CHUNK - 1);
     }
 }

@@ -438,8 +438,8 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 /// Counts the edits (insert, delete, replace, swap of neighbours) between two words, ignoring case
 /// and treating `-` and `_` as equal.
 fn distance(left: &str, right: &str) -> usize {
-    let [left, right] = [left, right].map(|word| word.to_ascii_lowercase().replace('-', "_"));
-    let (left, right) = (left.as_bytes(), right.as_bytes());
+    let [left, right] =
+        [left, right].map(|word| word.to_ascii_lowercase().replace('-', "_").into_bytes());
     let mut before: Vec<usize> = Vec::new();
     let mut above: Vec<usize> = (0..=right.len()).collect();
     for (i, a) in left.iter().enumerate() {

@@ -319,7 +319,8 @@ fn beside(file: &str, path: &str) -> PathBuf {
 fn excess_nesting(text: &str) -> Option<usize> {
     // For each open bracket the level outside it.
     let mut open = Vec::new();
-    let (mut level, mut excess) = (0, None);
+    let mut level = 0;
+    let mut excess = None;
     let mut count = |event: Event| {
         match event.kind() {
             EventKind::ArrayOpen | EventKind::InlineTableOpen => {
@@ -403,13 +404,13 @@ fn note_syntax(errors: &[Error], file: &File, reader: &mut Reader<'_>) {
         } else {
             super::hints::for_line(text)
         };
-        let fix = match hint {
-            _ if message.contains("duplicate key") => {
-                let before = &file.text[..if index < SEARCHES_MAX { begin } else { 0 }];
-                fix_of_duplicate(before, text.trim())
-            }
-            Some(fix) => fix,
-            None => "correct this line: key = value, with texts in double quotes".to_owned(),
+        let fix = if message.contains("duplicate key") {
+            let before = &file.text[..if index < SEARCHES_MAX { begin } else { 0 }];
+            fix_of_duplicate(before, text.trim())
+        } else {
+            hint.unwrap_or_else(|| {
+                "correct this line: key = value, with texts in double quotes".to_owned()
+            })
         };
         reader.error(place, format!("not TOML: {message}"), fix);
     }

@@ -149,16 +149,9 @@ pub(crate) fn header_name(text: &str) -> Checked<Arc<str>> {
 
 pub(crate) fn parameter_name(text: &str) -> Checked<Arc<str>> {
     let fits = (1..=FIELD_NAME_BYTES_MAX).contains(&text.len());
-    let (sound, what) = (
-        fits && !text.contains(char::is_control),
-        "is not a valid parameter name",
-    );
-    checked(
-        text,
-        sound,
-        what,
-        "write 1 to 256 decoded bytes, as in query = \"a b\"",
-    )
+    let is_valid = fits && !text.contains(char::is_control);
+    let fix = "write 1 to 256 decoded bytes, as in query = \"a b\"";
+    checked(text, is_valid, "is not a valid parameter name", fix)
 }
 
 /// Checks the pseudonym for `Via`, which is a token (RFC 9110 section 7.6.3).

@@ -116,13 +116,13 @@ fn duration_refusal(text: &str, number: &str, unit: &str) -> Refusal {
     let word = unit.trim().to_ascii_lowercase();
     let mut units = DURATION_SLIPS.iter();
     let known = units.find(|(_, slips)| slips.split(' ').any(|slip| slip == word));
-    let whole = text.trim() == format!("{number}{unit}").trim();
-    let fix = match known {
-        Some((unit, _)) if whole && !number.is_empty() => format!("write \"{number}{unit}\""),
-        _ if unit.is_empty() && whole && !number.is_empty() => {
-            format!("add the unit: \"{number}s\" or \"{number}ms\"")
-        }
-        _ => "write whole numbers with units, largest first: \"500ms\", \"10s\", \"1h30m\"".into(),
+    let is_one_number = !number.is_empty() && text.trim() == format!("{number}{unit}").trim();
+    let fix = if is_one_number && let Some((unit, _)) = known {
+        format!("write \"{number}{unit}\"")
+    } else if is_one_number && unit.is_empty() {
+        format!("add the unit: \"{number}s\" or \"{number}ms\"")
+    } else {
+        "write whole numbers with units, largest first: \"500ms\", \"10s\", \"1h30m\"".into()
     };
     (what, fix)
 }

@@ -146,7 +146,8 @@ impl<'v> Value<'v> {
     /// identified by their name or id, or by their number: `listener[web].route[#2].host`. The path
     /// begins at the object that contains the place, if there is one.
     pub(super) fn path_to(&self, place: Place, in_objects: bool) -> String {
-        let (mut path, mut value) = (String::new(), self);
+        let mut path = String::new();
+        let mut value = self;
         while value.place.first != place.first {
             let next = match &value.data {
                 Data::Table(entries) => entries

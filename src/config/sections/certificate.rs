@@ -62,10 +62,8 @@ fn check_certificate(
     keys: &Value<'_>,
     reader: &mut Reader<'_>,
 ) {
-    let (is_ordered, is_from_file) = (
-        !certificate.names.is_empty(),
-        certificate.cert_file.is_some(),
-    );
+    let is_ordered = !certificate.names.is_empty();
+    let is_from_file = certificate.cert_file.is_some();
     if !is_ordered && !is_from_file && certificate.certificate.is_none() {
         let fix = "add names = [\"www.example.org\"] to order one, or \
                    cert_file = \"/etc/weir/site.pem\"";

@@ -276,7 +276,11 @@ impl Config {
     fn print(&self, hides_secrets: bool) -> String {
         let names = Names {
             hides_secrets,
-            listeners: self.listeners.iter().map(|it| &*it.name).collect(),
+            listeners: self
+                .listeners
+                .iter()
+                .map(|listener| &*listener.name)
+                .collect(),
             groups: self.groups.iter().map(|group| &*group.name).collect(),
             shards: self.shards.iter().map(|shard| &*shard.name).collect(),
         };

@@ -50,7 +50,10 @@ impl RateLimit {
 
 impl fmt::Display for RateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (requests, burst, per) = (self.requests, self.burst, duration_text(&self.per));
+        let RateLimit {
+            requests, burst, ..
+        } = self;
+        let per = duration_text(&self.per);
         write!(f, "{requests} requests per {per}, burst {burst}, for each ")?;
         match self.key.as_ref().map(|key| &key.source) {
             Some(ShardKeySource::Header(name)) => write!(f, "header {name}"),

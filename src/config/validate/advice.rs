@@ -55,7 +55,8 @@ pub fn advice(config: &Config) -> Vec<String> {
             }
         }
     }
-    let (mut php, mut unbuffered) = (Vec::new(), Vec::new());
+    let mut php = Vec::new();
+    let mut unbuffered = Vec::new();
     for (index, is_chosen) in is_chosen {
         let group = &*config.groups[index];
         let is_open = !is_chosen && group.request_buffering.is_none();
@@ -69,7 +70,10 @@ pub fn advice(config: &Config) -> Vec<String> {
         }
     }
     let hints = [hint(&php, FASTCGI), hint(&unbuffered, BUFFER)];
-    let for_http3 = config.listeners.iter().filter_map(|it| http3_hint(it));
+    let for_http3 = config
+        .listeners
+        .iter()
+        .filter_map(|listener| http3_hint(listener));
     hints.into_iter().flatten().chain(for_http3).collect()
 }
 
@@ -92,7 +96,11 @@ fn http3_hint(listener: &ListenerConfig) -> Option<String> {
 }
 
 fn hint(groups: &[&GroupConfig], text: &str) -> Option<String> {
-    let names: Vec<_> = groups.iter().take(NAMES_MAX).map(|it| &*it.name).collect();
+    let names: Vec<_> = groups
+        .iter()
+        .take(NAMES_MAX)
+        .map(|group| &*group.name)
+        .collect();
     let names = names.join(", ");
     match groups.len() {
         0 => None,
@@ -115,7 +123,9 @@ fn is_application_server(backend: &BackendConfig) -> bool {
     };
     backend.requests_max.is_some_and(|max| max <= FEW_REQUESTS)
         || port.is_some_and(|port| APPLICATION_PORTS.contains(&port))
-        || APPLICATION_SERVERS.iter().any(|it| is_named(backend, it))
+        || APPLICATION_SERVERS
+            .iter()
+            .any(|server| is_named(backend, server))
 }
 
 fn is_php_fpm(backend: &BackendConfig) -> bool {

@@ -7,8 +7,8 @@ use crate::Config;
 use crate::reader::problem::{ProblemKind, Reader};
 use crate::reader::value::Value;
 use crate::sections::certificate::{CertificateConfig, default_certificate_name};
-use crate::sections::listener::Protocol;
 use crate::sections::listener::tls::ListenerTls;
+use crate::sections::listener::{ListenerConfig, Protocol};
 use crate::sections::node::store::StoreConfig;
 
 /// Gives each certificate without a name its default name, and reports names that are used twice.
@@ -91,14 +91,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             continue;
         };
         check_own_certificates(tls, config, keys, reader);
-        let serves_sites = || {
-            let mut served = config
-                .sites
-                .iter()
-                .flat_map(|site| config.listeners_of(site));
-            served.any(|(_, it)| Arc::ptr_eq(it, listener))
-        };
-        if !has_certificate && !serves_sites() {
+        if !has_certificate && !serves_sites(listener, config) {
             let fix = "add a [[certificate]] with names or cert_file, or set certificate_directory \
                        in [tls]";
             reader.error(
@@ -108,7 +101,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             );
         }
         let mut protocols = tls.alpn.iter().map(|protocol| &**protocol);
-        let unknown = protocols.find(|it| !["h2", "http/1.1", "http/1.0"].contains(it));
+        let unknown = protocols.find(|protocol| !["h2", "http/1.1", "http/1.0"].contains(protocol));
         if listener.protocol == Protocol::Http
             && let Some(unknown) = unknown
         {
@@ -117,6 +110,14 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             reader.error(place, what, "write alpn = [\"h2\", \"http/1.1\"]");
         }
     }
+}
+
+fn serves_sites(listener: &Arc<ListenerConfig>, config: &Config) -> bool {
+    config
+        .sites
+        .iter()
+        .flat_map(|site| config.listeners_of(site))
+        .any(|(_, serving)| Arc::ptr_eq(serving, listener))
 }
 
 /// Checks that the certificates that a listener names exist.
@@ -129,7 +130,10 @@ fn check_own_certificates(
     let Some(written) = keys.get("certificates") else {
         return;
     };
-    let names = config.certificates.iter().map(|it| it.name.as_deref());
+    let names = config
+        .certificates
+        .iter()
+        .map(|certificate| certificate.name.as_deref());
     let known: HashSet<&str> = names.flatten().collect();
     for (own, written) in tls.certificates.iter().zip(written.as_list()) {
         if !known.contains(&*own.name) && !reader.noted(written.place) {

@@ -43,8 +43,10 @@ impl ShardConfig {
     /// Returns the groups of whose backends the rule requires labels.
     pub fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>])> {
         let groups = (!self.require.is_empty()).then(|| self.groups());
-        let groups = groups.into_iter().flatten();
-        groups.map(|group| (group, &self.require[..]))
+        groups
+            .into_iter()
+            .flatten()
+            .map(|group| (group, &self.require[..]))
     }
 }
 
@@ -97,7 +99,7 @@ impl<'l> LabelIndex<'l> {
         let mut lists: Vec<&[usize]> = required
             .iter()
             .map(|label| self.0.get(&**label))
-            .map(|list| list.map_or(&[][..], |it| it))
+            .map(|list| list.map_or(&[][..], Vec::as_slice))
             .collect();
         lists.sort_by_key(|list| list.len());
         let Some((shortest, others)) = lists.split_first() else {
@@ -161,7 +163,8 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
             if !index.satisfying(required).is_empty() {
                 continue;
             }
-            let (name, labels) = (&*group.name, required.join(" and "));
+            let name = &*group.name;
+            let labels = required.join(" and ");
             for written in written {
                 if reader.noted(written.place) {
                     continue;

@@ -48,7 +48,11 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
     let chains = Chains::of(config);
     chains.check(config, root, reader);
     let written = root.get("listener").map_or(&[][..], Value::items);
-    let named: HashSet<&ListenerRef> = config.sites.iter().flat_map(|it| &it.listeners).collect();
+    let named: HashSet<&ListenerRef> = config
+        .sites
+        .iter()
+        .flat_map(|site| &site.listeners)
+        .collect();
     for (at, (listener, keys)) in config.listeners.iter().zip(written).enumerate() {
         let rule = match listener.destination {
             Some(DestinationRef::Shard(rule)) => Some(rule),
@@ -98,25 +102,31 @@ pub(super) fn check_rates(limits: &[RateLimit], keys: &Value<'_>, reader: &mut R
 
 /// Reports addresses that are used twice, by listeners or by the admin interface.
 fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
-    let address_of = |value: &Value<'_>| value.text()?.parse::<Address>().ok();
-    let admin = root.get("admin").into_iter();
-    let admin = admin
+    let admin = root
+        .get("admin")
+        .into_iter()
         .flat_map(|admin| [admin.get("address"), admin.get("health_address")])
         .flatten()
         .map(|value| (value, address_of(value)));
-    let listeners = root.get("listener").map_or(&[][..], Value::items).iter();
-    let listeners = listeners
+    let listeners = root
+        .get("listener")
+        .map_or(&[][..], Value::items)
+        .iter()
         .zip(&config.listeners)
         .flat_map(|(keys, listener)| {
             let written = keys.get("address").map_or(&[][..], Value::as_list);
             let is_sound = written.iter().all(|value| address_of(value).is_some());
             // The key `listen` may give a listener more addresses than its section has. Those are
             // reported at the place of the first address in the section.
-            let place = |at: usize| written.get(at).or(written.first());
-            let addresses = listener.addresses.iter().enumerate();
-            let addresses =
-                addresses.filter_map(move |(at, it)| Some((place(at)?, Some(it.clone()))));
-            addresses.filter(move |_| is_sound)
+            listener
+                .addresses
+                .iter()
+                .enumerate()
+                .filter(move |_| is_sound)
+                .filter_map(move |(at, address)| {
+                    let value = written.get(at).or(written.first())?;
+                    Some((value, Some(address.clone())))
+                })
         });
     let own = config.own_interfaces();
     // Addresses by port, because only addresses with the same port can overlap.
@@ -142,4 +152,8 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         }
         same_port.push((address, value.place));
     }
+}
+
+fn address_of(value: &Value<'_>) -> Option<Address> {
+    value.text()?.parse().ok()
 }

@@ -112,8 +112,18 @@ impl Config {
 fn listening(config: &Config) -> Vec<Address> {
     let listeners = config.listeners.iter();
     listeners
-        .flat_map(|it| it.addresses.iter().cloned())
+        .flat_map(|listener| listener.addresses.iter().cloned())
         .collect()
+}
+
+/// Returns `path` and the path of the socket in `own` that is the same file, if there is one.
+fn link_to<F: PartialEq>(
+    own: &[(UnixPath, F)],
+    path: &UnixPath,
+    file: &F,
+) -> Option<(UnixPath, UnixPath)> {
+    let (to, _) = own.iter().find(|(_, other)| other == file)?;
+    Some((path.clone(), to.clone()))
 }
 
 fn unix_path(address: &Address) -> Option<&UnixPath> {
@@ -176,7 +186,7 @@ impl OwnInterfaces {
         let listeners: Vec<_> = self
             .listeners
             .iter()
-            .filter(|it| !self.is_foreign_listener(it, config))
+            .filter(|address| !self.is_foreign_listener(address, config))
             .filter_map(unix_path)
             .filter_map(found)
             .collect();
@@ -184,16 +194,17 @@ impl OwnInterfaces {
             .filter(|(_, is_from_file)| !self.refuses_sockets(*is_from_file))
             .filter_map(|(path, _)| found(path))
             .collect();
-        let leads_to = |own: &[(UnixPath, F)], (path, file): &(UnixPath, F)| {
-            let (to, _) = own.iter().find(|(_, own)| own == file)?;
-            Some((path.clone(), to.clone()))
-        };
+
         let mut links: BTreeSet<_> = listeners
             .iter()
-            .filter_map(|it| leads_to(&own, it))
+            .filter_map(|(path, file)| link_to(&own, path, file))
             .collect();
         own.extend(listeners);
-        links.extend(backends.iter().filter_map(|it| leads_to(&own, it)));
+        links.extend(
+            backends
+                .iter()
+                .filter_map(|(path, file)| link_to(&own, path, file)),
+        );
         self.links = links;
         self
     }
@@ -218,7 +229,10 @@ impl OwnInterfaces {
     /// Reports whether a unix socket of a listener is named in a store to which others can write,
     /// and not by `listen` in the node's own file.
     fn is_foreign_listener(&self, address: &Address, config: &Config) -> bool {
-        let mut own = config.node_addresses.iter().flat_map(|it| &it.addresses);
+        let mut own = config
+            .node_addresses
+            .iter()
+            .flat_map(|listen| &listen.addresses);
         let is_unix = unix_path(address).is_some();
         is_unix && self.is_store_shared && !own.any(|own| own == address)
     }
@@ -285,7 +299,8 @@ impl OwnInterfaces {
             }
             _ => return false,
         };
-        let (at, to) = (own.ip().to_canonical(), target.ip().to_canonical());
+        let at = own.ip().to_canonical();
+        let to = target.ip().to_canonical();
         // A connection to 0.0.0.0 or [::] reaches the machine itself.
         own.port() == target.port()
             && (at == to || to.is_unspecified() || at.is_unspecified() && self.is_local(to))

@@ -22,7 +22,10 @@ impl RateZones {
     /// Returns the zones of a configuration without its sites.
     pub(crate) fn beside_sites(config: &Config) -> RateZones {
         let mut zones = RateZones::default();
-        let of_listeners = config.listeners.iter().flat_map(|it| &it.rate_limits);
+        let of_listeners = config
+            .listeners
+            .iter()
+            .flat_map(|listener| &listener.rate_limits);
         for limit in of_listeners.chain(limits_of(&config.site_defaults)) {
             zones.add(limit);
         }
@@ -127,7 +130,9 @@ pub(super) fn check_site(
 }
 
 fn has_zone(limits: &[RateLimit], zone: &str) -> bool {
-    limits.iter().any(|it| it.zone.as_deref() == Some(zone))
+    limits
+        .iter()
+        .any(|limit| limit.zone.as_deref() == Some(zone))
 }
 
 /// Returns where a site or one of its routes names a zone. If it has the zone from the defaults,

@@ -14,7 +14,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
     let known: HashSet<&str> = config
         .certificates
         .iter()
-        .filter_map(|it| it.name.as_deref())
+        .filter_map(|certificate| certificate.name.as_deref())
         .collect();
     let written = root.get("site").map_or(&[][..], Value::items);
     let mut chosen: HashMap<&HostPattern, &str> = HashMap::new();

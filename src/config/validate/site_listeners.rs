@@ -65,8 +65,10 @@ fn mistake(
             "write a site for each kind of listener",
         ));
     }
+    if listener.tls.is_some() {
+        return None;
+    }
     match &site.tls {
-        _ if listener.tls.is_some() => None,
         Some(SiteTls::Own(_)) if is_tcp => Some((
             "relays TLS undecrypted, so tls of the site has no effect",
             "add [listener.tls] to the listener, or remove tls from the site",
@@ -92,7 +94,7 @@ fn names_tcp_listener(site: &SiteConfig, config: &Config) -> bool {
     let mut named = site
         .listeners
         .iter()
-        .filter_map(|it| config.listeners.get(it.0));
+        .filter_map(|listener| config.listeners.get(listener.0));
     named.any(|listener| listener.protocol == Protocol::Tcp)
 }
 

@@ -36,11 +36,11 @@ pub(super) fn check_all(
                 if first == place || reader.noted(place) {
                     continue;
                 }
-                let what = match host {
+                let conflict = match host {
                     Some(host) => format!("{host} belongs to another site"),
                     None => "every other host belongs to another site".to_owned(),
                 };
-                let what = format!("{what} {}", reader.place(first));
+                let what = format!("{conflict} {}", reader.place(first));
                 let fix = "remove it from one of them, or serve them on different listeners";
                 reader.error(place, what, fix);
             }
@@ -77,7 +77,9 @@ fn check_http(
     let routes = config.site_defaults.own_routes(site);
     check_routes(routes, config, chains, keys, reader);
     check_shard(site.action.as_ref(), config, chains, keys, reader);
-    let idle = keys.get("timeouts").and_then(|it| it.get("idle"));
+    let idle = keys
+        .get("timeouts")
+        .and_then(|timeouts| timeouts.get("idle"));
     if let Some(written) = idle.filter(|_| site.timeouts.idle.is_some()) {
         let what = "applies only to connections that are relayed";
         let fix = "write timeouts.idle in the listener, or timeouts.tunnel in the group";
@@ -118,12 +120,15 @@ fn check_server_names(
     keys: &Value<'_>,
     reader: &mut Reader<'_>,
 ) {
-    if config.listeners_of(site).any(|(_, it)| it.tls.is_some()) {
+    if config
+        .listeners_of(site)
+        .any(|(_, listener)| listener.tls.is_some())
+    {
         return;
     }
     let written = keys.get("route").map_or(&[][..], Value::items);
     let used = written.iter().filter_map(|route| route.get("sni"));
-    for condition in used.filter(|it| !it.is_empty_list()) {
+    for condition in used.filter(|condition| !condition.is_empty_list()) {
         let what = "can never match: no listener of the site has tls";
         let fix = "add [listener.tls], or remove the condition";
         reader.error(condition.place, what, fix);

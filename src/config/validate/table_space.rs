@@ -208,7 +208,7 @@ impl<'c> Capacity<'c> {
     ) -> Result<(), (usize, Shortage)> {
         let subsets = self.subsets.range((group, &[][..])..);
         let subsets: Vec<_> = subsets
-            .take_while(|(it, _)| *it == group)
+            .take_while(|(other, _)| *other == group)
             .map(|(_, labels)| *labels)
             .collect();
         let mut shortage = None;
@@ -251,7 +251,8 @@ impl<'c> Capacity<'c> {
         let mut needed = bytes(count);
         if needed > self.room.bytes {
             shortage = Some(Shortage::HashTables);
-            let (mut fits, mut beyond) = (0, count);
+            let mut fits = 0;
+            let mut beyond = count;
             while beyond - fits > 1 {
                 let middle = usize::midpoint(fits, beyond);
                 if bytes(middle) <= self.room.bytes {

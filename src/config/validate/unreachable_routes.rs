@@ -67,9 +67,12 @@ pub(crate) fn check(site: &SiteConfig, written: &Value<'_>, reader: &mut Reader<
             report(written.place, by, reader);
         }
     }
-    let defaults = reader.site_defaults.clone();
-    let defaults = defaults.filter(|it| it.routes().next().is_some());
-    let Some(defaults) = defaults else { return };
+    let Some(defaults) = reader.site_defaults.clone() else {
+        return;
+    };
+    if defaults.routes().next().is_none() {
+        return;
+    }
     let mut seen = EarlierMatches::default();
     for (route, place) in defaults.routes() {
         seen.add(site, route, place, true, reader);
@@ -139,11 +142,11 @@ impl EarlierMatches {
         is_default: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Taker> {
-        let others = conditions_of(route);
-        let others = if others.is_empty() {
+        let written = conditions_of(route);
+        let others = if written.is_empty() {
             vec![]
         } else {
-            vec![others]
+            vec![written]
         };
         let conditions = [
             self.hosts.of(&route.hosts, wider_hosts),
@@ -242,7 +245,9 @@ pub(crate) fn conditions_of(route: &RouteConfig) -> Vec<String> {
     } = route;
     let clients = (!client_address.is_empty()).then(|| format!("{client_address:?}"));
     let names = (!sni.is_empty()).then(|| format!("{sni:?}"));
-    let certificate = client_certificate.iter().map(|it| format!("{it:?}"));
+    let certificate = client_certificate
+        .iter()
+        .map(|condition| format!("{condition:?}"));
     let all = headers
         .iter()
         .map(|header| format!("{header:?}"))

@@ -206,7 +206,10 @@ impl Field for Backends {
 
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
         let short = value.get("backends").map_or(&[][..], Value::as_list);
-        if let Some(table) = short.iter().find(|it| matches!(it.data, Data::Table(_))) {
+        if let Some(table) = short
+            .iter()
+            .find(|item| matches!(item.data, Data::Table(_)))
+        {
             let fix = "write each backend with settings as a section [[group.backend]]";
             reader.error(table.place, "expected a string, found a table", fix);
             return Some(Backends::default());

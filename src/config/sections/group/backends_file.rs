@@ -48,7 +48,8 @@ impl fmt::Display for Clash {
             id,
             other,
         } = self;
-        let (file, what) = (file.display(), if id == other { "id" } else { "address" });
+        let file = file.display();
+        let what = if id == other { "id" } else { "address" };
         write!(
             f,
             "backend {id} of {file} and backend {other} of group {group} in the configuration have \

@@ -161,7 +161,8 @@ impl Field for StatusRange {
 
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
         if let Data::Integer(_) = value.data {
-            return u16::read(value, Some(&(100..=599)), reader).map(|it| StatusRange(it, it));
+            return u16::read(value, Some(&(100..=599)), reader)
+                .map(|code| StatusRange(code, code));
         }
         if reader.key().name == "expect" {
             parse(value, expected_statuses, reader)
@@ -321,10 +322,8 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
 }
 
 pub(super) fn sent(text: &str) -> Result<Arc<str>, Refusal> {
-    let (what, fix) = (
-        "is empty or too long",
-        "write 1 to 1024 bytes, or omit the key",
-    );
+    let what = "is empty or too long";
+    let fix = "write 1 to 1024 bytes, or omit the key";
     checked(text, (1..=1024).contains(&text.len()), what, fix)
 }
 

@@ -111,13 +111,13 @@ texts! {
 }
 
 fn reason(text: &str) -> Result<RetryOn, Refusal> {
+    if text == "non_idempotent" {
+        return refuse("is not a retry condition", "write \"non-idempotent\"");
+    }
     let known = REASONS.iter().find(|(word, _)| *word == text);
     match (known, text.parse()) {
         (Some((_, on)), _) => Ok(*on),
         (None, Ok(status @ 400..=599)) => Ok(RetryOn::Status(status)),
-        _ if text == "non_idempotent" => {
-            refuse("is not a retry condition", "write \"non-idempotent\"")
-        }
         _ => refuse(
             "is not a retry condition",
             "write \"connect-failure\", \"reset\", \"gateway-error\", \"5xx\", \

@@ -63,7 +63,7 @@ pub(super) fn check(listener: &ListenerConfig, keys: &Value<'_>, reader: &mut Re
     let has_unix_socket = listener
         .addresses
         .iter()
-        .any(|it| it.socket_addr().is_none());
+        .any(|address| address.socket_addr().is_none());
     let (what, fix) = if listener.protocol == Protocol::Tcp {
         (
             "does not apply to a tcp listener",

@@ -255,7 +255,7 @@ fn require_address(addresses: &[Address], keys: &Value<'_>, reader: &mut Reader<
 
 fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     require_address(&listener.addresses, keys, reader);
-    if listener.addresses.iter().all(|it| it.port() > 0) {
+    if listener.addresses.iter().all(|address| address.port() > 0) {
         let what = "applies only to a unix socket";
         let fix = "remove it, or write an address such as \"unix:/run/web.sock\"";
         listener.refuse("unix_socket", keys, what, fix, reader);

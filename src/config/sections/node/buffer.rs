@@ -66,11 +66,14 @@ impl Config {
     #[must_use]
     pub fn needs_buffer_files(&self) -> bool {
         let groups = self.groups.iter();
-        let of_groups = groups.map(|it| [it.request_buffering, Some(it.response_buffering)]);
+        let of_groups =
+            groups.map(|group| [group.request_buffering, Some(group.response_buffering)]);
         let sites = self.sites.iter();
-        let of_sites = (sites.clone()).map(|it| [it.request_buffering, it.response_buffering]);
+        let of_sites = sites
+            .clone()
+            .map(|site| [site.request_buffering, site.response_buffering]);
         let routes = sites.flat_map(|site| &site.routes);
-        let of_routes = routes.map(|it| [it.request_buffering, it.response_buffering]);
+        let of_routes = routes.map(|route| [route.request_buffering, route.response_buffering]);
         let limits = of_groups.chain(of_sites).chain(of_routes).flatten();
         let longest = limits.filter_map(|limit| limit?.0).max();
         self.buffer.files_max.0 > 0 && longest > Some(Bytes(BODY_MEMORY_MAX as u64))

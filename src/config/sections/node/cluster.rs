@@ -55,8 +55,10 @@ fn check(cluster: &mut Cluster, keys: &Value<'_>, reader: &mut Reader<'_>) {
     else {
         return;
     };
+    if reader.noted(bind.place) {
+        return;
+    }
     match keys.get("advertise") {
-        _ if reader.noted(bind.place) => {}
         None => reader.missing(keys.place, "advertise", "add advertise = \"10.0.0.1:7946\""),
         Some(written) if reader.noted(written.place) => {}
         Some(written) => {

@@ -103,7 +103,10 @@ pub(crate) fn check_others(root: &Value<'_>, reader: &mut Reader<'_>) {
         let fix = "remove it: the API server is the store, and kubernetes.cache_file its copy";
         reader.error(store.place, "cannot be combined with [kubernetes]", fix);
     }
-    if let Some(socket) = root.get("upgrade").and_then(|it| it.get("socket")) {
+    if let Some(socket) = root
+        .get("upgrade")
+        .and_then(|upgrade| upgrade.get("socket"))
+    {
         let fix = "remove it, and replace the replicas one after the other";
         reader.error(socket.place, "cannot be combined with [kubernetes]", fix);
     }

@@ -144,7 +144,7 @@ fn check_privacy(
     reader: &mut Reader<'_>,
 ) {
     let is_secure = store.etcd.iter().all(|url| url.starts_with("https:"));
-    if is_secure || store.members().all(|it| is_here(&it)) || reader.noted(members.place) {
+    if is_secure || store.members().all(|member| is_here(&member)) || reader.noted(members.place) {
         return;
     }
     let fix = "write members as https://host:port, and add ca_file";

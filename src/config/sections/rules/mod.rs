@@ -416,7 +416,7 @@ fn check_replacement(rule: &mut PathReplacement, keys: &Value<'_>, reader: &mut 
 
 /// Checks that an expression has the groups which its replacement names.
 pub(super) fn check_groups(pattern: &str, with: &str, place: Place, reader: &mut Reader<'_>) {
-    let groups = regex::bytes::Regex::new(pattern).map_or(1, |it| it.captures_len());
+    let groups = regex::bytes::Regex::new(pattern).map_or(1, |regex| regex.captures_len());
     let digits = with
         .split('$')
         .skip(1)

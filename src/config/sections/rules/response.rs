@@ -142,8 +142,10 @@ pub(crate) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &
         ("set_header", rules.set_header.len()),
         ("add_header", rules.add_header.len()),
     ];
-    let written = |key: &str| keys.get(key).map_or(0, |list| list.as_list().len());
-    let inherited = counts.iter().find(|(key, count)| *count > written(key));
+    let inherited = counts.iter().find(|(key, count)| {
+        let written = keys.get(key).map_or(0, |list| list.as_list().len());
+        *count > written
+    });
     if let (Some(when), Some((key, _))) = (keys.get("when"), inherited) {
         let what = format!("would hold for {key} of [site_defaults], too");
         reader.error(when.place, what, AS_RULE);

@@ -97,7 +97,7 @@ impl Template {
 pub(super) fn names_in_braces(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.match_indices('{').filter_map(|(open, _)| {
         let rest = &text[open + 1..];
-        let end = rest.find(|it: char| !it.is_ascii_alphanumeric() && it != '_' && it != '-')?;
+        let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-')?;
         rest[end..].starts_with('}').then(|| (open, &rest[..end]))
     })
 }
@@ -108,8 +108,10 @@ pub(crate) fn check_page(body: &Template, keys: &Value<'_>, reader: &mut Reader<
         return;
     };
     // Short names resemble too many words in scripts.
-    let long_names = Variable::ALL.iter().map(|variable| variable.name());
-    let long_names = long_names.filter(|name| name.contains('_'));
+    let long_names = Variable::ALL
+        .iter()
+        .map(|variable| variable.name())
+        .filter(|name| name.contains('_'));
     let mut unknown = names_in_braces(body)
         .filter(|(_, name)| known_variable(name).is_none())
         .take(16);
@@ -136,11 +138,11 @@ pub(super) fn refuse_foreign_variables(text: &str) -> Result<(), Refusal> {
     for (at, sign) in text.match_indices(['$', '%']) {
         let rest = &text[at + 1..];
         let length = if sign == "$" {
-            rest.find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+            rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         } else {
             rest.bytes()
                 .take(16)
-                .position(|it| it == b']')
+                .position(|byte| byte == b']')
                 .map(|end| end + 1)
         };
         let word = &text[at..at + 1 + length.unwrap_or(rest.len())];

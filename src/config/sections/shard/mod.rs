@@ -373,11 +373,15 @@ impl ShardFunction {
     /// Returns every destination that the function can lead to, sorted.
     fn destinations(&self) -> BTreeSet<DestinationRef> {
         match self {
-            ShardFunction::Hash(hash) => hash.groups.iter().map(|it| it.destination).collect(),
-            ShardFunction::Map(entries) => entries.iter().map(|it| it.destination).collect(),
+            ShardFunction::Hash(hash) => {
+                hash.groups.iter().map(|group| group.destination).collect()
+            }
+            ShardFunction::Map(entries) => entries.iter().map(|entry| entry.destination).collect(),
             ShardFunction::Modulo(targets) => targets.iter().map(|target| target.0).collect(),
-            ShardFunction::Prefix(entries) => entries.iter().map(|it| it.destination).collect(),
-            ShardFunction::Ranges(ranges) => ranges.iter().map(|it| it.destination).collect(),
+            ShardFunction::Prefix(entries) => {
+                entries.iter().map(|entry| entry.destination).collect()
+            }
+            ShardFunction::Ranges(ranges) => ranges.iter().map(|range| range.destination).collect(),
         }
     }
 }

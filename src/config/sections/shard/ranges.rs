@@ -133,8 +133,12 @@ pub(super) fn check(ranges: &[KeyRange], list: &Value<'_>, reader: &mut Reader<'
     for (range, place) in sound {
         let (start, end) = range.span();
         if let Some((other, first)) = furthest.filter(|(other, _)| start < other.span().1) {
-            let (range, other, first) = (range.text(), other.text(), reader.place(first));
-            let what = format!("the range {range} overlaps with {other} {first}");
+            let what = format!(
+                "the range {} overlaps with {} {}",
+                range.text(),
+                other.text(),
+                reader.place(first)
+            );
             reader.error(place, what, "move a bound so that each key has one group");
         }
         if furthest.is_none_or(|(other, _)| end > other.span().1) {

@@ -16,7 +16,7 @@ use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
 use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Value};
-use crate::sections::listener::{ListenerConfig, Protocol};
+use crate::sections::listener::Protocol;
 use crate::sections::node::store::StoreConfig;
 
 /// Domains for which no public authority issues certificates: those of RFC 6761, 6762 (with the
@@ -104,9 +104,12 @@ impl Config {
     #[must_use]
     pub fn hosts_to_order(&self) -> BTreeSet<&str> {
         // A certificate with the name of a host would be overwritten.
-        let others = self.certificates.iter().filter(|it| !it.automatic);
+        let others = self
+            .certificates
+            .iter()
+            .filter(|certificate| !certificate.automatic);
         let taken: HashSet<&str> = others
-            .flat_map(|it| it.names.iter().chain(&it.name))
+            .flat_map(|certificate| certificate.names.iter().chain(&certificate.name))
             .map(|name| &**name)
             .collect();
         let sites = self.sites.iter().filter(|site| site.certificate.is_none());
@@ -125,13 +128,14 @@ impl Config {
     #[must_use]
     pub fn obstacle_to_orders(&self) -> Option<&'static str> {
         let is_shared = self.store.as_ref().is_some_and(StoreConfig::is_shared);
-        let can_answer =
-            |it: &Arc<ListenerConfig>| it.answers_http_challenges() || it.answers_tls_challenges();
+        let can_answer = self.listeners.iter().any(|listener| {
+            listener.answers_http_challenges() || listener.answers_tls_challenges()
+        });
         if self.cluster.is_some() && !is_shared {
             Some("the nodes of [cluster] have no store in common; add etcd to [store]")
         } else if self.cluster.is_none() && is_shared {
             Some("private keys are stored in etcd only encrypted; add [cluster] with key_file")
-        } else if !self.listeners.iter().any(can_answer) {
+        } else if !can_answer {
             Some(
                 "no listener can answer the authority; add an http listener without tls on port 80",
             )
@@ -143,21 +147,21 @@ impl Config {
     fn is_served_over_tls(&self, site: &SiteConfig) -> bool {
         let mut listeners = self.listeners_of(site);
         !site.is_passed_through()
-            && listeners.any(|(_, it)| {
-                let uses_all = (it.tls.as_ref()).is_some_and(|tls| tls.certificates.is_empty());
-                it.protocol == Protocol::Http && uses_all
+            && listeners.any(|(_, listener)| {
+                let uses_all = listener
+                    .tls
+                    .as_ref()
+                    .is_some_and(|tls| tls.certificates.is_empty());
+                listener.protocol == Protocol::Http && uses_all
             })
     }
 }
 
 /// Reports whether public authorities issue certificates for a host name.
 fn is_public(name: &str) -> bool {
-    let is_in = |domain: &&str| {
-        let rest = name.strip_suffix(domain);
-        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    name.contains('.')
-        && !name.contains('_')
-        && name.parse::<IpAddr>().is_err()
-        && !RESERVED.iter().any(is_in)
+    let is_reserved = RESERVED
+        .iter()
+        .filter_map(|domain| name.strip_suffix(domain))
+        .any(|rest| rest.is_empty() || rest.ends_with('.'));
+    name.contains('.') && !name.contains('_') && name.parse::<IpAddr>().is_err() && !is_reserved
 }

@@ -51,12 +51,11 @@ fn check(_: &mut Compression, keys: &Value<'_>, reader: &mut Reader<'_>) {
 }
 
 fn type_pattern(text: &str) -> Result<Arc<str>, Refusal> {
-    let is_name = |part: &str| field_name(part).is_ok() && !part.contains('*');
     let is_sound = match text.split_once('/') {
         Some(("*", "*")) => true,
-        Some((kind, "*")) => is_name(kind),
-        Some((kind, subtype)) => is_name(kind) && is_name(subtype),
-        None => text.strip_prefix("*+").is_some_and(is_name),
+        Some((kind, "*")) => is_type_name(kind),
+        Some((kind, subtype)) => is_type_name(kind) && is_type_name(subtype),
+        None => text.strip_prefix("*+").is_some_and(is_type_name),
     };
     if is_sound {
         return Ok(text.to_ascii_lowercase().into());
@@ -67,4 +66,9 @@ fn type_pattern(text: &str) -> Result<Arc<str>, Refusal> {
         None => "write it like \"text/html\", \"text/*\", \"*+json\" or \"*/*\"".to_owned(),
     };
     refuse("is not a media type", fix)
+}
+
+/// Reports whether `part` can be the name of a media type or subtype.
+fn is_type_name(part: &str) -> bool {
+    field_name(part).is_ok() && !part.contains('*')
 }

@@ -75,9 +75,11 @@ impl OriginPattern {
         };
         let (its_host, its_port) = split_port(authority);
         // Without this, https://evil.test/.example.org would match a wildcard.
-        let is_plain = |it: u8| it.is_ascii_alphanumeric() || b"-._:[]".contains(&it);
-        authority.bytes().all(is_plain)
-            && its_port.bytes().all(|it| it.is_ascii_digit())
+        let is_plain = authority
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
+        is_plain
+            && its_port.bytes().all(|byte| byte.is_ascii_digit())
             && its_scheme.eq_ignore_ascii_case(scheme)
             && host.matches(its_host.trim_matches(['[', ']']))
             && (&**port == "*" || **port == *its_port)
@@ -89,7 +91,8 @@ impl fmt::Display for OriginPattern {
         let OriginPattern::Site { scheme, host, port } = self else {
             return f.write_str("*");
         };
-        let (host, colon) = (host.to_string(), if port.is_empty() { "" } else { ":" });
+        let host = host.to_string();
+        let colon = if port.is_empty() { "" } else { ":" };
         if host.contains(':') {
             write!(f, "{scheme}://[{host}]{colon}{port}")
         } else {
@@ -111,8 +114,10 @@ fn origin_pattern(text: &str) -> Result<OriginPattern, Refusal> {
     match text {
         "*" => return Ok(OriginPattern::Any),
         "null" => return refuse("is an origin that every page can take on", "write \"*\""),
-        _ if text.contains([',', ' ']) => return refuse("is not one origin", "write a list"),
         _ => {}
+    }
+    if text.contains([',', ' ']) {
+        return refuse("is not one origin", "write a list");
     }
     let Some((scheme, rest)) = text.split_once("://") else {
         return refuse("has no scheme", format!("write \"https://{text}\""));
@@ -121,11 +126,15 @@ fn origin_pattern(text: &str) -> Result<OriginPattern, Refusal> {
         let fix = format!("write \"{scheme}://{authority}\"");
         return refuse("never matches: an origin has no path, not even \"/\"", fix);
     }
-    let is_scheme = |it: u8| it.is_ascii_alphanumeric() || b"+-.".contains(&it);
+    let is_scheme = !scheme.is_empty()
+        && scheme
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
     let (host, port) = split_port(rest);
     let number = port.parse::<u16>().ok();
-    let is_port = matches!(port, "" | "*") || number.is_some_and(|it| it.to_string() == port);
-    if scheme.is_empty() || !scheme.bytes().all(is_scheme) || !is_port || host == "*" {
+    let is_port =
+        matches!(port, "" | "*") || number.is_some_and(|number| number.to_string() == port);
+    if !is_scheme || !is_port || host == "*" {
         return refuse("is not an origin", FIX);
     }
     let scheme = scheme.to_ascii_lowercase();

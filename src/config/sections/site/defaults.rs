@@ -67,9 +67,10 @@ pub(crate) fn take_out(root: &mut Value<'_>) {
     let Some(Data::List(sites)) = sites.map(|entry| &mut entry.value.data) else {
         return;
     };
-    let is_defaults =
-        |site: &Value<'_>| site.get("name").and_then(Value::text) == Some(SITE_DEFAULTS);
-    let Some(position) = sites.iter().position(is_defaults) else {
+    let Some(position) = sites
+        .iter()
+        .position(|site| site.get("name").and_then(Value::text) == Some(SITE_DEFAULTS))
+    else {
         return;
     };
     let mut defaults = sites.remove(position);
@@ -128,11 +129,10 @@ impl Field for SiteDefaults {
         let Data::Table(entries) = &value.data else {
             return not_a_section(value, reader);
         };
-        let [of_sites, mut known] = [true, false].map(|of_sites| {
-            let is_of_site = |entry: &&TableEntry<'_>| KEYS_OF_ONE_SITE.contains(&&*entry.key);
-            let entries = entries.iter().filter(|it| is_of_site(it) == of_sites);
-            entries.cloned().collect::<Vec<_>>()
-        });
+        let (of_sites, mut known): (Vec<_>, Vec<_>) = entries
+            .iter()
+            .cloned()
+            .partition(|entry| KEYS_OF_ONE_SITE.contains(&&*entry.key));
         for entry in &of_sites {
             let fix = "write it in each [[site]]";
             reader.wrong_key(entry, "cannot hold for all sites", fix);
@@ -146,8 +146,9 @@ impl Field for SiteDefaults {
         };
         let mut site = SiteConfig::read(&known, None, reader)?;
         for (number, route) in (1..).zip(&mut site.routes) {
-            let name = || format!("default-{number}").into();
-            route.name.get_or_insert_with(name);
+            route
+                .name
+                .get_or_insert_with(|| format!("default-{number}").into());
         }
         let defaults = SiteDefaults(Arc::new(site));
         let written = value.get("route").map_or(&[][..], Value::items);
@@ -210,8 +211,9 @@ impl KnownDefaults {
         self.check_tls(site, keys, reader);
         for (number, route) in (1..).zip(&mut own) {
             // The routes before it must not change its name.
-            let name = || format!("route-{number}").into();
-            route.name.get_or_insert_with(name);
+            route
+                .name
+                .get_or_insert_with(|| format!("route-{number}").into());
         }
         let known: Vec<_> = self.site.routes.iter().map(|route| &route.name).collect();
         let written = keys.get("route").map_or(&[][..], Value::items);

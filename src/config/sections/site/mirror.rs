@@ -25,7 +25,8 @@ section! {
 
 impl fmt::Display for MirrorConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (percent, body) = (self.percent, size_text(&self.body_bytes.0));
+        let percent = self.percent;
+        let body = size_text(&self.body_bytes.0);
         write!(f, "{percent}% of requests with a body of up to {body}")
     }
 }

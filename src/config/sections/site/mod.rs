@@ -184,7 +184,7 @@ impl SiteConfig {
         } else {
             &route.mirror
         };
-        mirrors.iter().copied().filter(|it| it.percent > 0)
+        mirrors.iter().copied().filter(|mirror| mirror.percent > 0)
     }
 
     /// Returns the groups that the site and its routes name as mirrors, once for each time.

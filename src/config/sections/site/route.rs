@@ -461,11 +461,11 @@ pub(crate) fn plain_path(text: &str) -> Result<String, Refusal> {
         let fix = "write the path only; a query is not compared";
         return refuse("has a character that is not part of a path", fix);
     }
-    let hex = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_hexdigit);
-    let bytes = text.as_bytes();
-    if (0..bytes.len())
-        .any(|at| bytes[at] == b'%' && hex(bytes.get(at + 1)) && hex(bytes.get(at + 2)))
-    {
+    let has_escape = text
+        .as_bytes()
+        .windows(3)
+        .any(|bytes| bytes[0] == b'%' && bytes[1..].iter().all(u8::is_ascii_hexdigit));
+    if has_escape {
         let fix = "write the character itself: paths are decoded before they are compared";
         return refuse("is percent-encoded", fix);
     }

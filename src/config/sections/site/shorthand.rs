@@ -17,29 +17,34 @@ pub(crate) fn complete(root: &mut Value<'_>) {
     let mut groups = Vec::new();
     for site in sites {
         let start = site.place.start as usize;
-        let name = site.get("name").and_then(Value::text).map(str::to_owned);
-        let name = name.or_else(|| default_name(site));
+        let name = site
+            .get("name")
+            .and_then(Value::text)
+            .map(str::to_owned)
+            .or_else(|| default_name(site));
         let (Data::Table(keys), Some(name)) = (&mut site.data, name) else {
             continue;
         };
-        let text = |key: &'static str| {
-            let text = Value::new(start, Data::Text(name.clone().into()));
-            TableEntry::new(key.into(), start, text)
-        };
         if keys.iter().all(|entry| entry.key != "name") {
-            keys.push(text("name"));
+            keys.push(text_entry("name", &name, start));
         }
         let is_alone = keys.iter().all(|entry| entry.key != "group");
         if let Some(at) = keys.iter().position(|entry| entry.key == "backends")
             && is_alone
         {
             let backends = keys.remove(at);
-            let start = backends.start as usize;
-            keys.push(text("group"));
-            groups.push(Value::new(start, Data::Table(vec![text("name"), backends])));
+            let group_start = backends.start as usize;
+            keys.push(text_entry("group", &name, start));
+            let group = vec![text_entry("name", &name, start), backends];
+            groups.push(Value::new(group_start, Data::Table(group)));
         }
     }
     append(keys, "group", groups);
+}
+
+fn text_entry<'v>(key: &'static str, text: &str, start: usize) -> TableEntry<'v> {
+    let value = Value::new(start, Data::Text(text.to_owned().into()));
+    TableEntry::new(key.into(), start, value)
 }
 
 /// Adds the listeners `http` and `https` to a configuration that has a site for them, but no http
@@ -82,7 +87,9 @@ fn https_extension<'k, 'v>(keys: &'k mut [TableEntry<'v>]) -> Option<&'k mut Val
     let Data::List(listeners) = &mut entry.value.data else {
         return None;
     };
-    listeners.iter_mut().find(|it| extends_https(it))
+    listeners
+        .iter_mut()
+        .find(|listener| extends_https(listener))
 }
 
 /// Adds the addresses of the listener `https` and its TLS, unless the section has them.
