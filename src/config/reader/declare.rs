@@ -251,6 +251,9 @@ pub(crate) trait Section: Clone + Default {
 
     fn shown(&self, names: &Names<'_>) -> Vec<ShownKey>;
 
+    /// Returns the keys that are declared with `needs restart` and have another value in `next`.
+    fn keys_that_need_restart(&self, next: &Self) -> Vec<&'static str>;
+
     /// Notes an error for each key of the list `refused` (separated by blanks) that the user has
     /// set, because it has no effect. Keys that have their default value are accepted, so that a
     /// printed configuration, which contains all defaults, can be loaded.
@@ -274,6 +277,14 @@ pub(crate) trait Section: Clone + Default {
             }
         }
     }
+}
+
+/// Returns the names of the keys for which the flag at the same position is set.
+pub(crate) fn flagged_keys(keys: &[Key], flags: &[bool]) -> Vec<&'static str> {
+    keys.iter()
+        .zip(flags)
+        .filter_map(|(key, flag)| flag.then_some(key.name))
+        .collect()
 }
 
 /// Returns the keys in `keys` whose value is not the default. A section is returned if a key in it

@@ -3,9 +3,10 @@
 
 /// The names that the macros use.
 pub(crate) mod names {
-    pub(crate) use super::{first, rule};
+    pub(crate) use super::{first, needs_restart, rule};
     pub(crate) use crate::reader::declare::{
         Field, Key, Lookup, Names, Section, Shape, Shown, ShownKey, Table, Words, field,
+        flagged_keys,
     };
     pub(crate) use crate::reader::fields::{choice, only_key, parse, quoted};
     pub(crate) use crate::reader::problem::Reader;
@@ -29,6 +30,7 @@ macro_rules! section {
                     $(, as $parse:expr)?
                     $(, distinct $distinct:literal)?
                     $(, like $like:tt)?
+                    $(, needs $need:ident)?
                     ;
             )*
         }
@@ -94,6 +96,12 @@ macro_rules! section {
                     let keys = <Self as Section>::KEYS.iter().zip(shown);
                     keys.filter_map(|(key, shown)| Some((key.name.into(), shown?))).collect()
                 }
+
+                #[allow(unused_variables, reason = "most sections have no such key")]
+                fn keys_that_need_restart(&self, next: &Self) -> Vec<&'static str> {
+                    let flags = [$(needs_restart!(self.$field, next.$field $(, $need)?)),*];
+                    flagged_keys(Self::KEYS, &flags)
+                }
             }
         };
     };
@@ -116,6 +124,16 @@ macro_rules! rule {
     };
     ($type:ty, as $parse:expr) => {
         Some(&($parse as <$type as Field>::Rule))
+    };
+}
+
+/// Reports whether a key is declared with `needs restart` and its two values differ.
+macro_rules! needs_restart {
+    ($current:expr, $next:expr) => {
+        false
+    };
+    ($current:expr, $next:expr, restart) => {
+        $current != $next
     };
 }
 
@@ -322,4 +340,4 @@ macro_rules! texts {
     )*};
 }
 
-pub(crate) use {choices, first, one_of, rule, section, texts, words};
+pub(crate) use {choices, first, needs_restart, one_of, rule, section, texts, words};

@@ -65,19 +65,19 @@ section! {
         /// and no supplementary groups. The user needs access to all files that weir uses. Without
         /// this key, weir stays root and logs a warning. It is ignored if weir is started as
         /// another user, as by its systemd unit.
-        user: Option<Arc<str>>, as process::user, like "weir";
+        user: Option<Arc<str>>, as process::user, like "weir", needs restart;
         /// CPUs that serve traffic. "auto" pins one worker to each CPU this process may run on, a
         /// number sets the number of workers, and a list such as [2, 3] names the CPUs.
-        workers: Workers = Workers::Auto;
+        workers: Workers = Workers::Auto, needs restart;
         /// A CPU without a worker, for the control thread and its helpers: changes, health checks,
         /// the API, the access log and passwords. workers = "auto" and a number of workers leave it
         /// out. By default these threads share all CPUs with the workers.
-        control_cpu: Option<usize>, in 0..=process::CPU_MAX, like 0;
+        control_cpu: Option<usize>, in 0..=process::CPU_MAX, like 0, needs restart;
         /// The interface to the kernel for network traffic.
-        io: IoChoice = IoChoice::Auto;
+        io: IoChoice = IoChoice::Auto, needs restart;
         /// Microseconds for which a worker polls the queues of network cards before it sleeps (NAPI
         /// busy polling, Linux 6.9); 0 turns it off. This trades CPU for latency: see tuning/.
-        busy_poll_us: u32 = 0, in 0..=10_000;
+        busy_poll_us: u32 = 0, in 0..=10_000, needs restart;
         /// Addresses of listeners on this node, where they differ from those in the [[listener]]
         /// sections, which are the same on all nodes that share a store.
         node_addresses["listen"]: Vec<NodeAddress>, like [
@@ -90,18 +90,18 @@ section! {
         /// random one, so that clients cannot choose keys that all go to one backend. `weir export`
         /// includes the seed, so a node that is restored from its output maps keys as before.
         hash_seed: u64 = 0, in 0..=i64::MAX as u64;
-        admin: Option<Admin>;
-        heartbeat: Option<HeartbeatConfig>;
-        cluster: Option<Cluster>;
-        store: Option<StoreConfig>;
-        kubernetes: Option<KubernetesConfig>;
-        log: Log;
+        admin: Option<Admin>, needs restart;
+        heartbeat: Option<HeartbeatConfig>, needs restart;
+        cluster: Option<Cluster>, needs restart;
+        store: Option<StoreConfig>, needs restart;
+        kubernetes: Option<KubernetesConfig>, needs restart;
+        log: Log, needs restart;
         access_log: Option<AccessLog>;
-        tracing: Option<Tracing>;
+        tracing: Option<Tracing>, needs restart;
         shutdown: Shutdown;
-        upgrade: Upgrade;
+        upgrade: Upgrade, needs restart;
         overload: Overload;
-        buffer: BufferConfig;
+        buffer: BufferConfig, needs restart;
         dns: Dns;
         tls: TlsConfig;
         acme: AcmeConfig;
@@ -204,6 +204,13 @@ impl Config {
         if !is_part {
             shorthand::add_listeners(root);
         }
+    }
+
+    /// Returns the top-level keys and sections that differ in `next` and that a running process
+    /// cannot change, in the order of the reference.
+    #[must_use]
+    pub fn changes_that_need_restart(&self, next: &Config) -> Vec<&'static str> {
+        self.keys_that_need_restart(next)
     }
 
     /// Returns the group that a listener or a route refers to.

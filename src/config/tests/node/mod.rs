@@ -6,3 +6,4 @@ mod admin;
 mod cluster;
 mod logs;
 mod overload;
+mod restart;
