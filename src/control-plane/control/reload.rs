@@ -79,27 +79,9 @@ pub(crate) fn read(path: &Path) -> Option<(Split, Config)> {
 /// reload applies it.
 #[must_use]
 pub(crate) fn needs_restart(started: &Config, now: &Config, lasting: bool) -> Vec<&'static str> {
-    let addresses = [started, now].map(|config| &config.node_addresses);
-    let differing = [
-        ("listen", lasting && addresses[0] != addresses[1]),
-        ("user", started.user != now.user),
-        ("workers", started.workers != now.workers),
-        ("control_cpu", started.control_cpu != now.control_cpu),
-        ("io", started.io != now.io),
-        ("busy_poll_us", started.busy_poll_us != now.busy_poll_us),
-        ("buffer", started.buffer != now.buffer),
-        ("admin", started.admin != now.admin),
-        ("heartbeat", started.heartbeat != now.heartbeat),
-        ("cluster", started.cluster != now.cluster),
-        ("log", started.log != now.log),
-        ("upgrade", started.upgrade != now.upgrade),
-        ("store", started.store != now.store),
-        ("kubernetes", started.kubernetes != now.kubernetes),
-        ("tracing", started.tracing != now.tracing),
-    ];
-    differing
-        .into_iter()
-        .filter(|(_, differs)| *differs)
-        .map(|(name, _)| name)
-        .collect()
+    let mut sections = started.changes_that_need_restart(now);
+    if lasting && started.node_addresses != now.node_addresses {
+        sections.insert(0, "listen");
+    }
+    sections
 }
