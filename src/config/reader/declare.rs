@@ -66,6 +66,12 @@ impl Key {
             is_path: T::IS_PATH,
         }
     }
+
+    /// Reports whether the key is a section that must be written, which an example in its
+    /// declaration indicates.
+    fn is_required_section(&self) -> bool {
+        self.table.is_some() && self.shape == Shape::Single && self.like.is_some()
+    }
 }
 
 /// Words that stand for values, each with the lines of its documentation.
@@ -307,6 +313,28 @@ fn differing(own: &[ShownKey], default: &[ShownKey], keys: &Value<'_>) -> Vec<(S
     found
 }
 
+/// Pairs the keys of a section with their values, and leaves out those that have none.
+pub(crate) fn shown_keys(keys: &[Key], values: Vec<Option<Shown>>) -> Vec<ShownKey> {
+    keys.iter()
+        .zip(values)
+        .filter_map(|(key, shown)| Some((key.name.into(), shown?)))
+        .collect()
+}
+
+/// Notes each key of a section that is not among the `declared` ones, or that is written twice.
+fn check_key_names(section: &Value<'_>, declared: &'static [Key], reader: &mut Reader<'_>) {
+    let mut known: Vec<&str> = Vec::new();
+    for entry in section.entries() {
+        if !hints::has_key(declared, &entry.key) {
+            hints::note_unknown(entry, section.place, declared, reader);
+        } else if known.contains(&&*entry.key) {
+            reader.wrong_key(entry, "duplicate key", "keep one of the two");
+        } else {
+            known.push(&entry.key);
+        }
+    }
+}
+
 impl<T: Section> Field for T {
     type Rule = ();
 
@@ -318,22 +346,14 @@ impl<T: Section> Field for T {
     });
 
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
-        let entries = match (&value.data, T::off()) {
-            (Data::Table(entries), _) => entries,
-            (Data::Boolean(false), Some(off)) => return Some(off),
-            _ => return not_a_section(value, reader),
-        };
-        let mut known: Vec<&str> = Vec::new();
-        for entry in entries {
-            if !hints::has_key(T::KEYS, &entry.key) {
-                hints::note_unknown(entry, value.place, T::KEYS, reader);
-            } else if known.contains(&&*entry.key) {
-                reader.wrong_key(entry, "duplicate key", "keep one of the two");
-            } else {
-                known.push(&entry.key);
+        match (&value.data, T::off()) {
+            (Data::Table(_), _) => {
+                check_key_names(value, T::KEYS, reader);
+                Some(T::read_keys(value, reader))
             }
+            (Data::Boolean(false), Some(off)) => Some(off),
+            _ => not_a_section(value, reader),
         }
-        Some(T::read_keys(value, reader))
     }
 
     fn inherit(&mut self, keys: &Value<'_>, name: &str, from: &Self) {
@@ -542,35 +562,41 @@ impl<T: Field> Field for Arc<T> {
 }
 
 /// Reads a declared key, or returns its default.
+///
+/// This function and those below are compiled once for each type of key, so they leave all they
+/// can to functions that are not generic. A closure as `default` would make a copy for each key.
 pub(crate) fn field<T: Field>(
     keys: &Value<'_>,
     key: Option<&'static Key>,
     rule: Option<&T::Rule>,
-    default: impl FnOnce() -> Option<T>,
+    default: Option<T>,
     reader: &mut Reader<'_>,
 ) -> T {
     let key = key.unwrap_or(&Key::ROOT);
     reader.keys.push(key);
-    let value = match T::take(keys, key.name, rule, reader) {
-        Lookup::Valid(value) => value,
-        Lookup::Invalid => default().unwrap_or_else(T::placeholder),
-        Lookup::Omitted => {
-            // A section is required if its declaration has an example.
-            let required = key.table.is_some() && key.shape == Shape::Single && key.like.is_some();
-            let value = default().or_else(|| {
-                (!required)
-                    .then(|| T::omitted(keys.place, reader))
-                    .flatten()
-            });
-            value.unwrap_or_else(|| {
-                let (name, fix) = hints::missing(key);
-                reader.missing(keys.place, name, fix);
-                T::placeholder()
-            })
-        }
+    let found = match T::take(keys, key.name, rule, reader) {
+        Lookup::Valid(value) => Some(value),
+        Lookup::Omitted if default.is_none() => omitted(key, keys.place, reader),
+        Lookup::Omitted | Lookup::Invalid => default,
     };
     reader.keys.pop();
-    value
+    found.unwrap_or_else(T::placeholder)
+}
+
+/// Returns the value of an omitted key that has no default, or notes that the key is missing.
+fn omitted<T: Field>(key: &'static Key, place: Place, reader: &mut Reader<'_>) -> Option<T> {
+    if !key.is_required_section()
+        && let Some(value) = T::omitted(place, reader)
+    {
+        return Some(value);
+    }
+    note_missing(key, place, reader);
+    None
+}
+
+fn note_missing(key: &'static Key, place: Place, reader: &mut Reader<'_>) {
+    let (name, fix) = hints::missing(key);
+    reader.missing(place, name, fix);
 }
 
 /// Notes that a value does not have the type `wanted`. The fix shows the key's example or, if it
@@ -581,14 +607,24 @@ pub(crate) fn wrong_type<T>(
     sample: &str,
     reader: &mut Reader<'_>,
 ) -> Option<T> {
+    note_wrong_type(value, wanted, sample, reader);
+    None
+}
+
+fn note_wrong_type(value: &Value<'_>, wanted: &str, sample: &str, reader: &mut Reader<'_>) {
     let key = reader.key();
     let what = format!("expected {wanted}, found {}", value.kind());
     let fix = format!("write {} = {}", key.name, key.like.unwrap_or(sample));
     reader.error(value.place, what, fix);
+}
+
+/// Notes that a value is not the section, or the list of sections, that its key needs.
+pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Option<T> {
+    note_not_a_section(value, reader);
     None
 }
 
-pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Option<T> {
+fn note_not_a_section(value: &Value<'_>, reader: &mut Reader<'_>) {
     let key = reader.key();
     let path = reader.section();
     let (wanted, fix) = match key.shape {
@@ -599,9 +635,8 @@ pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Op
         _ => ("a table", format!("write it as a section [{path}]")),
     };
     if key.table.is_some_and(|table| table.inline) {
-        return wrong_type(value, wanted, "{ ... }", reader);
+        return note_wrong_type(value, wanted, "{ ... }", reader);
     }
     let what = format!("expected {wanted}, found {}", value.kind());
     reader.error(value.place, what, fix);
-    None
 }

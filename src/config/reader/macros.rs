@@ -6,7 +6,7 @@ pub(crate) mod names {
     pub(crate) use super::{first, needs_restart, rule};
     pub(crate) use crate::reader::declare::{
         Field, Key, Lookup, Names, Section, Shape, Shown, ShownKey, Table, Words, field,
-        flagged_keys,
+        flagged_keys, shown_keys,
     };
     pub(crate) use crate::reader::fields::{choice, only_key, parse, quoted};
     pub(crate) use crate::reader::problem::Reader;
@@ -76,7 +76,7 @@ macro_rules! section {
                         keys,
                         declared.next(),
                         rule!($type $(, in $range)? $(, as $parse)?),
-                        || first!($(Some($default),)? None),
+                        first!($(Some($default),)? None),
                         reader,
                     );)*
                     let mut section = Self { $($field),* };
@@ -92,9 +92,7 @@ macro_rules! section {
                 }
 
                 fn shown(&self, names: &Names<'_>) -> Vec<ShownKey> {
-                    let shown = [$(Field::show(&self.$field, names)),*];
-                    let keys = <Self as Section>::KEYS.iter().zip(shown);
-                    keys.filter_map(|(key, shown)| Some((key.name.into(), shown?))).collect()
+                    shown_keys(Self::KEYS, vec![$(Field::show(&self.$field, names)),*])
                 }
 
                 #[allow(unused_variables, reason = "most sections have no such key")]
