@@ -108,11 +108,17 @@ impl StoreState {
     /// Replaces the content of a shared store by the `served` configuration; `None` without one.
     #[must_use]
     pub fn restore(&self, served: &Snapshot) -> Option<StoreFuture<Revision>> {
-        let (store, following) = (self.shared.as_ref()?.upgrade()?, self.following.as_ref()?);
-        let unserved = following.unserved.load().as_ref().map(|it| it.revision);
+        let store = self.shared.as_ref()?.upgrade()?;
+        let following = self.following.as_ref()?;
+        let unserved = following
+            .unserved
+            .load()
+            .as_ref()
+            .map(|unserved| unserved.revision);
         let judged = served.revision.max(unserved.unwrap_or_default());
         // All secrets are encrypted anew, with the first key of the cluster.
-        let (document, nothing) = (&served.document, Document::default());
+        let document = &served.document;
+        let nothing = Document::default();
         let records = document.sealed_records_since(&nothing, &self.vault, random_bytes);
         Some(store.restore(judged, records))
     }

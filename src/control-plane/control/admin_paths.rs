@@ -33,7 +33,8 @@ pub fn directory() -> PathBuf {
 
 /// Creates the directory for sockets and tokens if it does not exist, accessible to its owner only.
 pub fn create_directory() -> io::Result<()> {
-    let (mut builder, path) = (fs::DirBuilder::new(), directory());
+    let mut builder = fs::DirBuilder::new();
+    let path = directory();
     let created = builder.recursive(true).mode(0o700).create(&path);
     created.map_err(|error| {
         let error = Permission::Write.explain(error);
@@ -108,7 +109,8 @@ fn file_name(address: SocketAddr) -> String {
 /// user may read the token. `own` is the client's address on its connection to the node.
 #[must_use]
 pub fn token_of_node(address: SocketAddr, own: SocketAddr) -> Option<String> {
-    let (there, here) = (address.ip().to_canonical(), own.ip().to_canonical());
+    let there = address.ip().to_canonical();
+    let here = own.ip().to_canonical();
     if there != here && !there.is_loopback() {
         return None;
     }

@@ -122,7 +122,10 @@ impl ChangeQueue {
         newest: Revision,
         refusal: &ChangeError,
     ) {
-        Change::refuse_all(changes.extract_if(.., |it| it.waits >= WAITS_MAX), refusal);
+        Change::refuse_all(
+            changes.extract_if(.., |change| change.waits >= WAITS_MAX),
+            refusal,
+        );
         for change in &mut changes {
             change.waits += 1;
             change.newest = Some(newest);

@@ -174,7 +174,8 @@ impl Changes {
                     // Only addresses of backends have changed, which this process finds by itself.
                     return Ok(None);
                 }
-                let (next, present) = (Arc::clone(next), self.present.clone());
+                let next = Arc::clone(next);
+                let present = self.present.clone();
                 let validating = spawn_blocking(move || present.followed_by_successor(&next));
                 let validated = validating.await.map_err(|error| error.to_string());
                 validated.flatten().map(Some).map_err(ChangeError::Store)
@@ -357,7 +358,8 @@ impl Changes {
     /// Answers and logs a change that is in effect.
     fn conclude(&mut self, origin: ChangeOrigin, before: &Snapshot) {
         let after = self.handle.snapshot();
-        let (epoch, document) = (after.epoch, &after.document);
+        let epoch = after.epoch;
+        let document = &after.document;
         let changes = listed(document.changes_since(&before.document));
         match origin {
             ChangeOrigin::Api(batch) => {
@@ -537,11 +539,15 @@ impl From<PlanError> for ChangeError {
 
 /// Logs the warnings that a change has added to the configuration.
 fn log_new_warnings(before: &Config, after: &Config) {
-    let known: HashSet<&str> = before.warnings.iter().map(|it| &*it.what).collect();
+    let known: HashSet<&str> = before
+        .warnings
+        .iter()
+        .map(|warning| &*warning.what)
+        .collect();
     let mut new = after
         .warnings
         .iter()
-        .filter(|it| !known.contains(&*it.what));
+        .filter(|warning| !known.contains(&*warning.what));
     // A page for maintenance may cover thousands of routes.
     if let Some(first) = new.next() {
         match new.count() {
@@ -555,7 +561,7 @@ fn log_new_warnings(before: &Config, after: &Config) {
 fn listed(objects: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let mut objects = objects.into_iter();
     let first = objects.by_ref().take(10);
-    let mut names: Vec<String> = first.map(|it| it.to_string()).collect();
+    let mut names: Vec<String> = first.map(|name| name.to_string()).collect();
     let more = objects.count();
     if more > 0 {
         names.push(format!("{more} more"));

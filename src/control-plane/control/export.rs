@@ -124,7 +124,8 @@ pub fn of_node(
     } else {
         connect(admin).and_then(|stream| {
             stream.set_read_timeout(Some(PATIENCE))?;
-            let (peer, own) = (stream.peer_addr()?, stream.local_addr()?);
+            let peer = stream.peer_addr()?;
+            let own = stream.local_addr()?;
             let token = token.or_else(|| admin_paths::token_of_node(peer, own));
             request(stream, token, with_secrets)
         })

@@ -79,7 +79,7 @@ impl ListenError {
     #[must_use]
     pub fn is_lack_of_ipv6(&self) -> bool {
         let address = self.address.socket_addr();
-        address.is_some_and(|it| it.is_ipv6() && it.ip().is_unspecified())
+        address.is_some_and(|address| address.is_ipv6() && address.ip().is_unspecified())
             && self.source.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
     }
 }

@@ -71,10 +71,12 @@ pub fn mistakes_of_others(config: &Config) -> Vec<String> {
 /// Returns a warning for each expired certificate. [`mistakes`] reports those that are unusable.
 #[must_use]
 pub fn expired(config: &Config) -> Vec<String> {
-    let files = config
-        .certificates
-        .iter()
-        .filter_map(|it| Some((it.cert_file.as_deref()?, it.key_file.as_deref())));
+    let files = config.certificates.iter().filter_map(|certificate| {
+        Some((
+            certificate.cert_file.as_deref()?,
+            certificate.key_file.as_deref(),
+        ))
+    });
     let expired = files.filter(|(path, key)| {
         let certificate = read_certificate(path, *key);
         certificate.is_ok_and(|certificate| days_left(&certificate, unix_time()) < 0)
@@ -106,7 +108,7 @@ pub fn exposed(config: &Config) -> Vec<String> {
         ("admin.token_file", token),
         (
             "cluster.key_file",
-            config.cluster.as_ref().map(|it| &it.key_file),
+            config.cluster.as_ref().map(|cluster| &cluster.key_file),
         ),
         ("store.password_file", password),
         ("store.key_file", key),
@@ -190,8 +192,10 @@ impl NamedFiles {
 
     /// Checks that a file can be created at `path`.
     fn place(&mut self, key: &str, path: &Path) {
-        let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
-        if let Some(directory) = directory.filter(|it| !it.is_dir()) {
+        let directory = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty());
+        if let Some(directory) = directory.filter(|directory| !directory.is_dir()) {
             let why = format!("the directory {} does not exist", directory.display());
             self.note(key, path, Err(why));
         }

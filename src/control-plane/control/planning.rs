@@ -375,7 +375,8 @@ impl TablePlanner {
             quic,
         } = prepared;
         publisher.check_room().map_err(PlanError::Publish)?;
-        let (epoch, published) = (table.epoch, Arc::downgrade(&table));
+        let epoch = table.epoch;
+        let published = Arc::downgrade(&table);
         let before = self.view.load_full();
         let view = TableMetadata::new(
             Arc::clone(&table),
@@ -386,7 +387,10 @@ impl TablePlanner {
         if let Some(log) = log {
             self.labels.follow(&view.table, log);
         }
-        let open = sockets.iter().flatten().filter(|it| it.quic.is_none());
+        let open = sockets
+            .iter()
+            .flatten()
+            .filter(|socket| socket.quic.is_none());
         let open: Vec<_> = open
             .map(|socket| (socket.address.clone(), Arc::downgrade(&socket.fd)))
             .collect();
@@ -502,7 +506,8 @@ fn open_all(
     let mut by_worker: Vec<_> = (0..workers)
         .map(|_| Vec::with_capacity(open.len()))
         .collect();
-    let (mut files, mut errors) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut errors = Vec::new();
     for mut wanted in open {
         let listener = table.listener(wanted.slot).map(|listener| &listener.config);
         let name = listener.map_or("", |listener| &listener.name);

@@ -96,7 +96,8 @@ impl ConfigLookup {
     /// # Errors
     /// If a file cannot be used: connections with clients or backends would fail.
     pub(super) async fn check_certificates(&self) -> Result<(), ChangeError> {
-        let (reader, config) = (self.certificates.clone(), self.config.clone());
+        let reader = self.certificates.clone();
+        let config = self.config.clone();
         let reading = tokio::task::spawn_blocking(move || reader.mistakes(&config));
         let mistakes = reading
             .await

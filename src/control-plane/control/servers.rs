@@ -246,7 +246,7 @@ fn only_server(snapshot: &Snapshot, id: &str) -> Result<ObjectPath, ChangeError>
     let groups = document.members(&Family::Groups);
     let names = groups.iter().filter_map(ObjectPath::name);
     let having: Vec<_> = names
-        .filter(|it| document.contains(&Family::Backends(Arc::clone(it)).member(id)))
+        .filter(|group| document.contains(&Family::Backends(Arc::clone(group)).member(id)))
         .collect();
     match having[..] {
         [] => Err(ChangeError::NoBackend(id.to_owned())),

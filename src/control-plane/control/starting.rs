@@ -77,7 +77,8 @@ pub(crate) async fn start(
     let mut upgrade = UpgradeState::new(setup.upgrades, claim, &handed.state);
     upgrade.open_socket(&setup.initial.config, handed.socket.take())?;
     let (link, to_supervisor) = supervision::link(upgrade.mode(), setup.initial.config.clone());
-    let (initial, stats) = (setup.initial, Arc::clone(&parts.tables.stats));
+    let initial = setup.initial;
+    let stats = Arc::clone(&parts.tables.stats);
     let mut resolved = Resolved::default();
     resolved.tls.tickets = cluster::ticket_keys_of(initial.config.cluster.as_ref())?;
     let trials = parts.trial_judge(&initial.config);
@@ -136,7 +137,8 @@ impl StartingParts {
     async fn new(setup: &mut ControlSetup, handed: &mut InheritedState) -> io::Result<Self> {
         let signals = SignalSource::new(setup.signals, setup.orders.take())?;
         let publisher = Publisher::new(std::mem::take(&mut setup.ends));
-        let (initial, stats) = (&mut setup.initial, Arc::<ControlStats>::default());
+        let initial = &mut setup.initial;
+        let stats = Arc::<ControlStats>::default();
         let planner = planner_of(&initial.config, &publisher, handed).await?;
         let before = &handed.state;
         let first = Snapshot::after(
@@ -252,7 +254,8 @@ impl StartingParts {
 
     /// Collects the state that the admin interface shows.
     fn node_state(&self, setup: &mut ControlSetup) -> ControlState {
-        let (tables, store) = (&self.tables, setup.initial.config.store.as_ref());
+        let tables = &self.tables;
+        let store = setup.initial.config.store.as_ref();
         ControlState {
             handle: self.handle.clone(),
             view: tables.planner.view(),
@@ -296,7 +299,8 @@ fn store_sync(
     let is_file = initial.lasting && following.is_none();
     let settings = initial.config.store.as_ref().filter(|_| is_file);
     let path = settings.map(|store| store.path.clone());
-    let (store, vault) = (Arc::clone(&initial.store), initial.vault.clone());
+    let store = Arc::clone(&initial.store);
+    let vault = initial.vault.clone();
     StoreSync::new(store, path, vault, following, stats)
 }
 

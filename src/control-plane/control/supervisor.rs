@@ -189,14 +189,15 @@ impl Supervisor {
 
     /// Does the periodic work that is due.
     fn keep_house(&mut self, progress: &PublishProgress) {
-        let (now, mut tables) = (Instant::now(), self.tables.borrow_mut());
+        let now = Instant::now();
+        let mut tables = self.tables.borrow_mut();
         if tables.is_newly_adopted(progress) {
             self.upkeep.trim_soon(now);
         }
         self.upkeep.run_due(&self.handle, now);
         if self.upkeep.notice_new_address(&mut tables.planner, now) {
             let directives = &self.changes.directives;
-            directives.send_modify(|it| it.new_addresses += 1);
+            directives.send_modify(|directives| directives.new_addresses += 1);
         }
         if let Some(reachability) = &mut self.services.reachability {
             reachability.log(now);

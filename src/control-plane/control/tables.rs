@@ -158,7 +158,8 @@ impl NodeTables {
         let Some(awaited) = &mut self.awaited else {
             return false;
         };
-        let (epoch, now) = (awaited.epoch, Instant::now());
+        let epoch = awaited.epoch;
+        let now = Instant::now();
         let stragglers = progress.lagging_workers(epoch);
         if !stragglers.is_empty() {
             if now >= awaited.late && progress.phase != LifecyclePhase::Draining {

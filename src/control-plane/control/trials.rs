@@ -120,7 +120,8 @@ impl TrialJudge {
 
     /// Looks at the counts from time to time, and returns the result after the last look.
     async fn judge(&self, judged: &JudgedTrial<'_>) -> Result<TrialEnd, EarlyEnd> {
-        let (begun, terms) = (Instant::now(), judged.trial.terms);
+        let begun = Instant::now();
+        let terms = judged.trial.terms;
         let mut lacking = Vec::new();
         for (at, look) in TrialLook::schedule(terms.duration) {
             self.wait_until(begun + at, judged).await?;
@@ -283,7 +284,7 @@ impl TrialJudge {
         let view = self
             .cluster
             .as_ref()
-            .map(|it| Arc::clone(&it.roll.borrow()));
+            .map(|trial| Arc::clone(&trial.roll.borrow()));
         let present = view.iter().flat_map(|view| view.there());
         present.map(|peer| Arc::clone(&peer.member.name)).collect()
     }

@@ -65,7 +65,8 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
             let exchanged = async {
                 let connect = TcpStream::connect(admin_paths::address_of_node(address));
                 let stream = within(CONNECT_MAX, "connect", connect).await?;
-                let (peer, own) = (stream.peer_addr()?, stream.local_addr()?);
+                let peer = stream.peer_addr()?;
+                let own = stream.local_addr()?;
                 let token = token.or_else(|| admin_paths::token_of_node(peer, own));
                 exchange(stream, address, token, request).await
             };

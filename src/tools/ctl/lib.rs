@@ -230,7 +230,7 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
         let path = request.target.split('?').next().unwrap_or_default();
         let mut states = ["/drain", "/maint", "/ready"].into_iter();
         // A route may have such a name, too.
-        let is_state = request.method == Method::POST && states.any(|it| path.ends_with(it));
+        let is_state = request.method == Method::POST && states.any(|state| path.ends_with(state));
         let until = if is_state { "" } else { "reload, upgrade or " };
         stderr::print_line(format_args!(
             "  not saved: without [store] the change lasts until the next {until}restart"
@@ -329,7 +329,8 @@ fn certificate_of(cert_file: &Path, key_file: Option<&Path>) -> io::Result<Value
 
 /// Removes the private key from a PEM text. Returns the rest, and the key.
 fn without_private_key(text: &str) -> (String, String) {
-    let (mut rest, mut key) = (String::new(), String::new());
+    let mut rest = String::new();
+    let mut key = String::new();
     let mut is_key = false;
     for line in text.split_inclusive('\n') {
         let names_key = line.contains("PRIVATE KEY-----");

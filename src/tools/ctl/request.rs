@@ -155,7 +155,8 @@ fn backend(verb: &BackendCommand) -> Result<RequestParts, String> {
         BackendCommand::Show(name) => read(&backend_path(name, &[]), ResponseFormat::Object),
         BackendCommand::Weight { backend, weight } => {
             let value = Map::from_iter([("weight".to_owned(), Value::from(*weight))]);
-            let (target, body) = (backend_path(backend, &["weight"]), Value::Object(value));
+            let target = backend_path(backend, &["weight"]);
+            let body = Value::Object(value);
             (
                 Method::PUT,
                 target,

@@ -107,7 +107,8 @@ pub(super) fn refusal(status: u16, body: &Value) -> String {
                 .filter(|text| !text.is_empty())
                 .collect::<Vec<_>>()
                 .join(": ");
-            let (problem, fix) = (text(&error["problem"]), text(&error["fix"]));
+            let problem = text(&error["problem"]);
+            let fix = text(&error["fix"]);
             out.push_str(&format!("  {place}: {problem}; fix: {fix}\n"));
         }
     }
@@ -149,7 +150,8 @@ fn backends(backends: &[Backend]) -> String {
 
 /// Returns the status of a backend, with the reason if it differs from the administrative state.
 fn status_of(backend: &Backend) -> String {
-    let (status, reason) = (in_one_line(&backend.status), in_one_line(&backend.reason));
+    let status = in_one_line(&backend.status);
+    let reason = in_one_line(&backend.reason);
     let until = backend
         .ejected_until_ms
         .filter(|_| backend.source.as_deref() == Some("ejection"))
@@ -345,7 +347,7 @@ fn change(what: &str, change: &Change) -> String {
         let nodes: Vec<String> = change
             .not_waited_for
             .iter()
-            .map(|it| in_one_line(it))
+            .map(|line| in_one_line(line))
             .collect();
         out.push_str(&format!(
             "  not applied by (stopped or unreachable): {}\n",

@@ -24,7 +24,11 @@ pub(super) fn lines(system: &SystemTraffic) -> [String; 2] {
         "added by weir: to a request {request} (p99 {slow_request}), to a response {response} \
          (p99 {slow_response})"
     );
-    let missing: Vec<String> = system.missing.iter().map(|it| in_one_line(it)).collect();
+    let missing: Vec<String> = system
+        .missing
+        .iter()
+        .map(|missing| in_one_line(missing))
+        .collect();
     if !missing.is_empty() {
         second.push_str(&format!("   no figures of {}", missing.join(", ")));
     }

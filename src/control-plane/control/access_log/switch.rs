@@ -36,14 +36,16 @@ impl AccessLogSwitch {
     /// # Errors
     /// If the target cannot be opened or the log thread hangs; the old log then stays in use.
     pub(crate) fn set(&self, output: Option<AccessLogOutput>) -> io::Result<()> {
-        let lines = output.as_ref().map(|it| open_lines(it, &self.stats));
+        let lines = output
+            .as_ref()
+            .map(|output| open_lines(output, &self.stats));
         let command = WriterCommand::Replace(lines.transpose()?.map(Box::new));
         let commands = self.commands.upgrade();
         if commands.is_none_or(|commands| commands.try_send(command).is_err()) {
             return Err(io::Error::other("the log thread does not respond"));
         }
         let captured = output.as_ref().map(AccessLogOutput::captured);
-        let sample = output.as_ref().map(|it| it.sample);
+        let sample = output.as_ref().map(|output| output.sample);
         self.senders.set(sample, captured.unwrap_or_default());
         self.output.store(output.map(Arc::new));
         Ok(())

@@ -85,25 +85,29 @@ impl CertificateOrders {
 
     /// Sets the configuration, and the certificates that are in use.
     pub(super) fn follow(&self, config: &Config, files: &Arc<TlsFiles>) {
-        let (directory, now) = (&config.acme.directory, unix_time());
+        let directory = &config.acme.directory;
+        let now = unix_time();
         let sources = files.certificates.sources();
         // Without a self-signed certificate for the host, the certificates of the operator have not
         // been read yet.
         let mut hosts = config.automatic_hosts();
         hosts.retain(|host| files.self_signed.has(host));
-        let (mut wanted, mut obsolete) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut obsolete = Vec::new();
         for (position, certificate) in config.certificates.iter().enumerate() {
             // A certificate without a source has not been read yet. It may exist, so it is not
             // ordered.
             let source = sources
                 .get(position)
-                .filter(|it| *it.place == place_of(certificate));
+                .filter(|source| *source.place == place_of(certificate));
             let name = certificate.name.as_deref().unwrap_or_default();
             let is_obsolete = certificate.automatic
                 && !(hosts.contains(name) && files.certificates.covered_until(name) <= now);
             match source.map(|source| source.certificate.clone()) {
                 Some(present) if is_obsolete => {
-                    let until = present.map_or(Duration::ZERO, |it| state::renewal_of(&it));
+                    let until = present.map_or(Duration::ZERO, |certificate| {
+                        state::renewal_of(&certificate)
+                    });
                     obsolete.push((name.into(), until));
                 }
                 Some(present) if !certificate.names.is_empty() => {
@@ -176,7 +180,11 @@ fn kinds_of(listeners: &[Arc<ListenerConfig>]) -> Vec<ChallengeType> {
         for (kind, port, answers) in [&http, &tls] {
             let mut able = listeners.iter().filter(|listener| answers(listener));
             let found = able.any(|listener| {
-                !is_usual || listener.addresses.iter().any(|it| it.port() == *port)
+                !is_usual
+                    || listener
+                        .addresses
+                        .iter()
+                        .any(|address| address.port() == *port)
             });
             if found && !kinds.contains(kind) {
                 kinds.push(kind.clone());

@@ -77,7 +77,7 @@ fn explained(problem: &Problem) -> String {
             problem
                 .subproblems
                 .iter()
-                .filter_map(|it| it.detail.as_ref()),
+                .filter_map(|problem| problem.detail.as_ref()),
         )
         .map(String::as_str)
         .collect();
@@ -175,7 +175,7 @@ impl<'a> OrderAttempt<'a> {
             .account
             .as_ref()
             .and_then(|text| serde_json::from_str::<Value>(&text.0).ok())
-            .filter(|it| it["directory"] == *settings.directory);
+            .filter(|account| account["directory"] == *settings.directory);
         if let Some(Ok(known)) = known.map(serde_json::from_value::<AccountCredentials>) {
             let account = Account::builder_with_http(Box::new(self.client.clone()));
             return Ok(account.from_credentials(known).await?);
@@ -225,7 +225,7 @@ impl<'a> OrderAttempt<'a> {
             let offered = authorization
                 .challenges
                 .iter()
-                .map(|it| it.r#type.clone())
+                .map(|challenge| challenge.r#type.clone())
                 .collect();
             let kind = self.kind(offered, wanted.state.failures);
             let challenge = kind.clone().and_then(|kind| authorization.challenge(kind));
@@ -324,7 +324,10 @@ async fn reason_of(order: &mut Order, wanted: &Wanted) -> OrderError {
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         let name = authorization.identifier().to_string();
         if let Ok(state) = authorization.refresh().await
-            && let Some(problem) = state.challenges.iter().find_map(|it| it.error.as_ref())
+            && let Some(problem) = state
+                .challenges
+                .iter()
+                .find_map(|challenge| challenge.error.as_ref())
         {
             let why = format!("the authority cannot verify {name}: {}", explained(problem));
             return OrderError::Refused(why);

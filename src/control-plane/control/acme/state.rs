@@ -120,7 +120,8 @@ impl Wanted {
             renewal: Duration::ZERO,
         };
         let is_from_there = config.directory.as_deref() == Some(directory);
-        let present = present.filter(|it| is_from_there && wanted.is_complete(it));
+        let present =
+            present.filter(|certificate| is_from_there && wanted.is_complete(certificate));
         wanted.renewal = present.map_or(Duration::ZERO, |present| renewal_of(&present));
         wanted
     }

@@ -127,7 +127,11 @@ impl<T: Clone + Send + Sync> Cache<T> {
 
     /// Logs the errors that were not logged before.
     pub(super) fn log_errors(&mut self) {
-        let mut files: Vec<_> = self.0.values_mut().filter(|it| it.is_error_new).collect();
+        let mut files: Vec<_> = self
+            .0
+            .values_mut()
+            .filter(|file| file.is_error_new)
+            .collect();
         files.sort_by(|a, b| a.place.cmp(&b.place));
         for file in files {
             file.is_error_new = false;

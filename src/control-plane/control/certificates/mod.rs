@@ -116,7 +116,10 @@ impl CertificatePlaces {
         let issuers = config
             .client_auths()
             .filter_map(|(_, auth)| auth.ca_file.clone().map(Some));
-        let orders = config.certificates.iter().any(|it| !it.names.is_empty())
+        let orders = config
+            .certificates
+            .iter()
+            .any(|certificate| !certificate.names.is_empty())
             || !config.automatic_hosts().is_empty();
         CertificatePlaces {
             certificates: config
@@ -174,11 +177,16 @@ impl CertificatePlaces {
     /// it.
     fn authority_files(&self) -> Vec<(&Option<PathBuf>, Paths)> {
         let files = self.authorities.iter();
-        files.map(|it| (it, vec![authorities_of(it)])).collect()
+        files
+            .map(|file| (file, vec![authorities_of(file)]))
+            .collect()
     }
 
     fn revocation_files(&self) -> Vec<Paths> {
-        self.revocations.iter().map(|it| vec![it.clone()]).collect()
+        self.revocations
+            .iter()
+            .map(|path| vec![path.clone()])
+            .collect()
     }
 
     /// Returns the files of the certificates in the directory, in the order of their names.
@@ -370,7 +378,8 @@ impl CertificateReader {
         changed: ChangedNames,
         logs: bool,
     ) -> (Arc<TlsFiles>, bool) {
-        let (reader, latest) = (self.clone(), Arc::clone(&self.latest));
+        let reader = self.clone();
+        let latest = Arc::clone(&self.latest);
         let reading = tokio::task::spawn_blocking(move || {
             reader.use_memory(move |memory, progress| {
                 let before = latest.load_full();
@@ -541,7 +550,7 @@ impl Memory {
             .take(LOOKUPS_MAX)
             .filter(|paths| !has_own_key(&paths[0]))
         {
-            match inside.binary_search_by(|it| it[0].cmp(&paths[0])) {
+            match inside.binary_search_by(|files| files[0].cmp(&paths[0])) {
                 Ok(at) => inside[at].clone_from(paths),
                 Err(at) => inside.insert(at, paths.clone()),
             }
@@ -579,7 +588,9 @@ impl Memory {
                 ["crt", "pem"].map(|extension| directory.join(name).with_extension(extension))
             });
             for certificate in paths {
-                let at = self.inside.binary_search_by(|it| it[0].cmp(&certificate));
+                let at = self
+                    .inside
+                    .binary_search_by(|files| files[0].cmp(&certificate));
                 let found = Some(certificate)
                     .filter(|path| exists(path))
                     .and_then(|path| pair_of(path, exists));
@@ -608,10 +619,16 @@ impl Memory {
         }
         batch.finish();
         let mut sources = before.certificates.sources().to_vec();
-        for file in replaced.iter().filter_map(|it| self.certificates.get(it)) {
-            let same = sources.iter_mut().filter(|it| it.place == file.place);
+        for file in replaced
+            .iter()
+            .filter_map(|path| self.certificates.get(path))
+        {
+            let same = sources
+                .iter_mut()
+                .filter(|source| source.place == file.place);
             same.for_each(|source| {
-                let (origin, hosts) = (source.origin, Arc::clone(&source.hosts));
+                let origin = source.origin;
+                let hosts = Arc::clone(&source.hosts);
                 *source = CertificateSource {
                     name: source.name.take(),
                     origin,
@@ -683,7 +700,8 @@ pub fn directory_warnings(config: &Config) -> Vec<String> {
         .take(LOOKUPS_MAX)
         .filter(|path| has_own_key(path))
         .map(|path| {
-            let (place, name) = (path.display(), path.with_extension("pem"));
+            let place = path.display();
+            let name = path.with_extension("pem");
             let name = name.file_name().unwrap_or_default().display();
             format!("{place}: ignored; call it {name}, because its key is in the same file")
         });

@@ -42,7 +42,8 @@ fn tls_of<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTls> {
 
 /// Reports whether the sites that differ have the same hosts over TLS, with the same settings.
 fn has_same_hosts(before: &Config, after: &Config) -> bool {
-    let (former, present) = (over_tls(before, after), over_tls(after, before));
+    let former = over_tls(before, after);
+    let present = over_tls(after, before);
     former.len() == present.len()
         && former.into_iter().zip(present).all(|(one, other)| {
             (&one.hosts, &one.certificate) == (&other.hosts, &other.certificate)

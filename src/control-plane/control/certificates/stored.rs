@@ -86,12 +86,13 @@ impl StoredCache {
 /// Parses a certificate. An authority may have added names to those that were ordered. They are
 /// left out, because the certificate would be used for other sites.
 fn parse(stored: &StoredCertificate) -> ParseOutcome {
-    let (text, private_key) = (&stored.certificate, &stored.private_key.0);
+    let text = &stored.certificate;
+    let private_key = &stored.private_key.0;
     let mut certificate = Certificate::from_pem(text.as_bytes(), private_key.as_bytes())?;
     let ordered = &stored.ordered_names;
     if !ordered.is_empty() {
         let names = &mut certificate.names;
-        names.retain(|name| ordered.iter().any(|it| **it == **name));
+        names.retain(|name| ordered.iter().any(|ordered| **ordered == **name));
     }
     Ok(Arc::new(certificate))
 }
@@ -117,7 +118,8 @@ pub(super) fn check_certificates(
     written: Vec<StoredCertificate>,
 ) -> (Vec<(StoredCertificate, Arc<Certificate>)>, Vec<ObjectError>) {
     let parsed = parallel::map(&written, parse);
-    let (mut usable, mut mistakes) = (Vec::new(), Vec::new());
+    let mut usable = Vec::new();
+    let mut mistakes = Vec::new();
     for (stored, parsed) in written.into_iter().zip(parsed) {
         match parsed {
             Ok(found) => usable.push((stored, found)),

@@ -211,8 +211,10 @@ impl StoreSync {
         content: &Arc<Content>,
         present: &ValidConfig,
     ) -> Result<ValidConfig, String> {
-        let (before, content) = (self.decoded.clone(), Arc::clone(content));
-        let (vault, present) = (self.vault.clone(), present.clone());
+        let before = self.decoded.clone();
+        let content = Arc::clone(content);
+        let vault = self.vault.clone();
+        let present = present.clone();
         let validating = spawn_blocking(move || {
             let decoded = before.followed_by(content, &vault)?;
             let next = present.followed_by(present.process.clone(), decoded.document.clone());

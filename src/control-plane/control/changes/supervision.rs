@@ -135,14 +135,14 @@ pub(crate) fn link(mode: ChangeMode, config: Config) -> (ChangesLink, Supervisor
 impl ChangesLink {
     pub(crate) fn set_mode(&self, mode: ChangeMode) {
         self.directives
-            .send_if_modified(|it| std::mem::replace(&mut it.mode, mode) != mode);
+            .send_if_modified(|directives| std::mem::replace(&mut directives.mode, mode) != mode);
     }
 
     /// Begins a handover: changes pause as soon as those in progress are done.
     pub(crate) fn pause(&self) {
-        self.directives.send_modify(|it| {
-            it.mode = ChangeMode::HandingOver;
-            it.handovers += 1;
+        self.directives.send_modify(|directives| {
+            directives.mode = ChangeMode::HandingOver;
+            directives.handovers += 1;
         });
     }
 
@@ -152,7 +152,8 @@ impl ChangesLink {
     }
 
     pub(crate) fn request_reload(&self) {
-        self.directives.send_modify(|it| it.reloads += 1);
+        self.directives
+            .send_modify(|directives| directives.reloads += 1);
     }
 
     /// Reports whether a requested reload is not done yet.
@@ -175,7 +176,8 @@ impl SupervisorLink {
 
     /// Returns work that was requested and that the mode permits.
     pub(super) fn take_directive(&mut self) -> Option<Directive> {
-        let (wanted, taken) = (self.directives.borrow(), &mut self.taken);
+        let wanted = self.directives.borrow();
+        let taken = &mut self.taken;
         if wanted.mode == ChangeMode::Open && taken.reloads != wanted.reloads {
             taken.reloads = wanted.reloads;
             return Some(Directive::Reload);
@@ -185,7 +187,8 @@ impl SupervisorLink {
             return Some(Directive::Replan);
         }
         let next = wanted.successor.as_ref()?;
-        let is_taken = (taken.successor.as_ref()).is_some_and(|it| Arc::ptr_eq(it, next));
+        let is_taken =
+            (taken.successor.as_ref()).is_some_and(|successor| Arc::ptr_eq(successor, next));
         if wanted.mode != ChangeMode::Following || is_taken {
             return None;
         }
@@ -195,32 +198,34 @@ impl SupervisorLink {
 
     /// Reports the configuration of a new epoch.
     pub(super) fn report_config(&self, config: &Config) {
-        self.status.send_modify(|it| it.config.clone_from(config));
+        self.status
+            .send_modify(|status| status.config.clone_from(config));
     }
 
     /// Runs `closing`, and reports the pause for the handover that was in progress before.
     pub(super) async fn pause(&self, closing: impl Future<Output = ()>) {
         let handover = self.directives.borrow().handovers;
         closing.await;
-        self.status
-            .send_if_modified(|it| std::mem::replace(&mut it.handovers, handover) != handover);
+        self.status.send_if_modified(|status| {
+            std::mem::replace(&mut status.handovers, handover) != handover
+        });
     }
 
     /// Reports that all reloads that were taken are done.
     pub(super) fn report_reloaded(&self) {
         let done = self.taken.reloads;
         self.status
-            .send_if_modified(|it| std::mem::replace(&mut it.reloads, done) != done);
+            .send_if_modified(|status| std::mem::replace(&mut status.reloads, done) != done);
     }
 
     /// Reports that the successor's configuration of `epoch` is published here as `own`.
     pub(super) fn report_followed(&self, epoch: Epoch, own: Epoch) {
         self.status
-            .send_modify(|it| it.followed = Some((epoch, own)));
+            .send_modify(|status| status.followed = Some((epoch, own)));
     }
 
     /// Reports that this process cannot follow its successor.
     pub(super) fn report_failure(&self, why: String) {
-        self.status.send_modify(|it| it.failure = Some(why));
+        self.status.send_modify(|status| status.failure = Some(why));
     }
 }

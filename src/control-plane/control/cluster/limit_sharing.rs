@@ -323,8 +323,9 @@ impl Shared {
         if is_missing_nodes {
             let present = others.present.iter().map(|node| &node.name);
             let registered = others.registered.iter();
-            let silent = registered.filter(|name| !present.clone().any(|it| it == *name));
-            let (there, silent) = (1 + others.present.len(), silent.count());
+            let silent = registered.filter(|name| !present.clone().any(|node| node == *name));
+            let there = 1 + others.present.len();
+            let silent = silent.count();
             tracing::warn!(
                 "limits are divided among {} nodes, of which {silent} do not respond: until \
                      they do, or are no longer registered in the store, this node uses its part \
@@ -354,7 +355,7 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
         (
             "group requests",
             Limited::Requests,
-            limits.and_then(|it| it.requests_max),
+            limits.and_then(|limits| limits.requests_max),
         ),
         (
             "group connections",

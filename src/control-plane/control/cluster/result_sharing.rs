@@ -46,7 +46,12 @@ impl ResultSharing {
             let snapshot = handle.snapshot();
             apply(
                 handle,
-                results.handle(from, message, &|it| has_failed(&snapshot, it), now),
+                results.handle(
+                    from,
+                    message,
+                    &|backend| has_failed(&snapshot, backend),
+                    now,
+                ),
             );
         }
     }
@@ -58,7 +63,10 @@ impl ResultSharing {
             results
                 .table
                 .look_around(&membership.present(Topic::ExternalResults));
-            apply(handle, results.step(&|it| has_failed(&snapshot, it), now));
+            apply(
+                handle,
+                results.step(&|backend| has_failed(&snapshot, backend), now),
+            );
             membership.say_facts(&mut results.table);
         }
     }

@@ -145,7 +145,10 @@ impl ClusterSocket {
         };
         let wanted = Arc::clone(&self.cluster.wanted);
         self.registration = store.and_then(|store| store.meet(me, wanted));
-        let met = self.registration.as_ref().map(|it| it.others.clone());
+        let met = self
+            .registration
+            .as_ref()
+            .map(|registration| registration.others.clone());
         life.registered.clone_from(&met);
         self.tasks.push(tokio::spawn(life.live(addresses, left)));
         self.tasks
@@ -238,7 +241,7 @@ pub fn signing_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<Si
 
 /// Derives keys for a purpose from the key file; returns none without a cluster.
 fn keys_for(settings: Option<&weir_config::Cluster>, purpose: &str) -> io::Result<Vec<[u8; 32]>> {
-    let keys = settings.map(|it| read_key_file(it, |text| derived_keys(text, purpose)));
+    let keys = settings.map(|cluster| read_key_file(cluster, |text| derived_keys(text, purpose)));
     Ok(keys.transpose()?.unwrap_or_default())
 }
 

@@ -112,7 +112,8 @@ impl ClusterTask {
                 },
                 told = seeds.changed(), if seeding => match told {
                     Ok(()) => {
-                        let (given, now) = (seeds.borrow_and_update().clone(), self.now());
+                        let given = seeds.borrow_and_update().clone();
+                        let now = self.now();
                         self.circle.change_seeds(given, now);
                     }
                     Err(_) => seeding = false,
@@ -179,7 +180,7 @@ impl ClusterTask {
         let registered = self
             .registered
             .as_ref()
-            .map(|it| it.borrow().clone())
+            .map(|receiver| receiver.borrow().clone())
             .unwrap_or_default();
         let names = registered.nodes.into_iter().map(|other| other.node);
         let read_at = registered.read_at;
@@ -198,7 +199,8 @@ impl ClusterTask {
 
     /// Handles the messages that have arrived, and sends what follows from them.
     fn handle_messages(&mut self) {
-        let (handle, now) = (&self.own.handle, self.now());
+        let handle = &self.own.handle;
+        let now = self.now();
         let mut has_quotas = false;
         while let Some((from, message)) = self.circle.poll_message() {
             match message {
@@ -236,7 +238,8 @@ impl ClusterTask {
     /// Sends the measurements of this node, and the heartbeats and external results that it has
     /// received.
     fn send_measurements(&mut self) {
-        let (handle, now) = (&self.own.handle, self.now());
+        let handle = &self.own.handle;
+        let now = self.now();
         handle.shared_results.step(&mut self.circle, handle, now);
         self.measurements
             .look_around(&self.circle.present(Topic::Measurements));
@@ -298,10 +301,16 @@ impl ClusterTask {
             me: self.circle.me().clone(),
             state: self.circle.state().clone(),
             peers: self.circle.peers().cloned().collect(),
-            registered: self.registered.as_ref().map(|it| it.borrow().clone()),
+            registered: self
+                .registered
+                .as_ref()
+                .map(|receiver| receiver.borrow().clone()),
         };
         for peer in &roll.peers {
-            let known = before.peers.iter().find(|it| it.member == peer.member);
+            let known = before
+                .peers
+                .iter()
+                .find(|known| known.member == peer.member);
             if known.map(|known| known.standing) != Some(peer.standing) {
                 log_peer_status(peer.standing, &peer.member.name, peer.member.address);
             }
@@ -317,7 +326,8 @@ fn serves(peer: &Peer) -> bool {
 }
 
 fn log_peer_status(standing: PeerStatus, node: &str, address: SocketAddr) {
-    let (standing, is_dead) = (standing.name(), standing == PeerStatus::Dead);
+    let is_dead = standing == PeerStatus::Dead;
+    let standing = standing.name();
     if is_dead {
         tracing::warn!(node, %address, "node is dead: it does not respond")
     } else {

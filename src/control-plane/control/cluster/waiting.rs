@@ -96,7 +96,8 @@ impl ClusterView {
     /// Whether a node is gone, and a new run of it is registered that was not heard from yet.
     fn is_new_run(&self, peer: &Peer) -> bool {
         let registration = self.registration_of(peer);
-        let is_new = registration.is_some_and(|it| it.generation != peer.member.generation);
+        let is_new = registration
+            .is_some_and(|registration| registration.generation != peer.member.generation);
         is_new && !peer.standing.is_there()
     }
 
@@ -126,7 +127,8 @@ impl ClusterHandle {
         self.wanted.notify_one();
         let all = roll.wait_for(|roll| {
             let registered = roll.registered.as_ref();
-            let is_current = registered.is_none_or(|it| it.read_at.is_some_and(|at| at >= begun));
+            let is_current = registered
+                .is_none_or(|registered| registered.read_at.is_some_and(|at| at >= begun));
             is_current && roll.missing(revision, hash).is_empty()
         });
         let in_time = matches!(timeout(within, all).await, Ok(Ok(_)));

@@ -48,7 +48,8 @@ pub(super) async fn verify(response: Response<Incoming>) -> Result<(), HealthRea
         return Err(format!("status {}", response.status().as_u16()).into());
     }
     let mut result = response.headers().get("grpc-status").cloned();
-    let (mut message, mut body) = (Vec::new(), response.into_body());
+    let mut message = Vec::new();
+    let mut body = response.into_body();
     while let Some(frame) =
         std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await
     {
@@ -76,7 +77,7 @@ pub(super) async fn verify(response: Response<Incoming>) -> Result<(), HealthRea
 
 fn read_status(message: &[u8]) -> Result<(), HealthReason> {
     let message = message.get(PREFIX_BYTES..).unwrap_or_default();
-    match HealthCheckResponse::decode(message).map(|it| it.status) {
+    match HealthCheckResponse::decode(message).map(|response| response.status) {
         Ok(SERVING) => Ok(()),
         Ok(NOT_SERVING) => Err("NOT_SERVING".into()),
         Ok(other) => Err(format!("serving status {other}").into()),

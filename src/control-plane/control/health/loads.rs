@@ -271,7 +271,7 @@ async fn converse(due: &mut Due) -> Result<String, FetchError> {
         .ask(&due.address, &due.probe.path, &[(FORMAT, "TEXT")])
         .await?;
     let header = response.headers().get(REPORT);
-    let report = header.and_then(|it| Some(it.to_str().ok()?.to_owned()));
+    let report = header.and_then(|header| Some(header.to_str().ok()?.to_owned()));
     // The body is always read to its end, or the connection could not be reused.
     let body = body_of(response.into_body(), REPORT_BYTES_MAX).await?;
     Ok(report.unwrap_or(body))

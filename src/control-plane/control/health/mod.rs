@@ -98,7 +98,8 @@ impl HealthHandle {
         cluster: Option<&Cluster>,
     ) -> HealthHandle {
         let secret = heartbeat.and_then(|config| config.secret.clone());
-        let (now, machine) = (Instant::now(), monotonic());
+        let now = Instant::now();
+        let machine = monotonic();
         let age = if origin.is_zero() {
             Duration::ZERO
         } else {
@@ -211,7 +212,10 @@ impl HealthHandle {
             else {
                 continue;
             };
-            let groups = config.groups.iter().filter(|it| it.name == *group);
+            let groups = config
+                .groups
+                .iter()
+                .filter(|candidate| candidate.name == *group);
             let mut named = groups.flat_map(|group| group.backends.iter());
             if let Some(backend) = named.find(|backend| backend.id == *id) {
                 tracker.set_state(group, id, &declared_in(value), backend.drain(), now);
@@ -266,9 +270,14 @@ impl HealthHandle {
             .table
             .backends
             .values()
-            .filter(|it| it.local.verdict.is_down());
+            .filter(|backend| backend.local.verdict.is_down());
         failed
-            .map(|it| (Arc::clone(&it.entry.group_name), Arc::clone(&it.entry.id)))
+            .map(|backend| {
+                (
+                    Arc::clone(&backend.entry.group_name),
+                    Arc::clone(&backend.entry.id),
+                )
+            })
             .collect()
     }
 
@@ -316,7 +325,8 @@ impl HealthHandle {
             let signed = signature.filter(|_| claim.sent_ms.is_some());
             let group = claim.group.as_deref().unwrap_or_default();
             let backend = format!("{group}/{}", claim.server_id);
-            let is_signed = signed.is_some_and(|it| secret.has_signed(&backend, report, it));
+            let is_signed =
+                signed.is_some_and(|signature| secret.has_signed(&backend, report, signature));
             if !is_signed {
                 return Err(HeartbeatRejection::Unauthorized);
             }
@@ -375,7 +385,8 @@ impl HealthHandle {
     /// Returns what backends report about themselves by heartbeat, metrics or agent.
     #[must_use]
     pub(crate) fn claims(&self) -> BTreeMap<BackendSlot, ReportedStats> {
-        let (tracker, now) = (self.tracker(), self.now());
+        let tracker = self.tracker();
+        let now = self.now();
         let backends = tracker.table.backends.iter();
         backends
             .filter_map(|(slot, it)| Some((*slot, compact(it.load_report(now))?)))
@@ -407,7 +418,8 @@ impl HealthHandle {
     pub(crate) fn relayed_heartbeats(&self) -> impl Iterator<Item = Measurement> {
         let relayed = self.tracker().take_relayed(self.now());
         relayed.into_iter().filter_map(|heartbeat| {
-            let (key, json) = (heartbeat.key(), serde_json::to_vec(&heartbeat).ok()?);
+            let key = heartbeat.key();
+            let json = serde_json::to_vec(&heartbeat).ok()?;
             (json.len() <= FACT_BYTES_MAX).then_some(Measurement::Heartbeat { key, json })
         })
     }
@@ -453,11 +465,14 @@ impl HealthHandle {
     fn begin(&self, check: DueCheck) {
         let health = self.clone();
         tokio::spawn(async move {
-            let (slot, address, within) = (check.slot, check.address, check.timeout);
+            let slot = check.slot;
+            let address = check.address;
+            let within = check.timeout;
             match check.what {
                 CheckRequest::Agent(send) => {
                     let answer = agents::ask(&check.asked, send.as_deref(), within).await;
-                    let (port, now) = (check.asked.port(), health.now());
+                    let port = check.asked.port();
+                    let now = health.now();
                     health.tracker().answered(slot, address, port, answer, now);
                 }
                 CheckRequest::Check(group) => {
@@ -497,7 +512,9 @@ fn exchange_of(sharing: CheckSharing) -> Arc<dyn CheckExchange> {
 
 /// Returns the names of the groups on trial that the table `before` does not have.
 fn new_groups_on_trial(table: &Table, before: Option<&Table>) -> Vec<Arc<str>> {
-    let changed = table.changed_groups(before).filter_map(|it| it.after);
+    let changed = table
+        .changed_groups(before)
+        .filter_map(|change| change.after);
     let names = changed.map(|group| &group.name);
     let new = names.filter(|name| {
         is_trial_name(name) && before.is_none_or(|table| table.group_named(name).is_none())
@@ -529,10 +546,14 @@ fn configured(document: &Document, group: &Group, backend: &Backend) -> Declared
 fn declared_in(backend: &Section) -> DeclaredState {
     let state = backend
         .get("state")
-        .and_then(|it| OperatorState::named(it.as_str()?));
+        .and_then(|state| OperatorState::named(state.as_str()?));
     DeclaredState {
         state: state.unwrap_or_default(),
-        verdict: external_verdict(backend.get(HEALTH_KEY).is_some_and(|it| it == "failed")),
+        verdict: external_verdict(
+            backend
+                .get(HEALTH_KEY)
+                .is_some_and(|health| health == "failed"),
+        ),
     }
 }
 
@@ -552,11 +573,11 @@ fn compact(report: LoadReport) -> Option<ReportedStats> {
         report.capacity,
         report
             .memory
-            .filter(|it| *it > 1.0)
+            .filter(|load| *load > 1.0)
             .map(|bytes| bytes / f64::from(1 << 20)),
     ]
     .map(|count| Some(count?.clamp(0.0, 65_534.0) as u16));
-    let [cpu_percent, memory_percent] = [report.cpu, report.memory.filter(|it| *it <= 1.0)]
+    let [cpu_percent, memory_percent] = [report.cpu, report.memory.filter(|load| *load <= 1.0)]
         .map(|share| Some((share? * 100.0).clamp(0.0, 254.0) as u8));
     let stats = ReportedStats {
         active,

@@ -41,7 +41,7 @@ impl HealthHandle {
                 let panics = table
                     .groups
                     .get(&backend.entry.group)
-                    .is_some_and(|it| it.is_panicking);
+                    .is_some_and(|group| group.is_panicking);
                 let until = backend.passive.circuit.ejection().until();
                 let brief = HealthBrief {
                     operator: backend.configured.state,
@@ -109,6 +109,6 @@ impl HealthHandle {
             .table
             .groups
             .get(&group)
-            .is_some_and(|it| it.is_panicking)
+            .is_some_and(|group| group.is_panicking)
     }
 }

@@ -26,7 +26,8 @@ pub(super) fn details(
 ) -> Option<BackendDetails> {
     let backend = tracker.table.backends.get(&slot)?;
     let group = tracker.table.groups.get(&backend.entry.group)?;
-    let (origin, circuit) = (tracker.table.origin, &backend.passive.circuit);
+    let origin = tracker.table.origin;
+    let circuit = &backend.passive.circuit;
     Some(BackendDetails {
         ramp_percent: Some(backend.slow_start_percent(group, now)),
         dynamic_percent: backend.dynamic_weight.percent(),
@@ -39,7 +40,7 @@ pub(super) fn details(
                 .then(|| millis(origin + check.probe.due())),
         }),
         observers: observers(tracker, backend),
-        agent: backend.agent.as_ref().map(|it| agent(tracker, it)),
+        agent: backend.agent.as_ref().map(|state| agent(tracker, state)),
         breaker: group.breaker.as_ref().map(|breaker| BreakerState {
             backend: tries(circuit, breaker.limits.error_percent),
             group: tries(&breaker.circuit, breaker.limits.group_error_percent),
@@ -60,7 +61,7 @@ pub(super) fn details(
             .record
             .history()
             .rev()
-            .map(|it| transition(it, origin))
+            .map(|change| transition(change, origin))
             .collect(),
         ..BackendDetails::default()
     })
@@ -68,7 +69,8 @@ pub(super) fn details(
 
 /// Returns the state of the agent, whichever node polled it, and the nodes that poll it.
 fn agent(tracker: &HealthTracker, agent: &PolledAgent) -> AgentState {
-    let (reported, origin) = (agent.machine.state(), tracker.table.origin);
+    let reported = agent.machine.state();
+    let origin = tracker.table.origin;
     AgentState {
         port: agent.port,
         at_ms: agent.machine.replied_at().map(|at| millis(origin + at)),

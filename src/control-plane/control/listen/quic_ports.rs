@@ -135,7 +135,8 @@ impl QuicPorts {
             if error.is_privileged_port() {
                 errors.push(error);
             } else if !error.is_lack_of_ipv6() {
-                let (port, why) = (address.port(), error.source);
+                let port = address.port();
+                let why = error.source;
                 error.source = io::Error::other(format!(
                     "the UDP port for HTTP/3 cannot be bound: {why}; `ss -lunp sport = :{port}` \
                      shows which process has it"

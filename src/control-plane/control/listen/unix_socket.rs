@@ -68,7 +68,9 @@ pub(super) fn create(
         Ok(_) | Err(Errno::AGAIN) => return Err(io::ErrorKind::AddrInUse.into()),
         Err(error) => return Err(error.into()),
     }
-    let at = replacement.as_ref().map_or(path_now, |it| it.new.as_path());
+    let at = replacement
+        .as_ref()
+        .map_or(path_now, |file| file.new.as_path());
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking().cloexec(), None)?;
     socket.bind(&SockAddr::unix(at)?)?;
     // Nobody can connect before the socket listens, so its permissions are set first.

@@ -227,7 +227,9 @@ impl Sampler {
         claims: &BTreeMap<BackendSlot, ReportedStats>,
         now: Moment,
     ) -> NodeStats {
-        let (mut answers, mut micros, mut in_flight) = (0_u64, 0.0, 0_u32);
+        let mut answers = 0_u64;
+        let mut micros = 0.0;
+        let mut in_flight = 0_u32;
         for (key, counted) in &mut self.backends {
             let totals = BackendTotals::of(&counted.stats);
             let before = std::mem::replace(&mut counted.totals, totals);

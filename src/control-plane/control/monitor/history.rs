@@ -165,7 +165,9 @@ impl MonitorHistory {
         now: Moment,
     ) -> bool {
         let backend = self.backends.get_mut(&figures.key);
-        backend.map(|it| it.record(node, figures, now)).is_some()
+        backend
+            .map(|history| history.record(node, figures, now))
+            .is_some()
     }
 
     /// Returns the number of nodes, this one included, that have reported lately.

@@ -132,7 +132,8 @@ impl Monitor {
 
     fn measure(&self) {
         let claims = self.0.health.claims();
-        let (now, unix) = (self.now(), unix_time());
+        let now = self.now();
+        let unix = unix_time();
         let mut state = self.state();
         let State {
             me,
@@ -178,7 +179,7 @@ impl Monitor {
         all.extend(
             traffic
                 .take_unsent()
-                .map(|it| Measurement::Traffic(Box::new(it))),
+                .map(|traffic| Measurement::Traffic(Box::new(traffic))),
         );
         all
     }
@@ -189,7 +190,9 @@ impl Monitor {
         from: &NodeIdentity,
         measurements: impl Iterator<Item = Measurement>,
     ) {
-        let (node, now, mut heartbeats) = (&from.name, self.now(), Vec::new());
+        let node = &from.name;
+        let now = self.now();
+        let mut heartbeats = Vec::new();
         let mut state = self.state();
         for measurement in measurements {
             match measurement {
@@ -219,7 +222,8 @@ impl Monitor {
         let state = self.state();
         // Read the time after locking, or measurements made while waiting for the lock would be in
         // the future.
-        let (now, second) = (self.now(), unix_time().as_secs());
+        let now = self.now();
+        let second = unix_time().as_secs();
         state.book.page(&state.me, query, system, now, second)
     }
 

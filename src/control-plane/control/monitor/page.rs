@@ -111,8 +111,12 @@ fn is_wanted(wanted: Option<&str>, name: &str) -> bool {
 
 fn node_sample(figures: NodeStats) -> NodeSample {
     NodeSample {
-        cpu: figures.cpu_permille.map(|it| f64::from(it) / 1000.0),
-        memory: figures.memory_permille.map(|it| f64::from(it) / 1000.0),
+        cpu: figures
+            .cpu_permille
+            .map(|permille| f64::from(permille) / 1000.0),
+        memory: figures
+            .memory_permille
+            .map(|permille| f64::from(permille) / 1000.0),
         connections: figures.connections,
         capacity: figures.capacity,
         in_flight: figures.in_flight,
@@ -128,11 +132,14 @@ fn backend_sample(sample: MonitorSample) -> BackendSample {
         latency_ms: milliseconds(sample.latency_micros),
         active: sample.claimed.active,
         capacity: sample.claimed.capacity,
-        cpu: sample.claimed.cpu_percent.map(|it| f64::from(it) / 100.0),
+        cpu: sample
+            .claimed
+            .cpu_percent
+            .map(|percent| f64::from(percent) / 100.0),
         memory: sample
             .claimed
             .memory_percent
-            .map(|it| f64::from(it) / 100.0),
+            .map(|percent| f64::from(percent) / 100.0),
         memory_mib: sample.claimed.memory_mib,
     }
 }

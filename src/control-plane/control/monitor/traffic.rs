@@ -137,7 +137,9 @@ impl ClusterTraffic {
             .filter(|(_, (_, at))| is_current(*at, now))
             .map(|(node, (report, _))| (node, report))
             .collect();
-        let (mut rate, mut requests, mut failures) = (0.0, 0, 0);
+        let mut rate = 0.0;
+        let mut requests = 0;
+        let mut failures = 0;
         for report in current.values() {
             requests += u64::from(report.requests);
             failures += u64::from(report.failures);
@@ -158,9 +160,9 @@ impl ClusterTraffic {
             availability: (requests.saturating_sub(failures) * 100_000)
                 .checked_div(requests)
                 .map(|share| share as f64 / 1e5),
-            latency_ms: percentiles(current.values().map(|it| &it.latency)),
-            added_to_requests_ms: percentiles(current.values().map(|it| &it.to_backend)),
-            added_to_responses_ms: percentiles(current.values().map(|it| &it.to_client)),
+            latency_ms: percentiles(current.values().map(|traffic| &traffic.latency)),
+            added_to_requests_ms: percentiles(current.values().map(|traffic| &traffic.to_backend)),
+            added_to_responses_ms: percentiles(current.values().map(|traffic| &traffic.to_client)),
             added_by_node: added_by_node.collect(),
         }
     }

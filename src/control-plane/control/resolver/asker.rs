@@ -59,7 +59,8 @@ impl Asker {
         question: &Question,
         known: &Resolved,
     ) -> impl Future<Output = Result<CachedAnswer, String>> + Send + use<> {
-        let (inner, question) = (Arc::clone(&self.0), question.clone());
+        let inner = Arc::clone(&self.0);
+        let question = question.clone();
         let before = match &question {
             Question::Host(host, port) => {
                 DnsAnswer::Addresses(known.addresses(host, *port).to_vec())

@@ -74,7 +74,8 @@ impl Schedule {
         outcome: LookupOutcome,
         now: Instant,
     ) -> bool {
-        let (least, most) = (self.least, self.most);
+        let least = self.least;
+        let most = self.most;
         let Some(entry) = self.entries.get_mut(question) else {
             return false;
         };

@@ -244,7 +244,7 @@ impl Supervisor {
             UpgradeStep::Concluded(Err(why)) => self.not_taken(why),
             UpgradeStep::Config(config) => {
                 let directives = &self.changes.directives;
-                directives.send_modify(|it| it.successor = Some(config.into()));
+                directives.send_modify(|directives| directives.successor = Some(config.into()));
             }
             UpgradeStep::PredecessorServes(epoch) => self.predecessor_serves(epoch),
             UpgradeStep::PredecessorEnded => {
@@ -343,7 +343,8 @@ impl Supervisor {
     }
 
     fn handoff(&self) -> io::Result<Handoff> {
-        let (snapshot, tables) = (self.handle.snapshot(), self.tables.borrow());
+        let snapshot = self.handle.snapshot();
+        let tables = self.tables.borrow();
         let admin = self.services.admin.as_ref().map(|admin| admin.duplicates());
         let admin = admin.transpose()?.unwrap_or_default();
         let socket = self.upgrade.socket.as_ref();

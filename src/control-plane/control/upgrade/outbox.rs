@@ -53,7 +53,9 @@ impl UpgradeOutbox {
         thread.spawn(move || {
             let sent = match reports {
                 Some(reports) => send_with_reports(&channel, &messages, &reports),
-                None => messages.iter().try_for_each(|it| channel.send(&it, &[])),
+                None => messages
+                    .iter()
+                    .try_for_each(|message| channel.send(&message, &[])),
             };
             if let Err(error) = sent {
                 tracing::debug!(%error, "the other process of the upgrade has ended");

@@ -101,7 +101,8 @@ impl Drop for UpgradeSocket {
 
 /// Accepts only peers that run as the same user or as root.
 pub(super) fn check_peer(stream: &UnixStream) -> io::Result<()> {
-    let (peer, own) = (socket_peercred(stream)?.uid, geteuid());
+    let peer = socket_peercred(stream)?.uid;
+    let own = geteuid();
     if peer == own || peer.is_root() {
         return Ok(());
     }

@@ -58,32 +58,40 @@ impl<'l> LogEntry<'l> {
         }
         let parsed = TextLine::parse(line)?;
         let mut words = parsed.request.split(' ');
-        let (method, url) = (words.next()?, words.next().unwrap_or_default());
+        let method = words.next()?;
+        let url = words.next().unwrap_or_default();
         // HAProxy logs the whole URL of a request over HTTP/2.
         let (host, target) = match url.split_once("://").filter(|_| !url.starts_with('/')) {
             Some((_, rest)) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
             None => (parsed.virtual_host.unwrap_or_default(), url),
         };
-        let served = parsed.httplog.filter(|it| !it.server.starts_with('<'));
+        let served = parsed
+            .httplog
+            .filter(|fields| !fields.server.starts_with('<'));
         Some(LogEntry {
             time: utc_of(parsed.time).unwrap_or_default().into(),
             client: parsed.client.into(),
             method: method.into(),
             target: target.into(),
             host: host.into(),
-            group: served.map_or("", |it| it.backend).into(),
-            backend: served.map_or("", |it| it.server).into(),
+            group: served.map_or("", |fields| fields.backend).into(),
+            backend: served.map_or("", |fields| fields.server).into(),
             status: parsed.status,
-            duration_ms: parsed.httplog.and_then(|it| Some(it.duration_ms? as f64)),
+            duration_ms: parsed
+                .httplog
+                .and_then(|fields| Some(fields.duration_ms? as f64)),
             bytes_sent: parsed.bytes_sent,
-            retries: parsed.httplog.map_or(0, |it| it.retries),
+            retries: parsed.httplog.map_or(0, |fields| fields.retries),
             text: Some(line),
             ..LogEntry::default()
         })
     }
 
     pub(super) fn client_address(&self) -> Option<IpAddr> {
-        let with_port = self.client.parse::<SocketAddr>().map(|it| it.ip());
+        let with_port = self
+            .client
+            .parse::<SocketAddr>()
+            .map(|address| address.ip());
         with_port.or_else(|_| self.client.parse()).ok()
     }
 
@@ -105,12 +113,14 @@ impl<'l> LogEntry<'l> {
 /// zone is taken as UTC.
 fn utc_of(time: &str) -> Option<String> {
     const MONTHS: &str = "JanFebMarAprMayJunJulAugSepOctNovDec";
-    let (day, month, year) = (time.get(..2)?, time.get(3..6)?, time.get(7..11)?);
+    let day = time.get(..2)?;
+    let month = time.get(3..6)?;
+    let year = time.get(7..11)?;
     let month = MONTHS.find(month)? / 3 + 1;
     let local = time_of(&format!("{year}-{month:02}-{day}T{}Z", time.get(12..20)?))?;
     let zone: i64 = time[20..]
         .strip_prefix(' ')
-        .map_or(Some(0), |it| it.parse::<i16>().ok())?
+        .map_or(Some(0), |digits| digits.parse::<i16>().ok())?
         .into();
     let seconds = local
         .as_secs()

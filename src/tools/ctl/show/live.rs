@@ -44,7 +44,7 @@ pub(super) fn render(format: LiveFormat, body: &Value) -> Result<String, serde_j
 pub(super) fn attention(texts: &[String]) -> String {
     let lines = texts
         .iter()
-        .map(|it| format!("needs attention: {}\n", in_one_line(it)));
+        .map(|note| format!("needs attention: {}\n", in_one_line(note)));
     lines.collect()
 }
 
@@ -69,7 +69,9 @@ fn requests(list: &RequestList) -> String {
     let mut out = attention(&list.attention);
     if !list.items.is_empty() {
         let mut table = Table::new(&REQUEST_HEADS);
-        list.items.iter().for_each(|it| table.row(request_row(it)));
+        list.items
+            .iter()
+            .for_each(|request| table.row(request_row(request)));
         out.push_str(&table.render());
     }
     out + &request_counts(list) + "\n" + &silent(&list.silent_workers)
@@ -101,8 +103,8 @@ pub(crate) fn request_row(request: &RequestInProgress) -> [String; 8] {
 pub(crate) fn request_counts(list: &RequestList) -> String {
     let each = RequestPhase::ALL.into_iter().filter_map(|phase| {
         let (name, count) = list.phases.get_key_value(phase.name())?;
-        let is_hidden =
-            phase == RequestPhase::Tunnel && list.items.iter().all(|it| it.phase != phase);
+        let is_hidden = phase == RequestPhase::Tunnel
+            && list.items.iter().all(|request| request.phase != phase);
         let hint = if is_hidden {
             " (listed only if that phase is chosen)"
         } else {
@@ -170,7 +172,9 @@ fn ranked_row(top: &Busiest, row: &RankedName) -> [String; 8] {
 
 /// Returns the line that says what a ranking covers.
 pub(crate) fn ranking_scope(top: &Busiest) -> String {
-    let (by, requests, seconds) = (top.by.name(), top.total.requests, top.seconds);
+    let by = top.by.name();
+    let requests = top.total.requests;
+    let seconds = top.seconds;
     format!("by {by}, of {requests} requests that ended on this node in the last {seconds} s")
 }
 
@@ -209,7 +213,7 @@ fn refusal(message: &RefusedMessage) -> String {
     let request = message
         .request
         .as_deref()
-        .map(|it| format!(", {}", in_one_line(it)));
+        .map(|note| format!(", {}", in_one_line(note)));
     out.push_str(&format!(
         "  client {client}{}\n",
         request.unwrap_or_default()
@@ -257,7 +261,7 @@ fn rates(states: &[ClientRateState]) -> String {
         [] => ELSEWHERE.to_owned(),
         _ if states
             .iter()
-            .all(|it| it.refused == 0 && it.own_rule.is_none()) =>
+            .all(|row| row.refused == 0 && row.own_rule.is_none()) =>
         {
             table.render() + ELSEWHERE
         }

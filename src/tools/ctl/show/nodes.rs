@@ -26,11 +26,11 @@ pub(super) fn list_of(members: &[Member]) -> String {
             in_one_line(&member.standing),
             or_dash(member.since_ms.map(|since| format!("{} s", since / 1000))),
             or_dash(member.address.as_deref()),
-            or_dash(reported.map(|it| it.epoch)),
-            or_dash(reported.map(|it| it.adopted)),
-            or_dash(reported.map(|it| &it.hash)),
-            or_dash(reported.map(|it| it.connections)),
-            or_dash(reported.map(|it| it.in_flight)),
+            or_dash(reported.map(|report| report.epoch)),
+            or_dash(reported.map(|report| report.adopted)),
+            or_dash(reported.map(|report| &report.hash)),
+            or_dash(reported.map(|report| report.connections)),
+            or_dash(reported.map(|report| report.in_flight)),
         ]);
     }
     let note = if members
@@ -46,7 +46,8 @@ pub(super) fn list_of(members: &[Member]) -> String {
 
 /// Formats a line about a node that did not respond in time.
 pub(super) fn missing(missing: &Value) -> String {
-    let (node, standing) = (text(&missing["node"]), text(&missing["standing"]));
+    let node = text(&missing["node"]);
+    let standing = text(&missing["standing"]);
     let what = match (&missing["differs"], &missing["epoch"]) {
         (Value::Bool(true), _) => "has different content for that revision".to_owned(),
         (_, Value::Null) => "has not reported its epoch".to_owned(),

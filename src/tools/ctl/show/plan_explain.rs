@@ -38,7 +38,8 @@ pub(super) fn plan(plan: &Plan) -> String {
             None => "unmatched requests".to_owned(),
         };
         let owner = in_one_line(&route.owner);
-        let (before, after) = (target(route.before.as_ref()), target(route.after.as_ref()));
+        let before = target(route.before.as_ref());
+        let after = target(route.after.as_ref());
         out.push_str(&format!("  {owner}, {name}: {before} -> {after}\n"));
     }
     out.extend(plan.shards.iter().map(shard_rule));
@@ -130,7 +131,7 @@ fn problems(plan: &Plan) -> String {
     for unserved in &plan.unserved {
         let still = if unserved.new { "" } else { " (as before)" };
         let group = required(&unserved.group, &unserved.require);
-        let by = unserved.reached_by.iter().map(|it| in_one_line(it));
+        let by = unserved.reached_by.iter().map(|source| in_one_line(source));
         out.push_str(&format!(
             "\nNO BACKEND READY in group {group}{still}, reached by {}\n",
             joined(by.collect())

@@ -64,7 +64,7 @@ pub(super) fn whole(status: &Status) -> String {
     let others: Vec<String> = status
         .cluster
         .iter()
-        .filter(|it| it.certificates_differ)
+        .filter(|node| node.certificates_differ)
         .map(|member| in_one_line(&member.node))
         .collect();
     if !others.is_empty() {

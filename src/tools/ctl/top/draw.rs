@@ -21,7 +21,7 @@ const ATTENTION_MAX: usize = 5;
 pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
     let texts = screen.attention().take(ATTENTION_MAX);
     let alerts: Vec<Line<'_>> = texts
-        .map(|it| format!(" ! {}", in_one_line(it)).into())
+        .map(|warning| format!(" ! {}", in_one_line(warning)).into())
         .collect();
     let [head, attention, figures, whole, line, tabs, panel, keys] = Layout::vertical([
         Constraint::Length(1),
@@ -72,7 +72,12 @@ pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
 fn head_line(now: &Status, screen: &Screen) -> Line<'static> {
     let node = &now.node;
     let epoch = now.epoch.published;
-    let on = match now.workers.iter().filter(|it| it.epoch != epoch).count() {
+    let on = match now
+        .workers
+        .iter()
+        .filter(|worker| worker.epoch != epoch)
+        .count()
+    {
         0 => "on every worker".to_owned(),
         late => format!("{late} workers behind"),
     };
@@ -131,12 +136,13 @@ fn cluster(members: &[Member]) -> String {
         .filter(|member| member.standing == "alive")
         .map(|member| member.reported.as_ref())
         .collect();
-    let newest = reports.iter().flatten().map(|it| it.epoch).max();
+    let newest = reports.iter().flatten().map(|report| report.epoch).max();
     let behind = reports
         .iter()
-        .filter(|it| it.is_none_or(|it| Some(it.adopted) < newest))
+        .filter(|report| report.is_none_or(|report| Some(report.adopted) < newest))
         .count();
-    let (alive, all) = (reports.len(), members.len());
+    let alive = reports.len();
+    let all = members.len();
     format!("   nodes {alive} of {all}, {behind} behind")
 }
 

@@ -40,7 +40,10 @@ impl LiveQueries {
     pub(super) fn new(filter: &str, by: RankBy) -> LiveQueries {
         let mut requests = json!({"limit": ROWS});
         for (name, value) in filter.split(' ').filter_map(|word| word.split_once('=')) {
-            if name.bytes().all(|it| it.is_ascii_lowercase() || it == b'_') {
+            if name
+                .bytes()
+                .all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+            {
                 requests[name] = value.into();
             }
         }
@@ -108,7 +111,7 @@ fn ranked_rows(top: &Busiest, list: TopList) -> ([&'static str; 8], Vec<LiveRow>
         };
         let subject = format!("client {name} ");
         LiveRow {
-            is_trouble: top.attention.iter().any(|it| it.starts_with(&subject)),
+            is_trouble: top.attention.iter().any(|note| note.starts_with(&subject)),
             close: conditions.map(|conditions| CloseOrder {
                 question: format!("close all connections of {name}?"),
                 conditions,

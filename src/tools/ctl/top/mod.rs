@@ -99,7 +99,7 @@ fn start_polling(
                 }
                 Ok(PollOrder::Close(order)) => {
                     let result = call(&node, "/v1/connections/close", Some(order.conditions));
-                    Polled::Closed(result.map_or_else(|error| error, |it| closed(&it)))
+                    Polled::Closed(result.map_or_else(|error| error, |response| closed(&response)))
                 }
             };
             let _ = sender.send(polled);

@@ -55,7 +55,8 @@ pub(super) struct WorkerRates {
 
 /// Returns the seconds between two responses; `None` if the node restarted in between.
 fn seconds(now: &Status, before: &Status) -> Option<f64> {
-    let (is, was) = (&now.node, &before.node);
+    let is = &now.node;
+    let was = &before.node;
     let between = now.at_ms.checked_sub(before.at_ms)?;
     (is.uptime_ms >= was.uptime_ms && between > 0).then(|| between as f64 / 1e3)
 }

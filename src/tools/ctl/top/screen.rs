@@ -295,7 +295,10 @@ impl Screen {
 
 /// Returns the item after or before `present`; the first follows the last.
 fn neighbour<T: Copy + PartialEq>(all: &[T], present: T, is_next: bool) -> T {
-    let place = all.iter().position(|it| *it == present).unwrap_or(0);
+    let place = all
+        .iter()
+        .position(|candidate| *candidate == present)
+        .unwrap_or(0);
     all[(place + if is_next { 1 } else { all.len() - 1 }) % all.len()]
 }
 

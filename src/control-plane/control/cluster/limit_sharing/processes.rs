@@ -117,7 +117,9 @@ impl LimitSharing {
             processes, limits, ..
         } = &mut *shared;
         let processes = processes.as_mut();
-        processes.map_or_else(BTreeMap::new, |it| it.slots.lend(uses, limits))
+        processes.map_or_else(BTreeMap::new, |processes| {
+            processes.slots.lend(uses, limits)
+        })
     }
 }
 
