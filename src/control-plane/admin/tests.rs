@@ -12,7 +12,7 @@ use weir_base::id::WorkerId;
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_control::admin_interface::{LogState, StoreState};
 use weir_control::certificates::CertificateReader;
-use weir_control::change::{AppliedChange, Change, ChangeError, Snapshot};
+use weir_control::change_request::{AppliedChange, Change, ChangeError, Snapshot};
 use weir_control::handle::Handle;
 use weir_control::health::HealthHandle;
 use weir_control::monitor::Monitor;

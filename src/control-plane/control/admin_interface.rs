@@ -21,7 +21,7 @@ use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
 use crate::access_log::AccessLogSwitch;
 use crate::certificates::CertificateReader;
-use crate::change::Snapshot;
+use crate::change_request::Snapshot;
 use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
 use crate::monitor::Monitor;

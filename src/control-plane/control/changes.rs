@@ -27,7 +27,7 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;
-use crate::change::{Change, ChangeError, ChangeQueue, Snapshot};
+use crate::change_request::{Change, ChangeError, ChangeQueue, Snapshot};
 use crate::handle::Handle;
 use crate::planning::{PlanError, PreparedTable};
 use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};

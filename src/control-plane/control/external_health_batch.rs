@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use weir_document::Operation;
 
-use crate::change::{AppliedChange, Change, ChangeConditions, ChangeError};
+use crate::change_request::{AppliedChange, Change, ChangeConditions, ChangeError};
 
 /// Minimum time between two writes, counted over all nodes.
 const ONE_EVERY: Duration = Duration::from_millis(125);
@@ -158,7 +158,7 @@ mod tests {
     use std::sync::atomic::AtomicU64;
 
     use super::*;
-    use crate::change::Snapshot;
+    use crate::change_request::Snapshot;
     use weir_document::{Document, HEALTH_KEY, Section};
 
     fn verdict(backend: u64) -> Operation {

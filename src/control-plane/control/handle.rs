@@ -18,7 +18,7 @@ use weir_cluster::Behind;
 use weir_document::Operation;
 use weir_trial::LiveTrial;
 
-use crate::change::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
+use crate::change_request::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
 use crate::cluster::ResultSharing;
 use crate::external_health_batch::ExternalHealthBatch;
 use crate::health::HealthHandle;

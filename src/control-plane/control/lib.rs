@@ -11,7 +11,7 @@ pub mod apply_marker;
 pub mod authentication;
 pub mod bootstrap;
 pub mod certificates;
-pub mod change;
+pub mod change_request;
 mod changes;
 pub mod cluster;
 pub mod collector;

@@ -9,7 +9,7 @@ use weir_planner::discovered::Resolved;
 use weir_tls::TlsFiles;
 
 use crate::certificates::{CertificatePlaces, CertificateReader};
-use crate::change::ChangeError;
+use crate::change_request::ChangeError;
 use crate::files::{self, BackendsFile};
 use crate::resolver::{self, Asker, Question, Resolutions};
 

@@ -21,7 +21,7 @@ use weir_base::id::{BackendIndex, GroupSlot, WorkerId};
 use weir_document::{Family, HEALTH_KEY, ObjectError, ObjectPath, Operation, Section, is_name};
 use weir_health::status::HealthSource;
 
-use crate::change::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
+use crate::change_request::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
 use crate::handle::Handle;
 
 /// Weight of a server that is added without one.

@@ -19,7 +19,7 @@ use crate::admin_interface::{AdminSockets, ControlState, LogState, OpenAdmin, St
 use crate::admin_paths;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateWatch;
-use crate::change::{ChangeQueue, Snapshot};
+use crate::change_request::{ChangeQueue, Snapshot};
 use crate::changes::discovery::Discovery;
 use crate::changes::file::ReloadedFile;
 use crate::changes::store_sync::{ReachabilityLog, StoreSync};

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use weir_balance::table::{Backend, BackendState};
 use weir_base::id::BackendSlot;
-use weir_control::change::Snapshot;
+use weir_control::change_request::Snapshot;
 use weir_control::health::{HealthBrief, HealthHandle};
 use weir_control::table_metadata::TableMetadata;
 use weir_document::Family;

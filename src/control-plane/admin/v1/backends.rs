@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use weir_base::drain::DrainEnd;
-use weir_control::change::ChangeError;
+use weir_control::change_request::ChangeError;
 use weir_control::servers::WEIGHT_DEFAULT;
 use weir_document::{ObjectError, ObjectPath, Operation, Section, drain_value};
 use weir_health::status::{HealthSource, OperatorState};

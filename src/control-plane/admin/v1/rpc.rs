@@ -10,7 +10,7 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use weir_control::change::{AppliedChange, ChangeError};
+use weir_control::change_request::{AppliedChange, ChangeError};
 use weir_control::servers::{NoServer, server_put};
 use weir_document::{ObjectError, ObjectPath, Operation, Section};
 

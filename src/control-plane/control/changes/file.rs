@@ -11,7 +11,7 @@ use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, listed};
 use crate::access_log::AccessLogSwitch;
-use crate::change::Snapshot;
+use crate::change_request::Snapshot;
 use crate::log_level;
 use crate::reload::{self, ReloadRequests};
 

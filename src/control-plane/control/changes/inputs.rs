@@ -14,7 +14,7 @@ use super::discovery::DiscoveryEvent;
 use super::lookups::EarlierLookup;
 use super::supervision::{ChangeMode, Directive};
 use super::{ChangeOrigin, Changes};
-use crate::change::{Change, ChangeError, Snapshot};
+use crate::change_request::{Change, ChangeError, Snapshot};
 use crate::cluster::ClusterSocket;
 use crate::planning::PlanError;
 use crate::upgrade::HandedState;

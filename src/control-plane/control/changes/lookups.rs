@@ -9,7 +9,7 @@ use weir_base::limits::CHANGES_MAX;
 use weir_store::Revision;
 
 use super::{ChangeOrigin, ValidConfig};
-use crate::change::ChangeError;
+use crate::change_request::ChangeError;
 use crate::resolve_config::ResolvedConfig;
 
 type LookupResult = Result<ResolvedConfig, ChangeError>;

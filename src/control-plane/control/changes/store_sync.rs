@@ -30,7 +30,7 @@ use weir_telemetry::stats::ControlStats;
 use super::{ValidConfig, joined};
 use crate::apply_marker::{ApplyMarker, SKIPPED_FOR};
 use crate::bootstrap;
-use crate::change::ChangeError;
+use crate::change_request::ChangeError;
 use crate::cluster::{ClusterSocket, random_bytes};
 use crate::handle::Handle;
 

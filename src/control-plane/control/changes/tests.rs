@@ -17,7 +17,7 @@ use super::discovery::DiscoveryEvent;
 use super::supervision::ChangeStatus;
 use super::*;
 use crate::bootstrap::{self, InitialConfig};
-use crate::change::{AppliedChange, ChangeConditions};
+use crate::change_request::{AppliedChange, ChangeConditions};
 use crate::resolver;
 use crate::signals::ControlSignal;
 use crate::supervisor::tests::{free_address, setup, text};

@@ -13,7 +13,7 @@ use weir_cluster::{
 use weir_document::{HEALTH_KEY, ObjectPath};
 use weir_runtime::clock::unix_micros;
 
-use crate::change::Snapshot;
+use crate::change_request::Snapshot;
 use crate::handle::Handle;
 use crate::servers::health_patch;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weir_base::epoch::Epoch;
 
-use crate::change::Snapshot;
+use crate::change_request::Snapshot;
 use crate::publisher::PublishProgress;
 use crate::signals::ControlSignal;
 use crate::upgrade::{FollowedConfig, UpgradeOutbox};

@@ -24,7 +24,7 @@ use super::*;
 use crate::admin_interface::{AdminInterface, AdminSockets, ControlState, OpenAdmin};
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
-use crate::change::{ChangeConditions, ChangeError};
+use crate::change_request::{ChangeConditions, ChangeError};
 use crate::changes::Changes;
 use crate::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};

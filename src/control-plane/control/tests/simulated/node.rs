@@ -20,7 +20,7 @@ use weir_store::simulated::{Known, Read};
 use weir_store::{Registered, RegisteredNodes, Revision};
 
 use super::process::{Process, WORKERS};
-use crate::change::Snapshot;
+use crate::change_request::Snapshot;
 use crate::cluster::ClusterView;
 use crate::publisher::LifecyclePhase;
 

@@ -16,7 +16,7 @@ use weir_planner::registry::Registry;
 use weir_runtime::kick::Kick;
 use weir_store::{Content, Revision};
 
-use crate::change::Snapshot;
+use crate::change_request::Snapshot;
 use crate::changes::ValidConfig;
 use crate::publisher::{PublishProgress, Publisher};
 use crate::supervisor::predecessor::{Predecessor, adopted_hash};
