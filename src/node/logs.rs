@@ -3,9 +3,9 @@
 use std::io;
 
 use tokio::sync::mpsc;
+use weir_access_log::{LogHandle, LogOutputs, SpanTarget};
 use weir_base::limits::SPANS_WAITING_MAX;
 use weir_config::Config;
-use weir_control::access_log::{self, LogHandle, LogOutputs, SpanTarget};
 use weir_control::collector::SpanExporter;
 use weir_telemetry::access_log::AccessLogSender;
 
@@ -33,7 +33,7 @@ pub(super) fn start(config: &Config, workers: usize) -> io::Result<Logs> {
         }),
         site_directory: config.log.site_directory.clone(),
     };
-    let (handle, senders) = access_log::start(wanted, workers)?;
+    let (handle, senders) = weir_access_log::start(wanted, workers)?;
     Ok(Logs {
         collecting: tracing.map(|tracing| SpanExporter {
             authority: tracing.otlp.authority.to_string(),

@@ -56,6 +56,8 @@ const NEVER: [(&[&str], &[&str], &str); 2] = [
             "trial",
         ],
         &[
+            "access_log",
+            "authentication",
             "admin",
             "control",
             "kubernetes",
@@ -89,6 +91,8 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "runtime",
             "store",
             "control",
+            "access_log",
+            "authentication",
             "admin",
             "node",
             "bench",
@@ -110,6 +114,8 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "runtime",
             "store",
             "control",
+            "access_log",
+            "authentication",
             "admin",
             "ctl",
             "node",
@@ -155,8 +161,16 @@ const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
 const FIELDS_MAX: usize = 15;
 
 /// The modules of the control side.
-const CONTROL_MODULES: [&str; 7] = [
-    "admin", "cluster", "control", "document", "health", "store", "tracker",
+const CONTROL_MODULES: [&str; 9] = [
+    "access_log",
+    "authentication",
+    "admin",
+    "cluster",
+    "control",
+    "document",
+    "health",
+    "store",
+    "tracker",
 ];
 
 /// Files outside `src/foundation/runtime` that may use `unsafe`.

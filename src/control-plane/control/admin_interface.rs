@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::{Mutex, watch};
+use weir_access_log::AccessLogSwitch;
 use weir_config::Admin;
 use weir_document::{Document, Vault};
 use weir_link::connection_dump::DumpRequester;
 use weir_store::{Following, Revision, Store, StoreFuture};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
-use crate::access_log::AccessLogSwitch;
 use crate::certificates::CertificateReader;
 use crate::change_request::Snapshot;
 use crate::cluster::{ClusterHandle, random_bytes};

@@ -15,10 +15,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
+use weir_access_log::{OutageLog, SpanBatch};
 use weir_telemetry::stats::LogStats;
-
-use crate::access_log::SpanBatch;
-use crate::outage_log::OutageLog;
 
 /// Time limit for one batch.
 const WITHIN: Duration = Duration::from_secs(10);

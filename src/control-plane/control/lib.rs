@@ -3,12 +3,10 @@
 //! It never touches a request. Workers receive messages from it only through their channels, and
 //! their counters are read without involving them.
 
-pub mod access_log;
 mod acme;
 pub mod admin_interface;
 pub mod admin_paths;
 pub mod apply_marker;
-pub mod authentication;
 pub mod bootstrap;
 pub mod certificates;
 pub mod change_request;
@@ -29,7 +27,6 @@ pub mod log_level;
 pub mod monitor;
 pub mod named_files;
 mod notify;
-mod outage_log;
 mod planning;
 pub mod private_socket;
 pub mod process;

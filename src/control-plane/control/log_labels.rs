@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use imbl::Vector;
+use weir_access_log::{LogHandle, SiteLogs};
 use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Group, Table};
 use weir_base::id::{BackendSlot, ListenerSlot};
@@ -10,8 +11,6 @@ use weir_config::SiteAccessLog;
 use weir_telemetry::access_log::SiteLog;
 use weir_telemetry::access_log::names::{InFlight, LogNames};
 use weir_telemetry::stats::{ListenerStats, PerWorker};
-
-use crate::access_log::{LogHandle, SiteLogs};
 
 /// The names that the access log has. Those of objects that left the table stay until their slots
 /// are used again, because records of them may still be written.

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
+use weir_access_log::LogHandle;
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
@@ -31,7 +32,6 @@ use weir_planner::registry::Registry;
 use weir_runtime::yield_cpu::yield_to_workers;
 use weir_runtime::{net, user};
 
-use crate::access_log::LogHandle;
 use crate::cluster::ClusterHandle;
 use crate::listen::quic_ports::QuicPorts;
 use crate::listen::{self, ListenError, ReplacementFile};

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+use weir_access_log::LogHandle;
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_link::connection_dump::DumpRequester;
@@ -18,7 +19,6 @@ use weir_runtime::resource_usage::ResourceSampler;
 use weir_runtime::user::BindPrivilege;
 use weir_telemetry::stats::WorkerStats;
 
-use crate::access_log::LogHandle;
 use crate::admin_interface::OpenAdmin;
 use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;

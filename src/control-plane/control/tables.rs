@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
+use weir_access_log::{AccessLogSwitch, LogHandle};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
@@ -18,7 +19,6 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 
-use crate::access_log::{AccessLogSwitch, LogHandle};
 use crate::apply_marker::ApplyMarker;
 use crate::changes::ValidConfig;
 use crate::cluster::LimitSharing;

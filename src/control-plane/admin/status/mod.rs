@@ -23,7 +23,7 @@ use weir_telemetry::quantiles::{Buckets, Quantiles};
 use weir_telemetry::totals::overload_totals;
 
 use super::ApiContext;
-use weir_control::access_log::{AccessLogOutput, LogTarget};
+use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
 use weir_control::publisher::{LifecyclePhase, PublishProgress};
 use weir_control::table_metadata::TableMetadata;

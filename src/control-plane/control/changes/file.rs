@@ -5,12 +5,12 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use weir_access_log::AccessLogSwitch;
 use weir_config::Config;
 use weir_document::{Document, Family, Split};
 use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, listed};
-use crate::access_log::AccessLogSwitch;
 use crate::change_request::Snapshot;
 use crate::log_level;
 use crate::reload::{self, ReloadRequests};

@@ -8,6 +8,7 @@
 //! counted, and the process keeps serving. If a log cannot be reopened, the old file stays in use.
 
 mod datagrams;
+mod outage_log;
 mod record_outputs;
 mod sink;
 mod site_files;
@@ -30,6 +31,7 @@ use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::access_log::{AccessLogSender, SenderSettings};
 use weir_telemetry::stats::LogStats;
 
+pub use self::outage_log::OutageLog;
 use self::record_outputs::{OpenLines, RecordOutputs};
 pub use self::sink::{DatagramReceiver, LogTarget, Syslog};
 pub use self::site_files::SiteLogs;
@@ -67,7 +69,7 @@ pub struct LogHandle {
 
 impl LogHandle {
     /// Reopens the log files by name, for log rotation.
-    pub(crate) fn reopen(&self) {
+    pub fn reopen(&self) {
         // A full queue already contains a request to reopen.
         let _ = self.commands.try_send(WriterCommand::Reopen);
     }
@@ -89,7 +91,7 @@ impl LogHandle {
 
     /// Returns the switch that shows and replaces the settings of the access log.
     #[must_use]
-    pub(crate) fn switch(&self) -> AccessLogSwitch {
+    pub fn switch(&self) -> AccessLogSwitch {
         self.switch.clone()
     }
 

@@ -7,7 +7,7 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Decides which failures and recoveries of one output are logged.
 #[derive(Default)]
-pub(crate) struct OutageLog {
+pub struct OutageLog {
     warned_at: Option<Instant>,
     /// True if the last line was a warning.
     is_failing: bool,
@@ -15,7 +15,7 @@ pub(crate) struct OutageLog {
 
 impl OutageLog {
     /// Records a failure; returns whether to log it.
-    pub(crate) fn failed(&mut self, now: Instant) -> bool {
+    pub fn failed(&mut self, now: Instant) -> bool {
         if self.is_failing || self.warned_at.is_some_and(|at| now < at + WARN_EVERY) {
             return false;
         }
@@ -25,7 +25,7 @@ impl OutageLog {
     }
 
     /// Records a success; returns whether to log that the output has recovered.
-    pub(crate) fn succeeded(&mut self) -> bool {
+    pub fn succeeded(&mut self) -> bool {
         std::mem::take(&mut self.is_failing)
     }
 }

@@ -35,7 +35,7 @@ impl AccessLogSwitch {
     ///
     /// # Errors
     /// If the target cannot be opened or the log thread hangs; the old log then stays in use.
-    pub(crate) fn set(&self, output: Option<AccessLogOutput>) -> io::Result<()> {
+    pub fn set(&self, output: Option<AccessLogOutput>) -> io::Result<()> {
         let lines = output
             .as_ref()
             .map(|output| open_lines(output, &self.stats));
