@@ -215,7 +215,8 @@ impl Changes {
         } else {
             LookedUpNames::Unknown
         };
-        (self.discovery).lookup(self.present.served(), next.served(), names)
+        self.discovery
+            .lookup(self.present.served(), next.served(), names)
     }
 
     /// Starts a lookup, after which the change is made again. Meanwhile other changes go on.
@@ -255,7 +256,8 @@ impl Changes {
         epoch: Epoch,
     ) -> Result<PreparedChange, ChangeError> {
         yield_to_workers();
-        (self.discovery).log_lookup(&found, self.present.served(), next.served());
+        self.discovery
+            .log_lookup(&found, self.present.served(), next.served());
         let resolved = self.discovery.resolved_after(&found);
         let mut tables = self.tables.borrow_mut();
         let table = tables.prepare(&found.merged, &resolved, epoch)?;

@@ -476,14 +476,14 @@ fn refuse_paths(
     own: &OwnInterfaces,
     config: &Config,
 ) -> Result<(), PlanError> {
-    let taken = open.iter().filter_map(|it| {
-        let refusal = match it.address {
-            Address::Unix(_) => own.refuses_listener(&it.address, config)?,
+    let taken = open.iter().filter_map(|listener| {
+        let refusal = match listener.address {
+            Address::Unix(_) => own.refuses_listener(&listener.address, config)?,
             Address::Ip(_) => return None,
         };
         Some(ListenError {
-            listener: table.listener(it.slot)?.config.name.to_string(),
-            address: it.address.clone(),
+            listener: table.listener(listener.slot)?.config.name.to_string(),
+            address: listener.address.clone(),
             source: io::Error::other(format!("this {refusal}")),
         })
     });

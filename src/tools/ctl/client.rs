@@ -79,12 +79,12 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
         }
     };
     reply.map_err(|error| {
-        let hint = match admin_paths::address_with_token() {
-            _ if asking.admin.is_some() => String::new(),
-            Some(address) => format!("; if a node runs here, try --admin {address}"),
-            None => {
-                "; does a node with an [admin] section run here? --admin names another one".into()
-            }
+        let hint = if asking.admin.is_some() {
+            String::new()
+        } else if let Some(address) = admin_paths::address_with_token() {
+            format!("; if a node runs here, try --admin {address}")
+        } else {
+            "; does a node with an [admin] section run here? --admin names another one".into()
         };
         io::Error::new(error.kind(), format!("{name}: {error}{hint}"))
     })

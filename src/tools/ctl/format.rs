@@ -11,11 +11,15 @@ fn digits(value: f64) -> String {
 
 /// Formats a number with a decimal prefix.
 pub(super) fn count(value: f64) -> String {
-    match value.abs() {
-        size if size >= 1e6 => format!("{}M", digits(value / 1e6)),
-        size if size >= 1e4 => format!("{}k", digits(value / 1e3)),
-        _ if value == value.trunc() => format!("{value:.0}"),
-        _ => digits(value),
+    let size = value.abs();
+    if size >= 1e6 {
+        format!("{}M", digits(value / 1e6))
+    } else if size >= 1e4 {
+        format!("{}k", digits(value / 1e3))
+    } else if value == value.trunc() {
+        format!("{value:.0}")
+    } else {
+        digits(value)
     }
 }
 

@@ -302,12 +302,10 @@ fn complain(text: &str) {
 fn harmless(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
-        match letter {
-            '\n' | '\t' => out.push(letter),
-            _ if controls_terminal(letter) => {
-                out.push_str(&format!("\\u{:04x}", u32::from(letter)))
-            }
-            _ => out.push(letter),
+        if controls_terminal(letter) && !matches!(letter, '\n' | '\t') {
+            out.push_str(&format!("\\u{:04x}", u32::from(letter)));
+        } else {
+            out.push(letter);
         }
     }
     out

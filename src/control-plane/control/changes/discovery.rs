@@ -223,8 +223,10 @@ impl Discovery {
     /// Waits for the next event; for one of a file of backends only if `reads_files`. Cancel safe.
     pub(super) async fn next(&mut self, reads_files: bool) -> DiscoveryEvent {
         let file = async {
+            if !reads_files {
+                return pending().await;
+            }
             match &mut self.new {
-                _ if !reads_files => pending().await,
                 Some(new) => {
                     DiscoveryEvent::NamesOfFile((&mut new.looking).await.unwrap_or_default())
                 }

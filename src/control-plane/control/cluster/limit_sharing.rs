@@ -279,12 +279,12 @@ impl Shared {
         for (key, known) in &self.limits.0 {
             let limit = known.limit(&self.capacities);
             left_out += usize::from(limit.is_some() && maxima.len() == LIMITS_SHARED_MAX);
-            match limit {
-                Some(limit) if maxima.len() < LIMITS_SHARED_MAX => {
-                    maxima.insert(*key, limit);
-                }
-                _ if known.counter.part(known.what) == u32::MAX => {}
-                _ => known.counter.set_part(known.what, u32::MAX),
+            if let Some(limit) = limit
+                && maxima.len() < LIMITS_SHARED_MAX
+            {
+                maxima.insert(*key, limit);
+            } else if known.counter.part(known.what) != u32::MAX {
+                known.counter.set_part(known.what, u32::MAX);
             }
         }
         self.with_quotas(|quotas, slots| quotas.adopt(&maxima, slots));

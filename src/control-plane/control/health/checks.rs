@@ -86,10 +86,12 @@ impl HealthCheck {
         // As in HAProxy, checks on a port of their own do not use TLS.
         let uses_tls = self.uses_tls.unwrap_or(backend == address);
         let tls = self.tls.get(backend).filter(|_| uses_tls);
-        let protocol = match self.check.kind {
-            CheckKind::Grpc => GroupProtocol::Http2,
-            _ if backend == address => self.protocol,
-            _ => GroupProtocol::Http1,
+        let protocol = if matches!(self.check.kind, CheckKind::Grpc) {
+            GroupProtocol::Http2
+        } else if backend == address {
+            self.protocol
+        } else {
+            GroupProtocol::Http1
         };
         let asked = self.ask(address, protocol, tls.map(|tls| &**tls));
         match timeout(within, asked).await {

@@ -159,13 +159,16 @@ pub(super) fn pollers(tracker: &HealthTracker, agent: &PolledAgent) -> Option<Po
 fn sources(opinions: &Opinions) -> Vec<state::Opinion> {
     let sources = HealthSource::RANK.into_iter().map(|source| {
         let requested = opinions.admin_state_of(source);
-        let (says, reason) = match (requested, opinions.of(source)) {
-            _ if source == HealthSource::Operator => (requested.name(), ""),
-            (OperatorState::Maint, _) => ("maint", ""),
-            (OperatorState::Drain, Opinion::Unknown | Opinion::Up) => ("drain", ""),
-            (_, Opinion::Down(reason)) => ("down", &**reason),
-            (_, Opinion::Unknown) => ("unknown", ""),
-            (_, Opinion::Up) => ("up", ""),
+        let (says, reason) = if source == HealthSource::Operator {
+            (requested.name(), "")
+        } else {
+            match (requested, opinions.of(source)) {
+                (OperatorState::Maint, _) => ("maint", ""),
+                (OperatorState::Drain, Opinion::Unknown | Opinion::Up) => ("drain", ""),
+                (_, Opinion::Down(reason)) => ("down", &**reason),
+                (_, Opinion::Unknown) => ("unknown", ""),
+                (_, Opinion::Up) => ("up", ""),
+            }
         };
         state::Opinion {
             source: source.name().into(),

@@ -257,14 +257,14 @@ fn rates(states: &[ClientRateState]) -> String {
             in_one_line(&rate),
         ]);
     }
-    match states {
-        [] => ELSEWHERE.to_owned(),
-        _ if states
-            .iter()
-            .all(|row| row.refused == 0 && row.own_rule.is_none()) =>
-        {
-            table.render() + ELSEWHERE
-        }
-        _ => table.render(),
+    if states.is_empty() {
+        ELSEWHERE.to_owned()
+    } else if states
+        .iter()
+        .all(|state| state.refused == 0 && state.own_rule.is_none())
+    {
+        table.render() + ELSEWHERE
+    } else {
+        table.render()
     }
 }

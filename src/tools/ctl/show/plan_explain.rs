@@ -261,10 +261,12 @@ pub(super) fn explain(explanation: &Explanation) -> String {
         out.push_str(&format!("limit of {}\n", in_one_line(limit)));
     }
     if let Some(method) = &explanation.authentication {
-        let effect = match &**method {
-            "basic_auth" => "; the access log has the name of the user",
-            _ if explanation.passes_cookies => "; it gets the cookies that the service sets",
-            _ => "; cookies that the service sets are dropped",
+        let effect = if &**method == "basic_auth" {
+            "; the access log has the name of the user"
+        } else if explanation.passes_cookies {
+            "; it gets the cookies that the service sets"
+        } else {
+            "; cookies that the service sets are dropped"
         };
         out.push_str(&format!("the client must pass {method}{effect}\n"));
     }
