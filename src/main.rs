@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use weir_cli::{Cli, Task, refused, stderr};
-use weir_control::config_file;
+use weir_host::config_file;
 
 fn main() -> ExitCode {
     let cli = match Cli::parse_words(std::env::args_os()) {

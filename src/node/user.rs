@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use weir_config::{Config, LogDestination, SiteAccessLog};
-use weir_control::admin_paths;
 use weir_control::certificates::CertificateReader;
+use weir_host::admin_paths;
 use weir_runtime::user::{self, BindPrivilege, Permission, UserAccount};
 
 /// The directories that the systemd unit creates for weir.

@@ -58,6 +58,7 @@ const NEVER: [(&[&str], &[&str], &str); 2] = [
         &[
             "access_log",
             "authentication",
+            "host",
             "admin",
             "control",
             "kubernetes",
@@ -93,6 +94,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "control",
             "access_log",
             "authentication",
+            "host",
             "admin",
             "node",
             "bench",
@@ -116,6 +118,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
             "control",
             "access_log",
             "authentication",
+            "host",
             "admin",
             "ctl",
             "node",
@@ -129,7 +132,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
     ),
     (
         &["runtime::net"],
-        &["runtime", "control", "bench"],
+        &["runtime", "control", "host", "bench"],
         "a worker reaches the kernel through its driver alone, so that a simulation can replace it",
     ),
     (
@@ -161,7 +164,8 @@ const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
 const FIELDS_MAX: usize = 15;
 
 /// The modules of the control side.
-const CONTROL_MODULES: [&str; 9] = [
+const CONTROL_MODULES: [&str; 10] = [
+    "host",
     "access_log",
     "authentication",
     "admin",

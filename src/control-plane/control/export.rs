@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use weir_config::Config;
 use weir_document::{Document, Section, Split, Vault, to_movable_toml, to_toml, without_secrets};
+use weir_host::admin_paths;
 use weir_store::{Embedded, StoreError};
 
-use crate::admin_paths;
 use crate::cluster;
 
 /// Timeout for connecting to a node, and for each read from it.

@@ -5,7 +5,6 @@
 
 mod acme;
 pub mod admin_interface;
-pub mod admin_paths;
 pub mod apply_marker;
 pub mod bootstrap;
 pub mod certificates;
@@ -13,7 +12,6 @@ pub mod change_request;
 mod changes;
 pub mod cluster;
 pub mod collector;
-pub mod config_file;
 pub mod export;
 mod external_health_batch;
 pub mod files;
@@ -21,7 +19,6 @@ pub mod handle;
 pub mod health;
 mod health_thread;
 mod housekeeping;
-pub mod listen;
 mod log_labels;
 pub mod log_level;
 pub mod monitor;
@@ -31,6 +28,7 @@ mod planning;
 pub mod private_socket;
 pub mod process;
 pub mod publisher;
+mod quic_ports;
 pub mod reload;
 mod resolve_config;
 mod resolver;
@@ -45,3 +43,5 @@ mod tables;
 mod tests;
 mod trials;
 pub mod upgrade;
+
+use weir_host::config_file;

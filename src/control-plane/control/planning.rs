@@ -23,6 +23,7 @@ use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_config::{Config, ObjectList, OwnInterfaces};
+use weir_host::listen::{self, ListenError, ReplacementFile};
 use weir_link::ListenSocket;
 use weir_link::control_side::PublishError;
 use weir_planner::compile::{
@@ -33,10 +34,9 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_runtime::{net, user};
 
 use crate::cluster::ClusterHandle;
-use crate::listen::quic_ports::QuicPorts;
-use crate::listen::{self, ListenError, ReplacementFile};
 use crate::log_labels::LogLabels;
 use crate::publisher::Publisher;
+use crate::quic_ports::QuicPorts;
 use crate::table_metadata::TableMetadata;
 
 /// Maximum number of backends per table that are logged because their addresses are refused.

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use weir_base::id::ListenerSlot;
 use weir_cli::{Bench, BenchKind, BenchLoad, BenchServe, Exit, output, stderr};
-use weir_control::listen;
+use weir_host::listen;
 use weir_link::ListenSocket;
 use weir_planner::compile::OpenListener;
 use weir_runtime::kick::Kick;

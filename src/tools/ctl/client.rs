@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use weir_cli::{AdminAddress, NodeOptions};
-use weir_control::admin_paths;
+use weir_host::admin_paths;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 

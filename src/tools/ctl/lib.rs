@@ -27,8 +27,8 @@ use weir_cli::output::print;
 use weir_cli::{
     CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs, TrialCommand, stderr,
 };
-use weir_control::config_file;
 use weir_document::PROCESS_KEYS;
+use weir_host::config_file;
 use weir_planner::compare::KEYS_DEFAULT;
 
 use self::client::{ApiReply, ApiRequest, ask};

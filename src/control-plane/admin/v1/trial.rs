@@ -8,8 +8,8 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use tokio::task::spawn_blocking;
 use weir_config::duration_text;
-use weir_control::config_file;
 use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
+use weir_host::config_file;
 use weir_runtime::clock::unix_time;
 use weir_trial::PERCENT_MAX;
 

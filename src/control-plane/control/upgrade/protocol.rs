@@ -14,7 +14,7 @@ use weir_document::{BackendStates, Section};
 
 use crate::cluster::HandedLimits;
 use crate::health::BackendSnapshot;
-use crate::listen::quic_ports::PortLayout;
+use crate::quic_ports::PortLayout;
 use crate::signals::ControlSignal;
 
 /// The version of the protocol, which rises when a message changes its meaning. The old process

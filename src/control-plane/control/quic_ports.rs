@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use weir_balance::table::{Listener, Table};
 use weir_base::connection_id::{PortSecret, SocketIdentity};
 use weir_base::id::ListenerSlot;
+use weir_host::listen::ListenError;
 use weir_link::{ListenSocket, QuicAssignment};
 use weir_runtime::datagrams;
 use weir_runtime::reuseport::{self, PacketSteering};
 
-use super::ListenError;
 use crate::cluster::random_bytes;
 
 /// Number of processes that can have connections on one address at the same time. A further one

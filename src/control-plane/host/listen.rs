@@ -8,7 +8,6 @@
 //! Options that accepted sockets inherit are set here once instead of once per connection. Errors
 //! name the listener, the address and, where it is known, the fix.
 
-pub(crate) mod quic_ports;
 mod unix_socket;
 
 use std::fmt;

@@ -59,7 +59,8 @@ pub fn socket() -> PathBuf {
 }
 
 /// Returns the default sockets for a client: that of a node of the same user, and the system's.
-pub(crate) fn sockets_of_nodes() -> [PathBuf; 2] {
+#[must_use]
+pub fn sockets_of_nodes() -> [PathBuf; 2] {
     [socket(), Path::new(SYSTEM).join("admin.sock")]
 }
 
