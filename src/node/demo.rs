@@ -18,7 +18,7 @@ use axum::routing::any;
 use tokio::net::TcpListener;
 use weir_admin::random_token;
 use weir_cli::{Demo, Exit, output, stderr};
-use weir_control::setup::ReadyNode;
+use weir_control::startup::setup::ReadyNode;
 use weir_runtime::files::replace_secret;
 use weir_tls::self_signed;
 

@@ -25,14 +25,14 @@ use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
 use weir_config::{Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers};
-use weir_control::bootstrap::{self, InitialConfig, InitialConfigError};
 use weir_control::certificates::{CertificateReader, directory_warnings, host_certificates};
-use weir_control::export;
-use weir_control::files;
-use weir_control::log_level;
-use weir_control::named_files;
-use weir_control::setup::{ControlSetup, ExitOutcome, ReadyNode};
-use weir_control::signals::ControlSignal;
+use weir_control::discovery::files;
+use weir_control::endpoints::export;
+use weir_control::process::log_level;
+use weir_control::process::signals::ControlSignal;
+use weir_control::startup::bootstrap::{self, InitialConfig, InitialConfigError};
+use weir_control::startup::named_files;
+use weir_control::startup::setup::{ControlSetup, ExitOutcome, ReadyNode};
 use weir_control::upgrade::{self, HandedState, TakeoverClaim, TakeoverError};
 use weir_document::Split;
 use weir_host::admin_paths;
@@ -596,8 +596,11 @@ fn serve(
         signals: setting.orders.is_none(),
         orders: setting.orders,
     };
-    let outcome =
-        weir_control::setup::run(setup, Box::new(weir_admin::open), setting.bind_privilege)?;
+    let outcome = weir_control::startup::setup::run(
+        setup,
+        Box::new(weir_admin::open),
+        setting.bind_privilege,
+    )?;
     if matches!(outcome, ExitOutcome::Ended { .. } | ExitOutcome::Kept(_)) {
         for worker in started.workers {
             // Each worker has reported its end; joining lets it close its descriptors.

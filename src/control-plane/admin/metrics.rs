@@ -11,7 +11,7 @@ use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
 use weir_control::cluster::ClusterHandle;
 use weir_control::health::HealthHandle;
 use weir_control::process;
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
 use weir_health::status::HealthStatus;
 use weir_runtime::clock::unix_time;
 use weir_telemetry::exposition::{

@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
-use weir_control::change_request::ChangeError;
+use weir_control::changes::request::ChangeError;
 use weir_document::{ObjectError, ObjectPath};
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");

@@ -18,13 +18,13 @@ use weir_cluster::Behind;
 use weir_document::Operation;
 use weir_trial::LiveTrial;
 
-use crate::change_request::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
+use crate::changes::request::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
+use crate::changes::servers::ServerPicker;
 use crate::cluster::ResultSharing;
-use crate::external_health_batch::ExternalHealthBatch;
 use crate::health::HealthHandle;
-use crate::publisher::{PublishProgress, wait_adopted};
-use crate::servers::ServerPicker;
-use crate::table_metadata::TableMetadata;
+use crate::health::external_batch::ExternalHealthBatch;
+use crate::tables::metadata::TableMetadata;
+use crate::tables::publisher::{PublishProgress, wait_adopted};
 
 /// A handle to the control loop; clones share it.
 #[derive(Clone)]

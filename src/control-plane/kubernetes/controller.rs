@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use weir_config::{KubernetesConfig, duration_text};
-use weir_control::change_request::{ChangeConditions, ChangeError};
+use weir_control::changes::request::{ChangeConditions, ChangeError};
 use weir_control::handle::Handle;
 use weir_document::{ObjectPath, Operation};
 use weir_runtime::clock::unix_time;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use weir_admin::random_token;
 use weir_cli::{Demo, Exit, output, stderr};
-use weir_control::setup::ReadyNode;
+use weir_control::startup::setup::ReadyNode;
 
 use super::{
     NodeAddresses, Stage, configuration, free_addresses, start_backends, write_certificate,

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use weir_balance::table::{Backend, BackendState};
 use weir_base::id::BackendSlot;
-use weir_control::change_request::Snapshot;
+use weir_control::changes::request::Snapshot;
 use weir_control::health::{HealthBrief, HealthHandle};
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
 use weir_planner::registry::BackendEntry;
 use weir_state as state;

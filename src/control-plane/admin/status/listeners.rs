@@ -3,7 +3,7 @@
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::site::Route;
 use weir_balance::table::{Protocol, Table};
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
 use weir_planner::registry::ListenerEntry;
 use weir_state as state;
 use weir_telemetry::quantiles::Buckets;

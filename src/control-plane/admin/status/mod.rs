@@ -25,8 +25,8 @@ use weir_telemetry::totals::overload_totals;
 use super::ApiContext;
 use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
-use weir_control::publisher::{LifecyclePhase, PublishProgress};
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
+use weir_control::tables::publisher::{LifecyclePhase, PublishProgress};
 use weir_runtime::clock::unix_time;
 use weir_store::{Following, Reachability};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use weir_balance::route::site::{Route, Site};
 use weir_base::id::RouteSerial;
 use weir_config::{SiteAccessLog, SiteConfig};
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
 use weir_state as state;
 use weir_telemetry::stats::StatusCounts;
 

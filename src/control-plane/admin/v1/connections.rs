@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use weir_base::address::{UNIX, UNIX_CLIENT};
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
 use weir_link::connection_dump::{ConnectionInfo, Inquiry};
 
 use crate::inquiries::WorkerReplies;

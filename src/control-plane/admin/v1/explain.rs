@@ -16,7 +16,7 @@ use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 use weir_balance::table::{Group, Listener, Table};
 use weir_base::epoch::Epoch;
 use weir_config::PolicyKind;
-use weir_control::change_request::ChangeError;
+use weir_control::changes::request::ChangeError;
 use weir_document::{ObjectError, ObjectPath};
 use weir_planner::explain::{
     BackendChoice, Explanation, HypotheticalRequest, KeyLookup, RouteOutcome, ShardExplanation,

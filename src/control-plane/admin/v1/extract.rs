@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
-use weir_control::change_request::{AppliedChange, ChangeConditions, ChangeError};
+use weir_control::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 use weir_document::{
     Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name, keys_set_by,
 };

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_base::date::time_text;
-use weir_control::change_request::ChangeError;
+use weir_control::changes::request::ChangeError;
 use weir_document::{HANDOVER_KEY, Operation};
 use weir_planner::compare::handed_over;
 use weir_runtime::clock::unix_time;

@@ -9,7 +9,7 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde_json::json;
 use weir_base::id::BackendSlot;
-use weir_control::change_request::ChangeError;
+use weir_control::changes::request::ChangeError;
 use weir_control::health::Heartbeat;
 use weir_document::ObjectPath;
 use weir_health::heartbeat::HeartbeatRejection;

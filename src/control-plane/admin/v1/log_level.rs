@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use weir_config::LogLevel;
-use weir_control::log_level;
+use weir_control::process::log_level;
 use weir_state::CurrentLogLevel;
 
 use super::extract::JsonObject;

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use serde_json::json;
-use weir_control::change_request::ChangeError;
+use weir_control::changes::request::ChangeError;
 use weir_document::{Document, HANDOVER_KEY, ObjectPath, Operation, Section};
 
 use super::extract::{ChangeParams, JsonObject};

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use serde_json::{Value, json};
 use weir_base::epoch::Epoch;
-use weir_control::change_request::{ChangeError, Snapshot};
+use weir_control::changes::request::{ChangeError, Snapshot};
 use weir_document::{ObjectPath, Operation, Whole};
 use weir_health::status::OperatorState;
 use weir_runtime::yield_cpu::YieldingWriter;

@@ -12,7 +12,7 @@ use axum::response::Response;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use weir_control::change_request::{ChangeConditions, ChangeError, Snapshot};
+use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
     Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, changed_keys,
     require_effect, validate, validate_trial,

@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weir_config::ConfigErrors;
 use weir_control::certificates::{CertificateReader, directory_warnings};
-use weir_control::named_files;
+use weir_control::startup::named_files;
 use weir_host::config_file;
 use weir_runtime::files::{READ_WITHIN, within};
 use weir_state::Reload;

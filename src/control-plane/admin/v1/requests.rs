@@ -10,7 +10,7 @@ use axum::response::Response;
 use serde::Deserialize;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_base::limits::REFUSED_KEPT_MAX;
-use weir_control::table_metadata::TableMetadata;
+use weir_control::tables::metadata::TableMetadata;
 use weir_link::connection_dump::{HangingRequests, Inquiry, RequestFilter};
 use weir_state::{ClosedConnections, RefusedMessage, RefusedMessages, RequestList, RequestPhase};
 use weir_telemetry::quantiles::quantiles;

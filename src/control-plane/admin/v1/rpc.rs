@@ -10,8 +10,8 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use weir_control::change_request::{AppliedChange, ChangeError};
-use weir_control::servers::{NoServer, server_put};
+use weir_control::changes::request::{AppliedChange, ChangeError};
+use weir_control::changes::servers::{NoServer, server_put};
 use weir_document::{ObjectError, ObjectPath, Operation, Section};
 
 use super::extract::{ChangeParams, JsonObject, OptionalJsonObject};

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use weir_cluster::PeerStatus;
-use weir_control::change_request::{AppliedChange, Snapshot};
+use weir_control::changes::request::{AppliedChange, Snapshot};
 use weir_control::cluster::{LaggingNode, UNHEARD};
 use weir_document::SetKey;
 

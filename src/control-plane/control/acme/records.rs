@@ -17,7 +17,7 @@ use weir_runtime::files::{read_text, replace_secret};
 use super::OrderSettings;
 use super::order::OrderError;
 use super::state::{OrderState, Wanted};
-use crate::change_request::{ChangeConditions, ChangeError, Snapshot};
+use crate::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use crate::cluster::ClusterHandle;
 use crate::handle::Handle;
 

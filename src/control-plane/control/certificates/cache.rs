@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_runtime::watch::ChangedNames;
 
 use super::parallel;
-use crate::files::{self, FileVersion};
+use crate::discovery::files::{self, FileVersion};
 
 /// Files that are read together.
 pub(super) type Paths = Vec<PathBuf>;

@@ -37,7 +37,7 @@ use weir_tls::{
 };
 
 use crate::acme;
-use crate::change_request::ChangeError;
+use crate::changes::request::ChangeError;
 use weir_runtime::files::ReportProgress;
 use weir_runtime::user::Permission;
 

@@ -14,7 +14,7 @@ use weir_tls::TlsFiles;
 use super::expiry::{ExpiryWarnings, WARN_EVERY};
 use super::{CertificatePlaces, CertificateReader};
 use crate::acme::CertificateOrders;
-use crate::files::{PathWatch, WRITING};
+use crate::discovery::files::{PathWatch, WRITING};
 
 /// Time to wait after a file has changed, in case more writes follow. It is short, because a
 /// certificate is usually written in one piece.

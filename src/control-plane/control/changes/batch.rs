@@ -15,7 +15,7 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_telemetry::stats::ControlStats;
 
 use super::ValidConfig;
-use crate::change_request::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
+use crate::changes::request::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
 
 /// Time after which further requests are left to the next batch, because signals wait meanwhile.
 const EVALUATION_MAX: Duration = Duration::from_millis(100);

@@ -16,9 +16,9 @@ use weir_telemetry::stats::ControlStats;
 use weir_tls::TlsFiles;
 
 use crate::certificates::{CertificatePlaces, CertificateWatch};
-use crate::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
-use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
-use crate::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
+use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
+use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
+use crate::discovery::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
 
 /// Time for which the listeners wait for the names of their backends at a start.
 const NAMES_WITHIN: Duration = Duration::from_secs(1);

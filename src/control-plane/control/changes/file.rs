@@ -11,8 +11,8 @@ use weir_document::{Document, Family, Split};
 use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, listed};
-use crate::change_request::Snapshot;
-use crate::log_level;
+use crate::changes::request::Snapshot;
+use crate::process::log_level;
 use crate::reload::{self, ReloadRequests};
 
 /// The configuration file as it was last read.

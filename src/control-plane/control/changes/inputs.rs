@@ -14,9 +14,9 @@ use super::discovery::DiscoveryEvent;
 use super::lookups::EarlierLookup;
 use super::supervision::{ChangeMode, Directive};
 use super::{ChangeOrigin, Changes};
-use crate::change_request::{Change, ChangeError, Snapshot};
+use crate::changes::request::{Change, ChangeError, Snapshot};
 use crate::cluster::ClusterSocket;
-use crate::planning::PlanError;
+use crate::tables::planning::PlanError;
 use crate::upgrade::HandedState;
 
 impl Changes {

@@ -9,8 +9,8 @@ use weir_base::limits::CHANGES_MAX;
 use weir_store::Revision;
 
 use super::{ChangeOrigin, ValidConfig};
-use crate::change_request::ChangeError;
-use crate::resolve_config::ResolvedConfig;
+use crate::changes::request::ChangeError;
+use crate::discovery::resolve_config::ResolvedConfig;
 
 type LookupResult = Result<ResolvedConfig, ChangeError>;
 

@@ -28,11 +28,11 @@ use weir_store::{
 use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, joined};
-use crate::apply_marker::{ApplyMarker, SKIPPED_FOR};
-use crate::bootstrap;
-use crate::change_request::ChangeError;
+use crate::changes::apply_marker::{ApplyMarker, SKIPPED_FOR};
+use crate::changes::request::ChangeError;
 use crate::cluster::{ClusterSocket, random_bytes};
 use crate::handle::Handle;
+use crate::startup::bootstrap;
 
 /// Delay before a revision that could not be served is retried; it doubles up to the maximum.
 const TRY_AGAIN: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
 
-use crate::change_request::ChangeError;
+use crate::changes::request::ChangeError;
 use crate::upgrade::FollowedConfig;
 
 /// Which changes a process makes, in the order of its life.

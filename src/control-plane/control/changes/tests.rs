@@ -16,17 +16,17 @@ use weir_telemetry::stats::ControlStats;
 use super::discovery::DiscoveryEvent;
 use super::supervision::ChangeStatus;
 use super::*;
-use crate::bootstrap::{self, InitialConfig};
-use crate::change_request::{AppliedChange, ChangeConditions};
-use crate::resolver;
-use crate::signals::ControlSignal;
+use crate::changes::request::{AppliedChange, ChangeConditions};
+use crate::discovery::resolver;
+use crate::process::signals::ControlSignal;
+use crate::startup::bootstrap::{self, InitialConfig};
 use crate::supervisor::tests::{free_address, setup, text};
 use crate::upgrade::HandedState;
 
 /// A control side whose workers do not run.
 pub(super) struct Asleep {
     pub(super) control: Control,
-    pub(super) state: crate::admin_interface::ControlState,
+    pub(super) state: crate::endpoints::admin_interface::ControlState,
     _dir: tempfile::TempDir,
     _workers: Vec<WorkerEnd>,
 }
@@ -69,7 +69,9 @@ async fn start_with(
     setup.orders = Some(received);
     let (states, state) = std::sync::mpsc::channel();
     let open_admin = crate::supervisor::tests::silent_admin(states);
-    let (mut changes, mut supervisor) = crate::starting::start(setup, open_admin).await.unwrap();
+    let (mut changes, mut supervisor) = crate::startup::starting::start(setup, open_admin)
+        .await
+        .unwrap();
     first(&mut changes);
     let stats = Arc::clone(&changes.tables.borrow().stats);
     let control = Control {
@@ -268,7 +270,7 @@ async fn signal_to_drain_does_not_wait_for_the_store() {
     let (mut node, disk, waiting) = stalled_change(more_retries()).await;
     let control = &mut node.control;
     control.signals.try_send(ControlSignal::Drain).unwrap();
-    let draining = crate::publisher::LifecyclePhase::Draining;
+    let draining = crate::tables::publisher::LifecyclePhase::Draining;
     run_until(control, |it| it.handle.progress.borrow().phase == draining).await;
     drop(disk);
     let refused = beside(control, waiting).await.unwrap().unwrap_err();

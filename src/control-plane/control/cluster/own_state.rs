@@ -9,8 +9,8 @@ use weir_runtime::clock::unix_time;
 use weir_store::{Following, Reachability};
 
 use crate::handle::Handle;
-use crate::publisher::{LifecyclePhase, PublishProgress};
-use crate::table_metadata::TableMetadata;
+use crate::tables::metadata::TableMetadata;
+use crate::tables::publisher::{LifecyclePhase, PublishProgress};
 
 /// The sources of the state that this node reports.
 pub struct OwnState {

@@ -13,9 +13,9 @@ use weir_cluster::{
 use weir_document::{HEALTH_KEY, ObjectPath};
 use weir_runtime::clock::unix_micros;
 
-use crate::change_request::Snapshot;
+use crate::changes::request::Snapshot;
+use crate::changes::servers::health_patch;
 use crate::handle::Handle;
-use crate::servers::health_patch;
 
 /// The latest results; clones share them. Empty and without effect until [`ResultSharing::start`].
 #[derive(Clone, Default)]

@@ -30,7 +30,7 @@ use super::task::ClusterTask;
 use super::warnings::Warnings;
 use super::{ClusterHandle, ClusterView, seeds};
 use crate::monitor::Monitor;
-use crate::publisher::PublishProgress;
+use crate::tables::publisher::PublishProgress;
 
 /// Time limit for leaving the cluster.
 const LEAVE_WITHIN: Duration = Duration::from_millis(500);

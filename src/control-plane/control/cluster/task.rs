@@ -28,7 +28,7 @@ use super::rate_sharing::RateSharing;
 use super::seeds;
 use super::warnings::Warnings;
 use crate::monitor::{Monitor, TELL_EVERY};
-use crate::publisher::PublishProgress;
+use crate::tables::publisher::PublishProgress;
 
 /// Interval at which the node's load is updated.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

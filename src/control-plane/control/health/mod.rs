@@ -6,11 +6,13 @@
 
 mod agents;
 mod checks;
+pub(crate) mod external_batch;
 pub(crate) mod fetch;
 mod grpc_check;
 mod loads;
 mod overview;
 mod pages;
+pub(crate) mod thread;
 mod udp_listener;
 
 use std::collections::BTreeMap;

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weir_base::epoch::Epoch;
 
-use crate::change_request::Snapshot;
-use crate::publisher::PublishProgress;
-use crate::signals::ControlSignal;
+use crate::changes::request::Snapshot;
+use crate::process::signals::ControlSignal;
+use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{FollowedConfig, UpgradeOutbox};
 
 /// The process from before an upgrade, until it has ended.

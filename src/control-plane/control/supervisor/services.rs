@@ -9,12 +9,12 @@ use tokio::time::timeout;
 use weir_store::Store;
 
 use crate::acme::CertificateOrders;
-use crate::admin_interface::AdminInterface;
 use crate::changes::store_sync::ReachabilityLog;
 use crate::cluster::ClusterSocket;
+use crate::endpoints::admin_interface::AdminInterface;
 use crate::handle::Handle;
 use crate::health::HeartbeatSocket;
-use crate::health_thread::HealthThread;
+use crate::health::thread::HealthThread;
 
 /// Time limit for sending the last spans to the trace collector.
 const SPANS_WITHIN: Duration = Duration::from_secs(1);

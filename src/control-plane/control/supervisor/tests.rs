@@ -21,12 +21,12 @@ use weir_runtime::resource_usage::ResourceSampler;
 
 use super::predecessor::Predecessor;
 use super::*;
-use crate::admin_interface::{AdminInterface, AdminSockets, ControlState, OpenAdmin};
-use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
-use crate::change_request::{ChangeConditions, ChangeError};
 use crate::changes::Changes;
-use crate::setup::{ControlSetup, run};
+use crate::changes::request::{ChangeConditions, ChangeError};
+use crate::endpoints::admin_interface::{AdminInterface, AdminSockets, ControlState, OpenAdmin};
+use crate::startup::bootstrap::InitialConfig;
+use crate::startup::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};
 use crate::upgrade::{HandedState, Handoff, UpgradeOutbox, UpgradeStep};
 
@@ -113,7 +113,7 @@ fn initial(text: &str) -> InitialConfig {
         .build()
         .unwrap();
     runtime
-        .block_on(crate::bootstrap::load_initial_config(
+        .block_on(crate::startup::bootstrap::load_initial_config(
             split(text).unwrap(),
             &config,
             &HandedState::default(),
@@ -371,10 +371,10 @@ fn address_in_use_fails_the_start_and_stops_the_workers() {
 async fn by_steps(dir: &Path, text: &str) -> (Supervisor, Changes, Vec<WorkerEnd>) {
     let config = weir_config::load(text, "weir.toml").unwrap();
     let (split, before) = (split(text).unwrap(), HandedState::default());
-    let initial = crate::bootstrap::load_initial_config(split, &config, &before);
+    let initial = crate::startup::bootstrap::load_initial_config(split, &config, &before);
     let (setup, workers) = setup(dir, text, initial.await.unwrap());
     let admin = silent_admin(channel::channel().0);
-    let (changes, supervisor) = crate::starting::start(setup, admin).await.unwrap();
+    let (changes, supervisor) = crate::startup::starting::start(setup, admin).await.unwrap();
     (supervisor, changes, workers)
 }
 

@@ -20,8 +20,8 @@ use weir_link::DrainLimits;
 use super::predecessor::{Predecessor, adopted_hash};
 use super::{GRACE, ShutdownProgress, Supervisor};
 use crate::changes::supervision::ChangeMode;
-use crate::publisher::PublishProgress;
-use crate::signals::ControlSignal;
+use crate::process::signals::ControlSignal;
+use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
     self, HandedState, Handoff, TakeoverClaim, UpgradeChannel, UpgradeOutbox, UpgradeSocket,
     UpgradeStep, conclude, spawn,

@@ -12,7 +12,7 @@ use weir_base::epoch::Epoch;
 use super::channel::UpgradeChannel;
 use super::protocol::{FollowedConfig, UpgradeMessage};
 use crate::cluster::LimitSharing;
-use crate::signals::ControlSignal;
+use crate::process::signals::ControlSignal;
 
 /// Maximum number of messages that wait to be sent: one configuration, one report or reply about
 /// limits, one confirmation, and signals.

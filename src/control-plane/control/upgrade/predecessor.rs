@@ -19,7 +19,7 @@ use super::channel::{DESCRIPTORS_MAX, UpgradeChannel};
 use super::outbox::{LimitReports, UpgradeOutbox};
 use super::protocol::{FollowedConfig, HandedState, PROTOCOL, SocketId, UpgradeMessage};
 use crate::cluster::{HandedLimits, LimitSharing};
-use crate::signals::ControlSignal;
+use crate::process::signals::ControlSignal;
 
 /// Time that a new process has to exit after a failure before it is killed.
 const END_WITHIN: Duration = Duration::from_secs(5);

@@ -14,8 +14,8 @@ use weir_document::{BackendStates, Section};
 
 use crate::cluster::HandedLimits;
 use crate::health::BackendSnapshot;
+use crate::process::signals::ControlSignal;
 use crate::quic_ports::PortLayout;
-use crate::signals::ControlSignal;
 
 /// The version of the protocol, which rises when a message changes its meaning. The old process
 /// refuses versions that it does not know.

@@ -8,7 +8,7 @@ use weir_document::{ObjectPath, Operation};
 use weir_store::{Revision, Store as _};
 
 use super::super::tests::{Control, Fragile, behind, beside, published, start};
-use crate::change_request::{AppliedChange, ChangeConditions, ChangeError};
+use crate::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 
 fn patch(path: &str, value: serde_json::Value) -> Operation {
     Operation::Patch {

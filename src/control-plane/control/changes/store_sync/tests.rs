@@ -15,8 +15,8 @@ use weir_store::{
 
 use super::super::tests::{Asleep, Control, beside, published, retries, run_until, start};
 use super::*;
-use crate::bootstrap::InitialConfig;
-use crate::change_request::{AppliedChange, ChangeConditions};
+use crate::changes::request::{AppliedChange, ChangeConditions};
+use crate::startup::bootstrap::InitialConfig;
 use crate::tests::etcd_settings;
 
 /// A store in memory that several loops follow, and that can be made unavailable.

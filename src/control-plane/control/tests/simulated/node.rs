@@ -20,9 +20,9 @@ use weir_store::simulated::{Known, Read};
 use weir_store::{Registered, RegisteredNodes, Revision};
 
 use super::process::{Process, WORKERS};
-use crate::change_request::Snapshot;
+use crate::changes::request::Snapshot;
 use crate::cluster::ClusterView;
-use crate::publisher::LifecyclePhase;
+use crate::tables::publisher::LifecyclePhase;
 
 #[path = "../../../cluster/quota/tests/counted.rs"]
 mod counted;

@@ -16,10 +16,10 @@ use weir_planner::registry::Registry;
 use weir_runtime::kick::Kick;
 use weir_store::{Content, Revision};
 
-use crate::change_request::Snapshot;
 use crate::changes::ValidConfig;
-use crate::publisher::{PublishProgress, Publisher};
+use crate::changes::request::Snapshot;
 use crate::supervisor::predecessor::{Predecessor, adopted_hash};
+use crate::tables::publisher::{PublishProgress, Publisher};
 use crate::upgrade::{FollowedConfig, UpgradeOutbox};
 
 /// Number of workers of each process.

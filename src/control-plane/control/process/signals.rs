@@ -27,7 +27,7 @@ pub enum ControlSignal {
 
 impl ControlSignal {
     /// Returns the message that is logged when the signal is received.
-    pub(super) fn describe(self) -> &'static str {
+    pub(crate) fn describe(self) -> &'static str {
         match self {
             ControlSignal::Drain => "draining: no new connections, open requests finish",
             ControlSignal::Reload => "reloading the configuration",
@@ -39,7 +39,7 @@ impl ControlSignal {
 }
 
 /// The sources of signals.
-pub(super) struct SignalSource {
+pub(crate) struct SignalSource {
     signals: Option<Signals>,
     channel: Option<mpsc::Receiver<ControlSignal>>,
     reloads: Arc<ReloadRequests>,
@@ -54,7 +54,7 @@ struct Signals {
 }
 
 impl SignalSource {
-    pub(super) fn new(
+    pub(crate) fn new(
         signals: bool,
         channel: Option<mpsc::Receiver<ControlSignal>>,
     ) -> io::Result<Self> {
@@ -67,12 +67,12 @@ impl SignalSource {
     }
 
     /// Returns the queue of reload requests from the admin interface.
-    pub(super) fn reloads(&self) -> &Arc<ReloadRequests> {
+    pub(crate) fn reloads(&self) -> &Arc<ReloadRequests> {
         &self.reloads
     }
 
     /// Returns the next signal; waits for ever if no source is left.
-    pub(super) async fn next(&mut self) -> ControlSignal {
+    pub(crate) async fn next(&mut self) -> ControlSignal {
         let SignalSource {
             signals,
             channel,

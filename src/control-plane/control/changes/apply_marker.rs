@@ -14,7 +14,7 @@ use weir_runtime::files::{SECRET_BYTES_MAX, read_text, write_note};
 use weir_store::{Content, Revision};
 
 /// Time for which a skipped revision is not tried again.
-pub(super) const SKIPPED_FOR: Duration = Duration::from_secs(600);
+pub(crate) const SKIPPED_FOR: Duration = Duration::from_secs(600);
 
 /// Follows the revision in the file if a process has already died while it applied that revision.
 const AGAIN: &str = " again";
@@ -33,7 +33,7 @@ pub struct ApplyMarker {
 impl ApplyMarker {
     /// Opens the marker beside the copy of a shared store. If two processes have died while
     /// they applied the newest of `states`, removes that state, unless it is the only one.
-    pub(super) fn open(copy: &Path, states: &mut Vec<Content>) -> ApplyMarker {
+    pub(crate) fn open(copy: &Path, states: &mut Vec<Content>) -> ApplyMarker {
         let mut path = copy.as_os_str().to_owned();
         path.push(".applying");
         let mut marker = ApplyMarker {
@@ -63,7 +63,7 @@ impl ApplyMarker {
     }
 
     /// Records that a revision is being applied.
-    pub(super) fn begin(&mut self, revision: Revision) {
+    pub(crate) fn begin(&mut self, revision: Revision) {
         self.applying = Some(revision);
         let is_suspected = self.suspected == Some(revision);
         let suffix = if is_suspected { AGAIN } else { "" };
@@ -73,26 +73,26 @@ impl ApplyMarker {
     /// Records that all workers serve a table of this revision. The marker of a newer revision
     /// stays: newly discovered backends can lead to another table of the old revision while the
     /// newer one is being applied.
-    pub(super) fn served(&mut self, revision: Revision) {
+    pub(crate) fn served(&mut self, revision: Revision) {
         if self.applying.is_some_and(|applying| applying <= revision) {
             self.end();
         }
     }
 
     /// Records that the revision was applied or refused.
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         if self.applying.take().is_some() {
             self.write(None);
         }
     }
 
     /// Leaves the marker for the next process, because a worker has died.
-    pub(super) fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.path = None;
     }
 
     /// Whether a revision was skipped at the start of this process.
-    pub(super) fn has_skipped(&self, revision: Revision) -> bool {
+    pub(crate) fn has_skipped(&self, revision: Revision) -> bool {
         self.skipped == Some(revision)
     }
 

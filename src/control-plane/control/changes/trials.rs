@@ -21,7 +21,7 @@ use weir_store::{Reachability, StoreFeed};
 use weir_telemetry::stats::ControlStats;
 use weir_trial::{CLIENTS_MIN, LiveTrial, REQUESTS_MIN, TrialFinding, TrialLook};
 
-use crate::change_request::{ChangeConditions, ChangeError};
+use crate::changes::request::{ChangeConditions, ChangeError};
 use crate::cluster::ClusterHandle;
 use crate::handle::Handle;
 

@@ -11,6 +11,11 @@
 //! addresses make a new epoch of the same revision: they are local to this node, not part of the
 //! configuration, and never stored.
 
+pub mod apply_marker;
+pub mod request;
+pub mod servers;
+pub(crate) mod trials;
+
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -27,11 +32,11 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;
-use crate::change_request::{Change, ChangeError, ChangeQueue, Snapshot};
+use crate::changes::request::{Change, ChangeError, ChangeQueue, Snapshot};
+use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::handle::Handle;
-use crate::planning::{PlanError, PreparedTable};
-use crate::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::tables::NodeTables;
+use crate::tables::planning::{PlanError, PreparedTable};
 use crate::upgrade::FollowedConfig;
 
 mod batch;

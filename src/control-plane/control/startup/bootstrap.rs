@@ -26,8 +26,8 @@ use weir_store::{
 };
 
 use crate::acme;
-use crate::apply_marker::ApplyMarker;
 use crate::certificates::CertificateReader;
+use crate::changes::apply_marker::ApplyMarker;
 use crate::cluster;
 use crate::upgrade::HandedState;
 
@@ -290,7 +290,7 @@ fn first_usable(
 ///
 /// # Errors
 /// If it cannot be decoded, is invalid, or has secrets that cannot be decrypted.
-pub(super) fn read(
+pub(crate) fn read(
     place: &str,
     process: &Section,
     vault: &Vault,

@@ -21,14 +21,14 @@ use weir_base::id::{BackendIndex, GroupSlot, WorkerId};
 use weir_document::{Family, HEALTH_KEY, ObjectError, ObjectPath, Operation, Section, is_name};
 use weir_health::status::HealthSource;
 
-use crate::change_request::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
+use crate::changes::request::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
 use crate::handle::Handle;
 
 /// Weight of a server that is added without one.
 pub const WEIGHT_DEFAULT: u64 = 1;
 
 /// Balancing state of the calls that choose a server, by group.
-pub(super) type ServerPicker = Arc<Mutex<BTreeMap<GroupSlot, PickState>>>;
+pub(crate) type ServerPicker = Arc<Mutex<BTreeMap<GroupSlot, PickState>>>;
 
 /// The server that would receive the next request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,7 +180,7 @@ impl Handle {
     }
 
     /// Stores the failed health checks that were reported while the store was unreachable.
-    pub(super) fn store_failures(&self) {
+    pub(crate) fn store_failures(&self) {
         for (group, id) in self.health.failed_here() {
             let handle = self.clone();
             tokio::spawn(async move {
@@ -232,7 +232,7 @@ impl Handle {
 }
 
 /// Returns the operation that records the result of an external health check.
-pub(super) fn health_patch(path: &ObjectPath, passed: bool) -> Operation {
+pub(crate) fn health_patch(path: &ObjectPath, passed: bool) -> Operation {
     let verdict = if passed { Value::Null } else { "failed".into() };
     Operation::Patch {
         path: path.clone(),

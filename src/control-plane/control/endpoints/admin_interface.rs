@@ -21,13 +21,13 @@ use weir_store::{Following, Revision, Store, StoreFuture};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
 use crate::certificates::CertificateReader;
-use crate::change_request::Snapshot;
+use crate::changes::request::Snapshot;
 use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
 use crate::monitor::Monitor;
-use crate::publisher::PublishProgress;
 use crate::reload::ReloadRequests;
-use crate::table_metadata::TableMetadata;
+use crate::tables::metadata::TableMetadata;
+use crate::tables::publisher::PublishProgress;
 
 /// Opens the sockets of the admin interface, reusing those that were handed over. No request is
 /// answered yet. An error names the address, socket or token that is not available.

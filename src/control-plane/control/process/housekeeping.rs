@@ -10,7 +10,7 @@ use weir_runtime::resource_usage::ResourceSampler;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::handle::Handle;
-use crate::planning::TablePlanner;
+use crate::tables::planning::TablePlanner;
 
 /// Interval between two measurements.
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const TRIM_AFTER: Duration = Duration::from_secs(5);
 const ADDRESSES_EVERY: Duration = Duration::from_secs(10);
 
 /// Periodic tasks and when they are due.
-pub(super) struct Housekeeping {
+pub(crate) struct Housekeeping {
     workers: Vec<Arc<WorkerStats>>,
     gauges: Arc<ResourceSampler>,
     read_at: Instant,
@@ -35,7 +35,7 @@ pub(super) struct Housekeeping {
 }
 
 impl Housekeeping {
-    pub(super) fn new(
+    pub(crate) fn new(
         workers: Vec<Arc<WorkerStats>>,
         gauges: Arc<ResourceSampler>,
     ) -> Housekeeping {
@@ -51,7 +51,7 @@ impl Housekeeping {
 
     /// Reads the addresses of the machine and of its neighbours if that is due. Returns whether the
     /// present table lacks one of them.
-    pub(super) fn notice_new_address(&mut self, plans: &mut TablePlanner, now: Instant) -> bool {
+    pub(crate) fn notice_new_address(&mut self, plans: &mut TablePlanner, now: Instant) -> bool {
         if now < self.addresses_at {
             return false;
         }
@@ -60,16 +60,16 @@ impl Housekeeping {
     }
 
     /// Returns the number of loop iterations of each worker so far.
-    pub(super) fn turns(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn turns(&self) -> impl Iterator<Item = u64> {
         self.workers.iter().map(|worker| worker.turns.read())
     }
 
     /// Schedules a trim, because a large amount of memory may have been freed.
-    pub(super) fn trim_soon(&mut self, now: Instant) {
+    pub(crate) fn trim_soon(&mut self, now: Instant) {
         self.trim_at.get_or_insert(now + TRIM_AFTER);
     }
 
-    pub(super) fn run_due(&mut self, handle: &Handle, now: Instant) {
+    pub(crate) fn run_due(&mut self, handle: &Handle, now: Instant) {
         if now >= self.read_at {
             self.read_at = now + READ_EVERY;
             self.gauges.read();

@@ -67,7 +67,7 @@ pub fn read(path: &Path) -> BackendsFile {
 
 /// Returns the first ten of these mistakes, and the number of the others plus `more`. A file may
 /// have thousands of mistakes, and each line in the log takes time.
-pub(super) fn first_of(mistakes: &[impl ToString], more: usize) -> Vec<String> {
+pub(crate) fn first_of(mistakes: &[impl ToString], more: usize) -> Vec<String> {
     let mut first: Vec<String> = mistakes.iter().take(10).map(ToString::to_string).collect();
     let more = more + mistakes.len() - first.len();
     first.extend((more > 0).then(|| format!("further mistakes: {more}")));
@@ -90,7 +90,7 @@ pub(crate) async fn read_all(paths: Vec<PathBuf>) -> Vec<BackendsFile> {
     })
 }
 
-pub(super) fn version_of(path: &Path) -> FileVersion {
+pub(crate) fn version_of(path: &Path) -> FileVersion {
     let file = fs::metadata(path).ok()?;
     let changed = (file.ctime(), file.ctime_nsec());
     Some((file.dev(), file.ino(), file.size(), changed.0, changed.1))

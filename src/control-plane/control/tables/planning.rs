@@ -34,10 +34,10 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_runtime::{net, user};
 
 use crate::cluster::ClusterHandle;
-use crate::log_labels::LogLabels;
-use crate::publisher::Publisher;
 use crate::quic_ports::QuicPorts;
-use crate::table_metadata::TableMetadata;
+use crate::tables::log_labels::LogLabels;
+use crate::tables::metadata::TableMetadata;
+use crate::tables::publisher::Publisher;
 
 /// Maximum number of backends per table that are logged because their addresses are refused.
 const REFUSED_LOGGED_MAX: usize = 20;

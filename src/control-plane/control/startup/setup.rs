@@ -19,15 +19,15 @@ use weir_runtime::resource_usage::ResourceSampler;
 use weir_runtime::user::BindPrivilege;
 use weir_telemetry::stats::WorkerStats;
 
-use crate::admin_interface::OpenAdmin;
-use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateReader;
-use crate::collector::SpanExporter;
+use crate::discovery::resolver;
+use crate::endpoints::admin_interface::OpenAdmin;
+use crate::endpoints::collector::SpanExporter;
 use crate::handle::Handle;
-use crate::health_thread::HealthThread;
-use crate::resolver;
-use crate::signals::ControlSignal;
-use crate::starting;
+use crate::health::thread::HealthThread;
+use crate::process::signals::ControlSignal;
+use crate::startup::bootstrap::InitialConfig;
+use crate::startup::starting;
 use crate::upgrade::TakeoverClaim;
 
 /// Maximum number of threads for blocking work: one for each concurrent DNS lookup, and 5 for the

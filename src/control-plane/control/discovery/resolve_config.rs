@@ -9,26 +9,26 @@ use weir_planner::discovered::Resolved;
 use weir_tls::TlsFiles;
 
 use crate::certificates::{CertificatePlaces, CertificateReader};
-use crate::change_request::ChangeError;
-use crate::files::{self, BackendsFile};
-use crate::resolver::{self, Asker, Question, Resolutions};
+use crate::changes::request::ChangeError;
+use crate::discovery::files::{self, BackendsFile};
+use crate::discovery::resolver::{self, Asker, Question, Resolutions};
 
 /// A lookup of the files and names of one configuration.
-pub(super) struct ConfigLookup {
+pub(crate) struct ConfigLookup {
     /// The configuration to resolve.
-    pub(super) config: Config,
-    pub(super) places: Arc<CertificatePlaces>,
+    pub(crate) config: Config,
+    pub(crate) places: Arc<CertificatePlaces>,
     /// Backends from files that were read before.
-    pub(super) members: Members,
+    pub(crate) members: Members,
     /// Names and certificates that are known already.
-    pub(super) resolved: Resolved,
-    pub(super) certificates: CertificateReader,
-    pub(super) names: LookedUpNames,
+    pub(crate) resolved: Resolved,
+    pub(crate) certificates: CertificateReader,
+    pub(crate) names: LookedUpNames,
 }
 
 /// The names that a lookup resolves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LookedUpNames {
+pub(crate) enum LookedUpNames {
     All,
     None,
     /// Those without a result.
@@ -36,22 +36,22 @@ pub(super) enum LookedUpNames {
 }
 
 /// A configuration with its files and names resolved.
-pub(super) struct ResolvedConfig {
-    pub(super) places: Arc<CertificatePlaces>,
+pub(crate) struct ResolvedConfig {
+    pub(crate) places: Arc<CertificatePlaces>,
     /// Files that were read.
-    pub(super) readings: Vec<BackendsFile>,
+    pub(crate) readings: Vec<BackendsFile>,
     /// The backends of every file in the configuration.
-    pub(super) members: Members,
+    pub(crate) members: Members,
     /// The configuration with the backends from its files.
-    pub(super) merged: Config,
+    pub(crate) merged: Config,
     /// Names that were looked up.
-    pub(super) round: Resolutions,
-    pub(super) certificates: Arc<TlsFiles>,
+    pub(crate) round: Resolutions,
+    pub(crate) certificates: Arc<TlsFiles>,
 }
 
 impl ResolvedConfig {
     /// Returns `before`, updated with the results of this lookup.
-    pub(super) fn resolved(&self, before: &Resolved) -> Resolved {
+    pub(crate) fn resolved(&self, before: &Resolved) -> Resolved {
         let mut known = self.round.added_to(before);
         known.tls.files = Arc::clone(&self.certificates);
         known
@@ -61,7 +61,7 @@ impl ResolvedConfig {
 impl ConfigLookup {
     /// Returns the result without any lookup, if everything is known already: from before, or
     /// because it was `found` by an earlier lookup for the same change.
-    pub(super) fn at_once(&mut self, found: Option<ResolvedConfig>) -> Option<ResolvedConfig> {
+    pub(crate) fn at_once(&mut self, found: Option<ResolvedConfig>) -> Option<ResolvedConfig> {
         let places = Arc::clone(&self.places);
         let (mut readings, mut round, mut certificates) = Default::default();
         if let Some(found) = found {
@@ -95,7 +95,7 @@ impl ConfigLookup {
     ///
     /// # Errors
     /// If a file cannot be used: connections with clients or backends would fail.
-    pub(super) async fn check_certificates(&self) -> Result<(), ChangeError> {
+    pub(crate) async fn check_certificates(&self) -> Result<(), ChangeError> {
         let reader = self.certificates.clone();
         let config = self.config.clone();
         let reading = tokio::task::spawn_blocking(move || reader.mistakes(&config));
@@ -110,7 +110,7 @@ impl ConfigLookup {
     }
 
     /// Reads unknown files and looks up names.
-    pub(super) async fn run(mut self, asker: Asker) -> ResolvedConfig {
+    pub(crate) async fn run(mut self, asker: Asker) -> ResolvedConfig {
         let certificates = self.certificates.read(Arc::clone(&self.places)).await;
         let readings = files::read_all(self.unread()).await;
         for reading in &readings {

@@ -16,31 +16,33 @@ use weir_runtime::kick_waiter::KickWaiter;
 use weir_store::Following;
 use weir_telemetry::stats::ControlStats;
 
-use crate::admin_interface::{AdminSockets, ControlState, LogState, OpenAdmin, StoreState};
-use crate::bootstrap::InitialConfig;
 use crate::certificates::CertificateWatch;
-use crate::change_request::{ChangeQueue, Snapshot};
 use crate::changes::discovery::Discovery;
 use crate::changes::file::ReloadedFile;
+use crate::changes::request::{ChangeQueue, Snapshot};
 use crate::changes::store_sync::{ReachabilityLog, StoreSync};
+use crate::changes::trials::TrialJudge;
 use crate::changes::{Changes, ValidConfig, supervision};
 use crate::cluster::{self, CheckSharing, ClusterSocket, LimitSharing};
-use crate::collector::collect;
+use crate::endpoints::admin_interface::{
+    AdminSockets, ControlState, LogState, OpenAdmin, StoreState,
+};
+use crate::endpoints::collector::collect;
 use crate::handle::Handle;
 use crate::health::{HealthHandle, HeartbeatSocket};
-use crate::housekeeping::Housekeeping;
 use crate::monitor::Monitor;
-use crate::notify::Notifier;
-use crate::planning::TablePlanner;
-use crate::publisher::Publisher;
+use crate::process::housekeeping::Housekeeping;
+use crate::process::notify::Notifier;
+use crate::process::signals::SignalSource;
 use crate::quic_ports::QuicPorts;
-use crate::setup::ControlSetup;
-use crate::signals::SignalSource;
+use crate::startup::bootstrap::InitialConfig;
+use crate::startup::setup::ControlSetup;
 use crate::supervisor::services::ControlServices;
 use crate::supervisor::upgrading::UpgradeState;
 use crate::supervisor::{LOOK_EVERY, Supervisor};
 use crate::tables::NodeTables;
-use crate::trials::TrialJudge;
+use crate::tables::planning::TablePlanner;
+use crate::tables::publisher::Publisher;
 use crate::upgrade::{InheritedState, TakeoverClaim};
 
 /// Maximum time for which the start waits for the addresses of the store's members.

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use weir_document::Operation;
 
-use crate::change_request::{AppliedChange, Change, ChangeConditions, ChangeError};
+use crate::changes::request::{AppliedChange, Change, ChangeConditions, ChangeError};
 
 /// Minimum time between two writes, counted over all nodes.
 const ONE_EVERY: Duration = Duration::from_millis(125);
@@ -33,7 +33,7 @@ type Answer = oneshot::Sender<Result<AppliedChange, ChangeError>>;
 
 /// A queue of health check results; clones share it.
 #[derive(Clone)]
-pub(super) struct ExternalHealthBatch(Arc<Shared>);
+pub(crate) struct ExternalHealthBatch(Arc<Shared>);
 
 struct Shared {
     changes: mpsc::Sender<Change>,
@@ -53,7 +53,7 @@ struct Queue {
 
 impl ExternalHealthBatch {
     /// Creates a queue that sends its changes to the control loop.
-    pub(super) fn new(changes: mpsc::Sender<Change>) -> ExternalHealthBatch {
+    pub(crate) fn new(changes: mpsc::Sender<Change>) -> ExternalHealthBatch {
         ExternalHealthBatch::at_pace(changes, ONE_EVERY)
     }
 
@@ -67,19 +67,19 @@ impl ExternalHealthBatch {
     }
 
     /// Sets the number of nodes that share the store.
-    pub(super) fn share_with(&self, nodes: usize) {
+    pub(crate) fn share_with(&self, nodes: usize) {
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).max(1);
         self.0.nodes.store(nodes, Ordering::Relaxed);
     }
 
     /// Adds an operation to the next batch and waits until the batch is stored.
-    pub(super) async fn add(&self, op: Operation) -> Result<AppliedChange, ChangeError> {
+    pub(crate) async fn add(&self, op: Operation) -> Result<AppliedChange, ChangeError> {
         let made = self.queue_up(op)?;
         made.await.unwrap_or(Err(ChangeError::Ending))
     }
 
     /// Adds an operation to the next batch; returns where its result will be.
-    pub(super) fn queue_up(
+    pub(crate) fn queue_up(
         &self,
         op: Operation,
     ) -> Result<oneshot::Receiver<Result<AppliedChange, ChangeError>>, ChangeError> {
@@ -158,7 +158,7 @@ mod tests {
     use std::sync::atomic::AtomicU64;
 
     use super::*;
-    use crate::change_request::Snapshot;
+    use crate::changes::request::Snapshot;
     use weir_document::{Document, HEALTH_KEY, Section};
 
     fn verdict(backend: u64) -> Operation {

@@ -68,7 +68,7 @@ impl Change {
         let _ = self.answer.send(result);
     }
 
-    pub(super) fn refuse_all(changes: impl IntoIterator<Item = Change>, refusal: &ChangeError) {
+    pub(crate) fn refuse_all(changes: impl IntoIterator<Item = Change>, refusal: &ChangeError) {
         for change in changes {
             change.reply(Err(refusal.clone()));
         }
@@ -76,14 +76,14 @@ impl Change {
 }
 
 /// The changes that wait for the control loop.
-pub(super) struct ChangeQueue {
+pub(crate) struct ChangeQueue {
     requested: mpsc::Receiver<Change>,
     /// Changes to evaluate again before those in `requested`; each list is made together.
     repeated: VecDeque<Vec<Change>>,
 }
 
 impl ChangeQueue {
-    pub(super) fn new(requested: mpsc::Receiver<Change>) -> ChangeQueue {
+    pub(crate) fn new(requested: mpsc::Receiver<Change>) -> ChangeQueue {
         ChangeQueue {
             requested,
             repeated: VecDeque::new(),
@@ -91,7 +91,7 @@ impl ChangeQueue {
     }
 
     /// Waits for the next changes, which can be made together. Loses none if it is cancelled.
-    pub(super) async fn next(&mut self) -> Vec<Change> {
+    pub(crate) async fn next(&mut self) -> Vec<Change> {
         if let Some(changes) = self.repeated.pop_front() {
             return changes;
         }
@@ -103,12 +103,12 @@ impl ChangeQueue {
     }
 
     /// Reports whether changes wait to be evaluated again.
-    pub(super) fn has_repeated(&self) -> bool {
+    pub(crate) fn has_repeated(&self) -> bool {
         !self.repeated.is_empty()
     }
 
     /// Evaluates these changes again, together and before all others.
-    pub(super) fn repeat(&mut self, changes: Vec<Change>) {
+    pub(crate) fn repeat(&mut self, changes: Vec<Change>) {
         if !changes.is_empty() {
             self.repeated.push_front(changes);
         }
@@ -116,7 +116,7 @@ impl ChangeQueue {
 
     /// Evaluates changes again once this node serves the `newest` revision of a shared store.
     /// Refuses those that were evaluated too often.
-    pub(super) fn repeat_at(
+    pub(crate) fn repeat_at(
         &mut self,
         mut changes: Vec<Change>,
         newest: Revision,
@@ -134,14 +134,14 @@ impl ChangeQueue {
     }
 
     /// Evaluates these changes again in two halves, because they cannot be made together.
-    pub(super) fn repeat_in_halves(&mut self, mut changes: Vec<Change>) {
+    pub(crate) fn repeat_in_halves(&mut self, mut changes: Vec<Change>) {
         let second = changes.split_off(changes.len() / 2);
         self.repeat(second);
         self.repeat(changes);
     }
 
     /// Accepts no more changes, and returns those that wait.
-    pub(super) fn close(&mut self) -> Vec<Change> {
+    pub(crate) fn close(&mut self) -> Vec<Change> {
         self.requested.close();
         let repeated = self.repeated.drain(..).flatten();
         let requested = std::iter::from_fn(|| self.requested.try_recv().ok());
@@ -315,7 +315,7 @@ pub struct Snapshot {
     /// Backends from files and addresses from DNS.
     pub facts: Discovered,
     /// The hash of `document`, computed at the first use.
-    pub(super) hash: OnceLock<u64>,
+    pub(crate) hash: OnceLock<u64>,
 }
 
 impl Snapshot {
@@ -336,7 +336,7 @@ impl Snapshot {
     /// revisions were ahead. Its revision stays the same if the configuration does, so that
     /// conditions of clients still hold.
     #[must_use]
-    pub(super) fn after(
+    pub(crate) fn after(
         before: &HandedState,
         revision: Revision,
         process: &Section,
@@ -351,7 +351,7 @@ impl Snapshot {
 
     /// Returns the hash for a snapshot of the `next` document. Once the hash is in use, each one is
     /// derived from the one before.
-    pub(super) fn hash_for(&self, next: &Document) -> OnceLock<u64> {
+    pub(crate) fn hash_for(&self, next: &Document) -> OnceLock<u64> {
         let known = self.hash.get();
         known.map_or_else(OnceLock::new, |hash| {
             next.content_hash_since(&self.document, *hash).into()

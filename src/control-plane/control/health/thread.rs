@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 const PARSERS_MAX: usize = 2;
 
 /// The running thread, which ends when this handle is dropped.
-pub(super) struct HealthThread {
+pub(crate) struct HealthThread {
     runtime: Handle,
     _running: oneshot::Sender<()>,
 }
@@ -24,7 +24,7 @@ impl HealthThread {
     ///
     /// # Errors
     /// If the process is out of threads or descriptors.
-    pub(super) fn start() -> io::Result<HealthThread> {
+    pub(crate) fn start() -> io::Result<HealthThread> {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(PARSERS_MAX)
@@ -44,7 +44,7 @@ impl HealthThread {
     }
 
     /// Tasks that are spawned while the guard exists run on this thread.
-    pub(super) fn enter(&self) -> EnterGuard<'_> {
+    pub(crate) fn enter(&self) -> EnterGuard<'_> {
         self.runtime.enter()
     }
 }

@@ -15,7 +15,7 @@ use weir_base::epoch::Epoch;
 const KEEP_ALIVES: u32 = 3;
 
 /// The connection to the supervisor, if there is one.
-pub(super) struct Notifier {
+pub(crate) struct Notifier {
     listens: bool,
     watchdog: Option<Watchdog>,
 }
@@ -30,7 +30,7 @@ struct Watchdog {
 
 impl Notifier {
     /// Creates a notifier; it stays silent unless `wanted`.
-    pub(super) fn new(wanted: bool) -> Notifier {
+    pub(crate) fn new(wanted: bool) -> Notifier {
         let every = sd_notify::watchdog_enabled().filter(|_| wanted);
         Notifier {
             listens: wanted,
@@ -39,13 +39,13 @@ impl Notifier {
     }
 
     /// Reports that every worker serves.
-    pub(super) fn ready(&self, epoch: Epoch) {
+    pub(crate) fn ready(&self, epoch: Epoch) {
         let status = format!("serving, epoch {epoch}");
         self.send(&[NotifyState::Ready, NotifyState::Status(&status)]);
     }
 
     /// Reports that the configuration is being read again; [`Notifier::ready`] follows.
-    pub(super) fn reloading(&self) {
+    pub(crate) fn reloading(&self) {
         match NotifyState::monotonic_usec_now() {
             Ok(now) => self.send(&[NotifyState::Reloading, now]),
             Err(error) => tracing::warn!(%error, "cannot read the clock for systemd"),
@@ -53,22 +53,22 @@ impl Notifier {
     }
 
     /// Reports that the process drains and then exits.
-    pub(super) fn stopping(&self) {
+    pub(crate) fn stopping(&self) {
         self.send(&[NotifyState::Stopping, NotifyState::Status("draining")]);
     }
 
     /// Reports that another process is the main process of the service now.
-    pub(super) fn main_pid(&self, pid: u32) {
+    pub(crate) fn main_pid(&self, pid: u32) {
         self.send(&[NotifyState::MainPid(pid)]);
     }
 
     /// Sends no more keep-alives: the main process is another one now, and must send its own.
-    pub(super) fn end_watchdog(&mut self) {
+    pub(crate) fn end_watchdog(&mut self) {
         self.watchdog = None;
     }
 
     /// Sends a keep-alive if one is due and every worker's loop has run since the last.
-    pub(super) fn alive(&mut self, now: Instant, turns: impl Iterator<Item = u64>) {
+    pub(crate) fn alive(&mut self, now: Instant, turns: impl Iterator<Item = u64>) {
         let Some(watchdog) = &mut self.watchdog else {
             return;
         };

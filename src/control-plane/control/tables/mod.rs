@@ -3,6 +3,11 @@
 //! `Changes` prepares and publishes tables, and the `Supervisor` receives the answers of the
 //! workers. They share this type on one thread; none of its methods waits.
 
+pub(crate) mod log_labels;
+pub mod metadata;
+pub(crate) mod planning;
+pub mod publisher;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,13 +24,13 @@ use weir_runtime::yield_cpu::yield_to_workers;
 use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 
-use crate::apply_marker::ApplyMarker;
 use crate::changes::ValidConfig;
+use crate::changes::apply_marker::ApplyMarker;
 use crate::cluster::LimitSharing;
 use crate::health::HealthHandle;
 use crate::monitor::Monitor;
-use crate::planning::{PlanError, PreparedTable, TablePlanner};
-use crate::publisher::{LifecyclePhase, PublishProgress, Publisher};
+use crate::tables::planning::{PlanError, PreparedTable, TablePlanner};
+use crate::tables::publisher::{LifecyclePhase, PublishProgress, Publisher};
 
 /// Time after which an epoch that some worker has not adopted is logged as a warning.
 const ADOPTION_EXPECTED: Duration = Duration::from_secs(2);

@@ -1,5 +1,10 @@
 //! Metrics of this process from the operating system: /proc and the CPU clock.
 
+pub(crate) mod housekeeping;
+pub mod log_level;
+pub(crate) mod notify;
+pub mod signals;
+
 use std::fs;
 use std::time::SystemTime;
 

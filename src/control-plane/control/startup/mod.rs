@@ -1,0 +1,6 @@
+//! Starts a node: its first configuration, the files that it names, and the control thread.
+
+pub mod bootstrap;
+pub mod named_files;
+pub mod setup;
+pub(crate) mod starting;
