@@ -21,5 +21,3 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
-
-use weir_host::config_file;

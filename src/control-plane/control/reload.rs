@@ -5,8 +5,7 @@ use std::path::Path;
 use tokio::sync::{Notify, watch};
 use weir_config::Config;
 use weir_document::Split;
-
-use crate::config_file;
+use weir_host::config_file;
 
 /// The warnings of a reload, or the reason why the configuration stays as it is.
 pub(crate) type ReloadResult = Result<Vec<String>, String>;

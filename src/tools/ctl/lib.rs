@@ -181,7 +181,9 @@ fn merging(path: &Path, prune: bool, is_reload: bool) -> io::Result<Value> {
         .into_iter()
         .flatten()
         .filter(|(key, _)| *key == "listen" || !PROCESS_KEYS.contains(&key.as_str()));
-    let file: Map<String, Value> = keys.map(|(key, it)| (key.clone(), it.clone())).collect();
+    let file: Map<String, Value> = keys
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect();
     Ok(json!({"operations": [{"op": "merge", "value": file, "prune": prune}]}))
 }
 

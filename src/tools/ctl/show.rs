@@ -347,7 +347,7 @@ fn change(what: &str, change: &Change) -> String {
         let nodes: Vec<String> = change
             .not_waited_for
             .iter()
-            .map(|line| in_one_line(line))
+            .map(|node| in_one_line(node))
             .collect();
         out.push_str(&format!(
             "  not applied by (stopped or unreachable): {}\n",

@@ -27,7 +27,7 @@ pub(super) fn lines(system: &SystemTraffic) -> [String; 2] {
     let missing: Vec<String> = system
         .missing
         .iter()
-        .map(|missing| in_one_line(missing))
+        .map(|node| in_one_line(node))
         .collect();
     if !missing.is_empty() {
         second.push_str(&format!("   no figures of {}", missing.join(", ")));

@@ -105,9 +105,7 @@ impl CertificateOrders {
                 && !(hosts.contains(name) && files.certificates.covered_until(name) <= now);
             match source.map(|source| source.certificate.clone()) {
                 Some(present) if is_obsolete => {
-                    let until = present.map_or(Duration::ZERO, |certificate| {
-                        state::renewal_of(&certificate)
-                    });
+                    let until = present.map_or(Duration::ZERO, |issued| state::renewal_of(&issued));
                     obsolete.push((name.into(), until));
                 }
                 Some(present) if !certificate.names.is_empty() => {
@@ -347,7 +345,7 @@ mod tests {
         let due = orders
             .wanted
             .iter()
-            .map(|it| (&*it.name, it.due(now) <= now));
+            .map(|wanted| (&*wanted.name, wanted.due(now) <= now));
         assert_eq!(
             due.collect::<Vec<_>>(),
             [("b.net", true), ("www.a.net", false)]

@@ -621,7 +621,7 @@ impl Memory {
         let mut sources = before.certificates.sources().to_vec();
         for file in replaced
             .iter()
-            .filter_map(|path| self.certificates.get(path))
+            .filter_map(|paths| self.certificates.get(paths))
         {
             let same = sources
                 .iter_mut()

@@ -92,7 +92,7 @@ fn parse(stored: &StoredCertificate) -> ParseOutcome {
     let ordered = &stored.ordered_names;
     if !ordered.is_empty() {
         let names = &mut certificate.names;
-        names.retain(|name| ordered.iter().any(|ordered| **ordered == **name));
+        names.retain(|name| ordered.iter().any(|wanted| **wanted == **name));
     }
     Ok(Arc::new(certificate))
 }

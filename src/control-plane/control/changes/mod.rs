@@ -568,7 +568,7 @@ fn log_new_warnings(before: &Config, after: &Config) {
 fn listed(objects: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let mut objects = objects.into_iter();
     let first = objects.by_ref().take(10);
-    let mut names: Vec<String> = first.map(|name| name.to_string()).collect();
+    let mut names: Vec<String> = first.map(|object| object.to_string()).collect();
     let more = objects.count();
     if more > 0 {
         names.push(format!("{more} more"));

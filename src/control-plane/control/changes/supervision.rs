@@ -187,8 +187,10 @@ impl SupervisorLink {
             return Some(Directive::Replan);
         }
         let next = wanted.successor.as_ref()?;
-        let is_taken =
-            (taken.successor.as_ref()).is_some_and(|successor| Arc::ptr_eq(successor, next));
+        let is_taken = taken
+            .successor
+            .as_ref()
+            .is_some_and(|successor| Arc::ptr_eq(successor, next));
         if wanted.mode != ChangeMode::Following || is_taken {
             return None;
         }

@@ -284,7 +284,7 @@ impl TrialJudge {
         let view = self
             .cluster
             .as_ref()
-            .map(|trial| Arc::clone(&trial.roll.borrow()));
+            .map(|cluster| Arc::clone(&cluster.roll.borrow()));
         let present = view.iter().flat_map(|view| view.there());
         present.map(|peer| Arc::clone(&peer.member.name)).collect()
     }

@@ -86,7 +86,7 @@ impl HealthCheck {
         // As in HAProxy, checks on a port of their own do not use TLS.
         let uses_tls = self.uses_tls.unwrap_or(backend == address);
         let tls = self.tls.get(backend).filter(|_| uses_tls);
-        let protocol = if matches!(self.check.kind, CheckKind::Grpc) {
+        let protocol = if self.check.kind == CheckKind::Grpc {
             GroupProtocol::Http2
         } else if backend == address {
             self.protocol

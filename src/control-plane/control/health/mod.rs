@@ -575,11 +575,11 @@ fn compact(report: LoadReport) -> Option<ReportedStats> {
         report.capacity,
         report
             .memory
-            .filter(|load| *load > 1.0)
+            .filter(|memory| *memory > 1.0)
             .map(|bytes| bytes / f64::from(1 << 20)),
     ]
     .map(|count| Some(count?.clamp(0.0, 65_534.0) as u16));
-    let [cpu_percent, memory_percent] = [report.cpu, report.memory.filter(|load| *load <= 1.0)]
+    let [cpu_percent, memory_percent] = [report.cpu, report.memory.filter(|share| *share <= 1.0)]
         .map(|share| Some((share? * 100.0).clamp(0.0, 254.0) as u8));
     let stats = ReportedStats {
         active,

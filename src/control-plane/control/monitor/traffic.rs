@@ -160,9 +160,9 @@ impl ClusterTraffic {
             availability: (requests.saturating_sub(failures) * 100_000)
                 .checked_div(requests)
                 .map(|share| share as f64 / 1e5),
-            latency_ms: percentiles(current.values().map(|traffic| &traffic.latency)),
-            added_to_requests_ms: percentiles(current.values().map(|traffic| &traffic.to_backend)),
-            added_to_responses_ms: percentiles(current.values().map(|traffic| &traffic.to_client)),
+            latency_ms: percentiles(current.values().map(|report| &report.latency)),
+            added_to_requests_ms: percentiles(current.values().map(|report| &report.to_backend)),
+            added_to_responses_ms: percentiles(current.values().map(|report| &report.to_client)),
             added_by_node: added_by_node.collect(),
         }
     }

@@ -126,7 +126,7 @@ fn name_of(key: SummaryKey, entry: &LogEntry<'_>) -> String {
         SummaryKey::Backend => entry.backend_name(),
         SummaryKey::Client => entry
             .client_address()
-            .map(|number| number.to_string())
+            .map(|address| address.to_string())
             .unwrap_or_default(),
         SummaryKey::Host => entry.host.to_ascii_lowercase(),
         SummaryKey::Path => {

@@ -213,7 +213,7 @@ fn refusal(message: &RefusedMessage) -> String {
     let request = message
         .request
         .as_deref()
-        .map(|note| format!(", {}", in_one_line(note)));
+        .map(|request| format!(", {}", in_one_line(request)));
     out.push_str(&format!(
         "  client {client}{}\n",
         request.unwrap_or_default()
