@@ -27,7 +27,7 @@ use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
 use weir_config::{Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers};
 use weir_control::certificates::{CertificateReader, directory_warnings, host_certificates};
 use weir_control::discovery::files;
-use weir_control::endpoints::export;
+use weir_control::interfaces::export;
 use weir_control::process::log_level;
 use weir_control::process::signals::ControlSignal;
 use weir_control::startup::bootstrap::{self, InitialConfig, InitialConfigError};

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use weir_access_log::{LogHandle, LogOutputs, SpanTarget};
 use weir_base::limits::SPANS_WAITING_MAX;
 use weir_config::Config;
-use weir_control::endpoints::collector::SpanExporter;
+use weir_control::interfaces::collector::SpanExporter;
 use weir_telemetry::access_log::AccessLogSender;
 
 /// The parts of logging that are running.

@@ -19,8 +19,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_config::{Admin, MetricsDetail};
-use weir_control::endpoints::admin_interface::{AdminInterface, AdminSockets, ControlState};
-use weir_control::endpoints::private_socket;
+use weir_control::interfaces::admin_interface::{AdminInterface, AdminSockets, ControlState};
+use weir_control::interfaces::private_socket;
 use weir_host::admin_paths;
 use weir_telemetry::exposition::BackendDetail;
 

@@ -45,7 +45,7 @@ use axum::routing::get;
 pub use interface::open;
 pub use token::random_token;
 use weir_balance::table::Table;
-use weir_control::endpoints::admin_interface::ControlState;
+use weir_control::interfaces::admin_interface::ControlState;
 use weir_control::tables::publisher::LifecyclePhase;
 use weir_state::SystemTraffic;
 use weir_telemetry::exposition::BackendDetail;

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 
 use axum::serve::Listener;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream, unix};
-use weir_control::endpoints::private_socket::{BACKLOG, comes_from_here};
+use weir_control::interfaces::private_socket::{BACKLOG, comes_from_here};
 
 pub(super) fn tcp(address: SocketAddr) -> io::Result<TcpListener> {
     bind_tcp(address).map_err(|error| {

@@ -10,7 +10,7 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weir_base::epoch::Epoch;
-use weir_control::endpoints::export::of_document;
+use weir_control::interfaces::export::of_document;
 
 use super::health::BackendParams;
 use super::objects::tag;

@@ -26,7 +26,7 @@ use crate::upgrade::HandedState;
 /// A control side whose workers do not run.
 pub(super) struct Asleep {
     pub(super) control: Control,
-    pub(super) state: crate::endpoints::admin_interface::ControlState,
+    pub(super) state: crate::interfaces::admin_interface::ControlState,
     _dir: tempfile::TempDir,
     _workers: Vec<WorkerEnd>,
 }

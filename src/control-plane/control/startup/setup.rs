@@ -21,10 +21,10 @@ use weir_telemetry::stats::WorkerStats;
 
 use crate::certificates::CertificateReader;
 use crate::discovery::resolver;
-use crate::endpoints::admin_interface::OpenAdmin;
-use crate::endpoints::collector::SpanExporter;
 use crate::handle::Handle;
 use crate::health::thread::HealthThread;
+use crate::interfaces::admin_interface::OpenAdmin;
+use crate::interfaces::collector::SpanExporter;
 use crate::process::signals::ControlSignal;
 use crate::startup::bootstrap::InitialConfig;
 use crate::startup::starting;

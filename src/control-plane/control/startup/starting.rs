@@ -24,12 +24,12 @@ use crate::changes::store_sync::{ReachabilityLog, StoreSync};
 use crate::changes::trials::TrialJudge;
 use crate::changes::{Changes, ValidConfig, supervision};
 use crate::cluster::{self, CheckSharing, ClusterSocket, LimitSharing};
-use crate::endpoints::admin_interface::{
-    AdminSockets, ControlState, LogState, OpenAdmin, StoreState,
-};
-use crate::endpoints::collector::collect;
 use crate::handle::Handle;
 use crate::health::{HealthHandle, HeartbeatSocket};
+use crate::interfaces::admin_interface::{
+    AdminSockets, ControlState, LogState, OpenAdmin, StoreState,
+};
+use crate::interfaces::collector::collect;
 use crate::monitor::Monitor;
 use crate::process::housekeeping::Housekeeping;
 use crate::process::notify::Notifier;

@@ -11,10 +11,10 @@ use weir_store::Store;
 use crate::acme::CertificateOrders;
 use crate::changes::store_sync::ReachabilityLog;
 use crate::cluster::ClusterSocket;
-use crate::endpoints::admin_interface::AdminInterface;
 use crate::handle::Handle;
 use crate::health::HeartbeatSocket;
 use crate::health::thread::HealthThread;
+use crate::interfaces::admin_interface::AdminInterface;
 
 /// Time limit for sending the last spans to the trace collector.
 const SPANS_WITHIN: Duration = Duration::from_secs(1);

@@ -24,7 +24,7 @@ use super::*;
 use crate::certificates::CertificateReader;
 use crate::changes::Changes;
 use crate::changes::request::{ChangeConditions, ChangeError};
-use crate::endpoints::admin_interface::{AdminInterface, AdminSockets, ControlState, OpenAdmin};
+use crate::interfaces::admin_interface::{AdminInterface, AdminSockets, ControlState, OpenAdmin};
 use crate::startup::bootstrap::InitialConfig;
 use crate::startup::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};

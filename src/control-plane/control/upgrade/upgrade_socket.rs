@@ -18,7 +18,7 @@ use weir_runtime::user::Permission;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;
-use crate::endpoints::private_socket;
+use crate::interfaces::private_socket;
 
 /// The environment variable that declares standard input to be the channel.
 pub(super) const VARIABLE: &str = "WEIR_TAKEOVER";
