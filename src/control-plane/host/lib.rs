@@ -1,6 +1,8 @@
-//! What a node has on its host: the configuration file, the paths of the admin interface and
-//! listening sockets. The command-line tools use these without depending on the control thread.
+//! What the control plane shares with the command-line tools: the configuration file, the paths of
+//! the admin interface, listening sockets and the HTTP client. The tools use these without
+//! depending on the control thread.
 
 pub mod admin_paths;
 pub mod config_file;
+pub mod http_client;
 pub mod listen;

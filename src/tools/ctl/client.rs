@@ -8,16 +8,14 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::http::{Method, Request, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use weir_cli::{AdminAddress, NodeOptions};
 use weir_host::admin_paths;
+use weir_host::http_client::{HttpConnection, HttpStream, read_body};
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
@@ -116,28 +114,20 @@ async fn within<T>(
     })
 }
 
-async fn exchange<S>(
-    stream: S,
+async fn exchange(
+    stream: impl HttpStream,
     host: &str,
     token: Option<String>,
     request: &ApiRequest,
-) -> io::Result<ApiReply>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+) -> io::Result<ApiReply> {
     let request = http_request(host, token, request)?;
-    let transfer = async {
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let body = to_bytes(Body::new(response.into_body()), ANSWER_BYTES_MAX).await;
-        Ok::<_, hyper::Error>((status, body))
-    };
+    let not_admin = |error| io::Error::other(format!("not an admin interface: {error}"));
     let exchanged = async {
-        transfer
-            .await
-            .map_err(|error| io::Error::other(format!("not an admin interface: {error}")))
+        let mut connection = HttpConnection::http1(stream).await.map_err(not_admin)?;
+        let response = connection.send(request).await.map_err(not_admin)?;
+        let status = response.status();
+        let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await;
+        Ok((status, body))
     };
     let (status, body) = within(ANSWER_MAX, "request", exchanged).await?;
     let bytes = body.map_err(|error| io::Error::other(format!("response truncated: {error}")))?;

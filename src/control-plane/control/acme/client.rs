@@ -6,11 +6,9 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::{Body, Bytes};
 use axum::http::response::Parts;
 use axum::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use serde::de::IgnoredAny;
 use tokio::net::TcpStream;
@@ -18,6 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
+use weir_host::http_client::{HttpConnection, read_body};
 
 /// Time limit for a request.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
@@ -72,17 +71,15 @@ impl HttpsClient {
         let stream = connecting
             .await
             .map_err(|error| format!("{host}:{port}: {error}"))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let mut connection = HttpConnection::http1(stream).await?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = HeaderValue::from_str(authority)?;
         request.headers_mut().insert(header::HOST, host);
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         *request.uri_mut() = target.parse::<Uri>()?;
-        // The task ends when `sender` is dropped.
-        tokio::spawn(connection);
-        let (parts, body) = sender.send_request(request).await?.into_parts();
+        let (parts, body) = connection.send(request.map(Body::new)).await?.into_parts();
         self.note_pause(&parts);
-        let body = to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?;
+        let body = read_body(body, RESPONSE_BYTES_MAX).await?;
         let is_error = parts.status.is_client_error() || parts.status.is_server_error();
         if is_error && serde_json::from_slice::<IgnoredAny>(&body).is_err() {
             return Err(format!("the authority responded with {}", parts.status).into());

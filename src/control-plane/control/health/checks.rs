@@ -11,12 +11,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
-use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::body::Incoming;
 use regex::bytes::{Regex, RegexBuilder};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::task::JoinHandle;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsConnector, rustls};
 use weir_balance::table::{BackendTls, Group};
@@ -24,6 +21,7 @@ use weir_base::address::Address;
 use weir_base::limits::{CHECK_BODY_BYTES_MAX, CHECK_HEAD_BYTES_MAX, REGEX_BYTES_MAX};
 use weir_config::{Check, CheckKind, CheckTls, GroupProtocol, ProxyProtocol, StatusRange};
 use weir_health::status::{CONNECTION_REFUSED, HealthReason};
+use weir_host::http_client::{HttpConnection, HttpStream, next_frame};
 use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
 use weir_tls::TlsError;
 
@@ -124,7 +122,7 @@ impl HealthCheck {
     /// Sends the request, if there is one, and verifies the response.
     async fn talk(
         &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        stream: impl HttpStream,
         protocol: GroupProtocol,
         scheme: &str,
         address: &Address,
@@ -143,11 +141,8 @@ impl HealthCheck {
             }
         };
         let request = request.map_err(|_| "cannot build the request")?;
-        let (response, _running) = match protocol {
-            GroupProtocol::Http1 => exchange_http1(stream, request).await,
-            GroupProtocol::Http2 => exchange_http2(stream, request).await,
-        }
-        .map_err(|_| match protocol {
+        let exchanged = exchange(stream, protocol, request).await;
+        let (response, _connection) = exchanged.map_err(|_| match protocol {
             GroupProtocol::Http1 => "no HTTP response",
             GroupProtocol::Http2 => "no HTTP/2 response",
         })?;
@@ -178,7 +173,7 @@ const READS_MAX: usize = 1000;
 
 /// Performs the steps of a dialogue in turn.
 async fn converse(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut stream: impl HttpStream,
     dialogue: &[(String, Option<Regex>)],
 ) -> Result<(), HealthReason> {
     const CLOSED: HealthReason = HealthReason::Borrowed("connection closed");
@@ -205,43 +200,19 @@ async fn converse(
     Ok(())
 }
 
-/// A connection task that is aborted at the end of the check.
-struct Running(JoinHandle<()>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-async fn exchange_http1(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+/// Sends a request. The connection is returned too, because it must outlive the response's body.
+async fn exchange(
+    stream: impl HttpStream,
+    protocol: GroupProtocol,
     request: Request<Body>,
-) -> hyper::Result<(Response<Incoming>, Running)> {
-    let handshake = http1::Builder::new()
-        .max_buf_size(CHECK_HEAD_BYTES_MAX)
-        .handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await?;
-    let running = Running(tokio::spawn(async move {
-        let _ = connection.await;
-    }));
-    Ok((sender.send_request(request).await?, running))
-}
-
-async fn exchange_http2(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Body>,
-) -> hyper::Result<(Response<Incoming>, Running)> {
-    let executor = TokioExecutor::new();
-    let handshake = http2::Builder::new(executor)
-        .initial_stream_window_size(CHECK_BODY_BYTES_MAX as u32)
-        .initial_connection_window_size(CHECK_BODY_BYTES_MAX as u32)
-        .handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await?;
-    let running = Running(tokio::spawn(async move {
-        let _ = connection.await;
-    }));
-    Ok((sender.send_request(request).await?, running))
+) -> hyper::Result<(Response<Incoming>, HttpConnection)> {
+    let mut connection = match protocol {
+        GroupProtocol::Http1 => {
+            HttpConnection::http1_with_head_limit(stream, CHECK_HEAD_BYTES_MAX).await?
+        }
+        GroupProtocol::Http2 => HttpConnection::http2(stream, CHECK_BODY_BYTES_MAX as u32).await?,
+    };
+    Ok((connection.send(request).await?, connection))
 }
 
 fn request(
@@ -290,8 +261,7 @@ fn is_expected(status: StatusCode, expect: &[StatusRange]) -> bool {
 async fn look_for(regex: &Regex, mut body: Incoming) -> Result<(), HealthReason> {
     let mut seen = Vec::new();
     while seen.len() < CHECK_BODY_BYTES_MAX {
-        let frame = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await;
-        match frame {
+        match next_frame(&mut body).await {
             None => break,
             Some(Err(_)) => return Err("the body is incomplete".into()),
             Some(Ok(frame)) => {

@@ -2,10 +2,11 @@
 
 use axum::body::Body;
 use axum::http::{Request, Response, header};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use prost::Message as _;
 use weir_base::limits::CHECK_BODY_BYTES_MAX;
 use weir_health::status::HealthReason;
+use weir_host::http_client::next_frame;
 
 /// Number of bytes before a message. They say whether it is compressed, and how long it is.
 const PREFIX_BYTES: usize = 5;
@@ -50,9 +51,7 @@ pub(super) async fn verify(response: Response<Incoming>) -> Result<(), HealthRea
     let mut result = response.headers().get("grpc-status").cloned();
     let mut message = Vec::new();
     let mut body = response.into_body();
-    while let Some(frame) =
-        std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx)).await
-    {
+    while let Some(frame) = next_frame(&mut body).await {
         let frame = frame.map_err(|_| "the response is incomplete")?;
         match frame.into_data() {
             Ok(data) if message.len() + data.len() <= CHECK_BODY_BYTES_MAX => {

@@ -23,9 +23,10 @@ use weir_config::LoadProbe;
 use weir_health::load_probe_schedule::LoadProbeSchedule;
 use weir_health::load_report::LoadReport;
 use weir_health::orca::{REPORT_BYTES_MAX, parse};
+use weir_host::http_client::HttpConnection;
 use weir_telemetry::stats::ControlStats;
 
-use super::fetch::{FetchError, OpenConnection, body_of, connect};
+use super::fetch::{FetchError, body_of, connect, get};
 
 /// Interval at which due probes are sent, if a group has any.
 const TURN: Duration = Duration::from_millis(10);
@@ -68,7 +69,7 @@ struct Probed {
 struct Line {
     address: Option<Address>,
     busy: bool,
-    open: Option<OpenConnection>,
+    open: Option<HttpConnection>,
 }
 
 /// A probe that is due.
@@ -79,7 +80,7 @@ struct Due {
     slot: BackendSlot,
     address: Address,
     probe: LoadProbe,
-    open: Option<OpenConnection>,
+    open: Option<HttpConnection>,
 }
 
 impl LoadProber {
@@ -262,14 +263,12 @@ impl LoadProber {
 
 /// Sends the request, over the kept connection if it is still open, and reads the report.
 async fn converse(due: &mut Due) -> Result<String, FetchError> {
-    if due.open.as_ref().is_none_or(|open| open.sender.is_closed()) {
+    if due.open.as_ref().is_none_or(HttpConnection::is_closed) {
         due.open = Some(connect(&due.address).await?);
     }
     let open = due.open.as_mut().ok_or(FetchError)?;
-    open.sender.ready().await.map_err(|_| FetchError)?;
-    let response = open
-        .ask(&due.address, &due.probe.path, &[(FORMAT, "TEXT")])
-        .await?;
+    open.ready().await.map_err(|_| FetchError)?;
+    let response = get(open, &due.address, &due.probe.path, &[(FORMAT, "TEXT")]).await?;
     let header = response.headers().get(REPORT);
     let report = header.and_then(|header| Some(header.to_str().ok()?.to_owned()));
     // The body is always read to its end, or the connection could not be reused.

@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::{Request, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 use weir_access_log::{OutageLog, SpanBatch};
+use weir_host::http_client::HttpConnection;
 use weir_telemetry::stats::LogStats;
 
 /// Time limit for one batch.
@@ -72,11 +71,8 @@ async fn post(authority: &str, path: &str, body: Vec<u8>) -> Result<(), Box<dyn 
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::CONNECTION, "close")
         .body(Body::from(body))?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let running = tokio::spawn(connection);
-    let response = sender.send_request(request).await;
-    running.abort();
-    let status = response?.status();
+    let mut connection = HttpConnection::http1(stream).await?;
+    let status = connection.send(request).await?.status();
     if status.is_success() {
         Ok(())
     } else {

@@ -9,15 +9,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, header};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
 use serde_json::Value;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use weir_host::http_client::{HttpConnection, read_body};
 
 pub(crate) use credentials::ApiServer;
 
@@ -33,7 +33,7 @@ const RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// A connection to the API server that is opened when it is needed.
 pub(crate) struct ApiConnection {
     server: Arc<ApiServer>,
-    sender: Option<SendRequest<Body>>,
+    connection: Option<HttpConnection>,
 }
 
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl ApiConnection {
     pub(crate) fn new(server: &Arc<ApiServer>) -> ApiConnection {
         ApiConnection {
             server: Arc::clone(server),
-            sender: None,
+            connection: None,
         }
     }
 
@@ -84,13 +84,14 @@ impl ApiConnection {
         json_of(self.open(method, path, body).await?).await
     }
 
-    /// Does the same as [`ApiConnection::call`], but returns when the response begins.
+    /// Does the same as [`ApiConnection::call`], but returns when the response begins. The body can
+    /// be read until the next request.
     async fn open(
         &mut self,
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Body, ApiError> {
+    ) -> Result<Incoming, ApiError> {
         let content_type = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
@@ -109,11 +110,11 @@ impl ApiConnection {
         }
         let body = body.map_or_else(Body::empty, |body| body.to_string().into());
         let request = request.body(body).map_err(ApiError::of)?;
-        let mut sender = self.take_sender().await?;
-        let response = within(RESPONSE_WITHIN, sender.send_request(request)).await?;
-        self.sender = Some(sender);
+        let mut connection = self.take_connection().await?;
+        let response = within(RESPONSE_WITHIN, connection.send(request)).await?;
+        self.connection = Some(connection);
         let status = response.status();
-        let body = Body::new(response.into_body());
+        let body = response.into_body();
         if status.is_success() {
             return Ok(body);
         }
@@ -122,11 +123,11 @@ impl ApiConnection {
         Err(ApiError::Refused(status, message.to_owned()))
     }
 
-    async fn take_sender(&mut self) -> Result<SendRequest<Body>, ApiError> {
-        if let Some(mut sender) = self.sender.take()
-            && within(CONNECT_WITHIN, sender.ready()).await.is_ok()
+    async fn take_connection(&mut self) -> Result<HttpConnection, ApiError> {
+        if let Some(mut connection) = self.connection.take()
+            && within(CONNECT_WITHIN, connection.ready()).await.is_ok()
         {
-            return Ok(sender);
+            return Ok(connection);
         }
         let server = &self.server;
         let stream = within(CONNECT_WITHIN, async {
@@ -139,17 +140,16 @@ impl ApiConnection {
             let connector = TlsConnector::from(Arc::clone(&server.tls));
             connector.connect(server.name.clone(), stream).await
         });
-        let handshake = http1::handshake(TokioIo::new(stream.await?));
-        let (mut sender, connection) = handshake.await.map_err(ApiError::of)?;
-        // The task ends when the sender and the body of the last response are dropped.
-        tokio::spawn(connection);
-        sender.ready().await.map_err(ApiError::of)?;
-        Ok(sender)
+        let mut connection = HttpConnection::http1(stream.await?)
+            .await
+            .map_err(ApiError::of)?;
+        connection.ready().await.map_err(ApiError::of)?;
+        Ok(connection)
     }
 }
 
-async fn json_of(body: Body) -> Result<Value, ApiError> {
-    let bytes = within(RESPONSE_WITHIN, to_bytes(body, RESPONSE_BYTES_MAX)).await?;
+async fn json_of(body: Incoming) -> Result<Value, ApiError> {
+    let bytes = within(RESPONSE_WITHIN, read_body(body, RESPONSE_BYTES_MAX)).await?;
     serde_json::from_slice(&bytes).map_err(ApiError::of)
 }
 

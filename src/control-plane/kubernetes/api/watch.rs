@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -148,7 +149,7 @@ impl KindWatch {
             encoded(&self.version),
         );
         let body = self.connection.open(Method::GET, &path, None).await?;
-        let mut chunks = body.into_data_stream();
+        let mut chunks = Body::new(body).into_data_stream();
         let mut pending = Vec::new();
         let deadline = Instant::now() + WATCH_FOR + PAUSE_MAX;
         while let Some(chunk) = timeout_at(deadline, chunks.next())
