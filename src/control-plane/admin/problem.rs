@@ -5,6 +5,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use weir_control::changes::request::ChangeError;
 use weir_document::{ObjectError, ObjectPath};
+use weir_state::FieldError;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 
@@ -71,22 +72,20 @@ fn held(mistake: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
 
 /// Reports invalid values, each mistake with its object and field.
 pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response {
-    let errors: Vec<Value> = mistakes
+    let errors: Vec<FieldError> = mistakes
         .iter()
-        .map(|mistake| {
-            json!({
-                "object": mistake.object.as_ref().map(ToString::to_string),
-                "field": mistake.field,
-                "problem": mistake.problem,
-                "fix": mistake.fix,
-            })
+        .map(|mistake| FieldError {
+            object: mistake.object.as_ref().map(ToString::to_string),
+            field: mistake.field.clone(),
+            problem: mistake.problem.clone(),
+            fix: mistake.fix.clone(),
         })
         .collect();
     let detail = match mistakes {
         [only] => only.to_string(),
         _ => format!("{} mistakes; nothing was changed", mistakes.len()),
     };
-    problem_with(status, &detail, &[("errors", errors.into())])
+    problem_with(status, &detail, &[("errors", json!(errors))])
 }
 
 /// Reports why a change was rejected. If the change only removes objects (`removed`), its mistakes

@@ -11,7 +11,9 @@ mod explanation;
 mod history;
 mod live;
 mod node;
+mod objects;
 mod plan;
+mod problem;
 mod traffic;
 mod trial;
 
@@ -40,10 +42,15 @@ pub use node::{
     Node, Overload, OwnedKeys, PartOfTime, Profile, RefusedBackend, Shard, Site, SiteLog, Status,
     Store, Worker,
 };
+pub use objects::{
+    ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,
+    ObjectResponse, ResponseSummary, RouteSummary, ShardSummary, SiteSummary,
+};
 pub use plan::{
     GroupPlan, Handover, HandoverWindow, MovedKeys, ObjectChange, Plan, RoutePlan, ShardPlan,
     Share, Sides, Target, Unserved,
 };
+pub use problem::{ApiProblem, FieldError, MissingNode};
 pub use traffic::{AddedLatency, Latency, SystemTraffic, TrafficPercentiles};
 pub use trial::{Trial, TrialComparison, TrialFigures};
 

@@ -6,18 +6,19 @@ use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use weir_base::date::time_text;
 use weir_state::{
-    Backend, Backends, Certificate, Certificates, Change, Explanation, Handover, Plan, Reload,
-    Status, Trial,
+    ApiProblem, Backend, Backends, Certificate, Certificates, Change, Explanation, FieldError,
+    Handover, ListedObjects, ObjectResponse, Plan, Reload, Status, Trial,
 };
 
 pub(super) mod live;
 mod nodes;
+mod objects;
 mod plan_explain;
 mod status;
 pub(super) mod table;
 pub(super) mod trial;
 
-use table::{Table, in_one_line, list, text};
+use table::{Table, in_one_line, text};
 
 /// Maximum number of changes in a plan that are listed one by one without `--verbose`.
 const LISTED_CHANGES_MAX: usize = 20;
@@ -67,12 +68,12 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Change(what) => change(what, &Change::deserialize(body)?),
         ResponseFormat::Epoch => status::epoch(&Status::deserialize(body)?),
         ResponseFormat::Explain => plan_explain::explain(&Explanation::deserialize(body)?),
-        ResponseFormat::Groups => groups(body),
+        ResponseFormat::Groups => objects::groups(&ListedObjects::deserialize(body)?),
         ResponseFormat::Handover => plan_explain::handover(&Handover::deserialize(body)?),
-        ResponseFormat::Listeners => listeners(body),
+        ResponseFormat::Listeners => objects::listeners(&ListedObjects::deserialize(body)?),
         ResponseFormat::Live(format) => live::render(format, body)?,
         ResponseFormat::Nodes => nodes::list_of(&Status::deserialize(body)?.cluster),
-        ResponseFormat::Object => object(body),
+        ResponseFormat::Object => objects::section(&ObjectResponse::deserialize(body)?),
         ResponseFormat::Plan { verbose } => {
             let plan = Plan::deserialize(body)?;
             if verbose || plan.changes.len() <= LISTED_CHANGES_MAX {
@@ -82,9 +83,9 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
             }
         }
         ResponseFormat::Reloaded => reloaded(&Reload::deserialize(body)?),
-        ResponseFormat::Routes => routes(body),
-        ResponseFormat::Shards => shards(body),
-        ResponseFormat::Sites => sites(body),
+        ResponseFormat::Routes => objects::routes(&ListedObjects::deserialize(body)?),
+        ResponseFormat::Shards => objects::shards(&ListedObjects::deserialize(body)?),
+        ResponseFormat::Sites => objects::sites(&ListedObjects::deserialize(body)?),
         ResponseFormat::Status => status::whole(&Status::deserialize(body)?),
         ResponseFormat::Trial => trial::whole(&Trial::deserialize(body)?),
         ResponseFormat::Weight(weight) => change(
@@ -96,31 +97,27 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
 
 /// Formats an error response.
 pub(super) fn refusal(status: u16, body: &Value) -> String {
-    let title = body["detail"].as_str().or(body["title"].as_str());
+    let problem = ApiProblem::deserialize(body).unwrap_or_default();
+    let title = problem.detail.as_deref().or(problem.title.as_deref());
     let mut out = format!("{status}: {}\n", title.unwrap_or("rejected"));
-    let errors = list(&body["errors"]);
-    if errors.len() > 1 {
-        for error in errors {
-            let place = ["object", "field"]
-                .into_iter()
-                .filter_map(|key| error[key].as_str())
-                .filter(|text| !text.is_empty())
-                .collect::<Vec<_>>()
-                .join(": ");
-            let problem = text(&error["problem"]);
-            let fix = text(&error["fix"]);
-            out.push_str(&format!("  {place}: {problem}; fix: {fix}\n"));
-        }
+    // A single error is the detail.
+    if problem.errors.len() > 1 {
+        out.extend(problem.errors.iter().map(field_error));
     }
-    let stragglers = list(&body["stragglers"]);
-    if !stragglers.is_empty() {
-        let workers: Vec<String> = stragglers.iter().map(text).collect();
+    if !problem.stragglers.is_empty() {
+        let workers: Vec<String> = problem.stragglers.iter().map(usize::to_string).collect();
         out.push_str(&format!("  workers behind: {}\n", workers.join(", ")));
     }
-    for missing in list(&body["missing"]) {
-        out.push_str(&nodes::missing(missing));
-    }
+    out.extend(problem.missing.iter().map(nodes::missing));
     out
+}
+
+fn field_error(error: &FieldError) -> String {
+    let mut place = vec![error.object.as_deref().unwrap_or_default(), &error.field];
+    place.retain(|part| !part.is_empty());
+    let problem = in_one_line(&error.problem);
+    let fix = in_one_line(&error.fix);
+    format!("  {}: {problem}; fix: {fix}\n", place.join(": "))
 }
 
 fn backends(backends: &[Backend]) -> String {
@@ -178,10 +175,9 @@ fn status_of(backend: &Backend) -> String {
 fn certificates(certificates: &[Certificate]) -> String {
     let mut table = Table::new(&["FILE", "NAMES", "KEY", "EXPIRES", "DAYS", "PROBLEM"]);
     for certificate in certificates {
-        let names = certificate.names.iter().map(|name| in_one_line(name));
         table.row([
             in_one_line(&certificate.file),
-            joined(names.collect()),
+            joined(&certificate.names),
             or_dash(certificate.key.as_deref()),
             or_dash(certificate.not_after.as_deref()),
             or_dash(certificate.days_left),
@@ -192,135 +188,6 @@ fn certificates(certificates: &[Certificate]) -> String {
         ]);
     }
     table.render()
-}
-
-fn groups(body: &Value) -> String {
-    let mut table = Table::new(&["GROUP", "POLICY", "BACKENDS"]);
-    for item in list(&body["items"]) {
-        let value = &item["value"];
-        let count = list(&value["backend"]).len();
-        let policy = or(&value["policy"], "default");
-        table.row([text(&value["name"]), policy, count.to_string()]);
-    }
-    table.render()
-}
-
-fn listeners(body: &Value) -> String {
-    let mut table = Table::new(&["LISTENER", "ADDRESS", "PROTOCOL"]);
-    for item in list(&body["items"]) {
-        let value = &item["value"];
-        let address = match &item["node_address"] {
-            Value::Null => &value["address"],
-            address => address,
-        };
-        table.row([
-            text(&value["name"]),
-            text(address),
-            or(&value["protocol"], "http"),
-        ]);
-    }
-    table.render()
-}
-
-fn sites(body: &Value) -> String {
-    let mut table = Table::new(&["SITE", "HOSTS", "LISTENERS", "ROUTES", "TARGET"]);
-    for item in list(&body["items"]) {
-        let value = &item["value"];
-        table.row([
-            text(&value["name"]),
-            joined(texts(&value["hosts"])),
-            joined(texts(&value["listeners"])),
-            list(&value["route"]).len().to_string(),
-            destination(value),
-        ]);
-    }
-    table.render()
-}
-
-fn routes(body: &Value) -> String {
-    let mut table = Table::new(&["ROUTE", "HOST", "PATH", "CONDITIONS", "TARGET"]);
-    for item in list(&body["items"]) {
-        let value = &item["value"];
-        let mut paths = Vec::new();
-        for (key, mark) in [
-            ("path", ""),
-            ("path_prefix", "*"),
-            ("path_regex", " (regex)"),
-        ] {
-            paths.extend(texts(&value[key]).into_iter().map(|path| path + mark));
-        }
-        let mut conditions = texts(&value["method"]);
-        let headers = list(&value["header"]).iter();
-        conditions.extend(headers.map(|header| text(&header["name"])));
-        let excluded = match &value["not"] {
-            Value::Array(excluded) => excluded,
-            one => std::slice::from_ref(one),
-        };
-        let keys = excluded
-            .iter()
-            .filter_map(Value::as_object)
-            .flat_map(Map::keys);
-        conditions.extend(keys.map(|key| format!("not {key}")));
-        table.row([
-            text(&value["name"]),
-            joined(texts(&value["host"])),
-            joined(paths),
-            joined(conditions),
-            destination(value),
-        ]);
-    }
-    table.render()
-}
-
-fn destination(value: &Value) -> String {
-    match (value["group"].as_str(), value["shard"].as_str()) {
-        (Some(group), _) => match texts(&value["require"]) {
-            labels if labels.is_empty() => group.to_owned(),
-            labels => format!("{group} ({})", joined(labels)),
-        },
-        (None, Some(shard)) => format!("shard {shard}"),
-        (None, None) if value["redirect"].is_object() => "redirect".to_owned(),
-        (None, None) => match &value["return"]["status"] {
-            Value::Null => "-".to_owned(),
-            status => format!("return {}", text(status)),
-        },
-    }
-}
-
-fn shards(body: &Value) -> String {
-    let mut table = Table::new(&["SHARD", "KEY", "FUNCTION", "REQUIRES"]);
-    for item in list(&body["items"]) {
-        let value = &item["value"];
-        let keys = match &value["key"] {
-            Value::Array(keys) => &keys[..],
-            key => std::slice::from_ref(key),
-        };
-        let sources = keys
-            .iter()
-            .filter_map(Value::as_object)
-            .flatten()
-            .map(|(key, value)| format!("{key} {}", text(value)));
-        let functions = ["map", "prefix", "ranges", "modulo", "hash"];
-        let function = functions.into_iter().find(|key| !value[*key].is_null());
-        table.row([
-            text(&value["name"]),
-            joined(sources.collect()),
-            function.unwrap_or("-").to_owned(),
-            joined(texts(&value["require"])),
-        ]);
-    }
-    table.render()
-}
-
-/// Formats an object as a section of a configuration file.
-fn object(body: &Value) -> String {
-    let head = format!(
-        "# {}, epoch {}\n",
-        text(&body["path"]),
-        text(&body["epoch"])
-    );
-    let section = body["value"].as_object().map(toml::to_string_pretty);
-    head + &section.and_then(Result::ok).unwrap_or_default()
 }
 
 fn reloaded(reload: &Reload) -> String {
@@ -386,28 +253,13 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| in_one_line(&value.to_string()))
 }
 
-fn or(value: &Value, default: &str) -> String {
-    match value {
-        Value::Null => default.to_owned(),
-        value => text(value),
-    }
-}
-
-/// Returns the strings of a value that is one string or a list.
-fn texts(value: &Value) -> Vec<String> {
-    match value {
-        Value::Array(list) => list.iter().map(text).collect(),
-        Value::Null => Vec::new(),
-        value => vec![text(value)],
-    }
-}
-
-fn joined(texts: Vec<String>) -> String {
+/// Formats strings with spaces between them, or `-` if there are none.
+fn joined(texts: &[String]) -> String {
     if texts.is_empty() {
-        "-".to_owned()
-    } else {
-        texts.join(" ")
+        return "-".to_owned();
     }
+    let texts: Vec<String> = texts.iter().map(|text| in_one_line(text)).collect();
+    texts.join(" ")
 }
 
 #[cfg(test)]

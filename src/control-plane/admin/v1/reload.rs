@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weir_config::ConfigErrors;
@@ -14,7 +14,7 @@ use weir_control::certificates::{CertificateReader, directory_warnings};
 use weir_control::startup::named_files;
 use weir_host::config_file;
 use weir_runtime::files::{READ_WITHIN, within};
-use weir_state::Reload;
+use weir_state::{FieldError, Reload};
 
 use super::extract::WAIT_DEFAULT;
 use super::pages;
@@ -48,19 +48,19 @@ pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> R
 }
 
 fn mistakes(errors: &ConfigErrors) -> Response {
-    let each: Vec<Value> = errors
+    let each: Vec<FieldError> = errors
         .errors
         .iter()
         .map(|problem| {
             let file = &problem.file;
             let line = problem.line;
             let column = problem.column;
-            json!({
-                "object": null,
-                "field": format!("{file}:{line}:{column}: {}", problem.key),
-                "problem": problem.what,
-                "fix": problem.fix,
-            })
+            FieldError {
+                object: None,
+                field: format!("{file}:{line}:{column}: {}", problem.key),
+                problem: problem.what.clone(),
+                fix: problem.fix.clone(),
+            }
         })
         .collect();
     let detail = match &errors.errors[..] {
@@ -73,7 +73,7 @@ fn mistakes(errors: &ConfigErrors) -> Response {
     problem_with(
         StatusCode::UNPROCESSABLE_ENTITY,
         &detail,
-        &[("errors", each.into())],
+        &[("errors", json!(each))],
     )
 }
 

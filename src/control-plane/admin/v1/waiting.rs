@@ -14,6 +14,7 @@ use weir_cluster::PeerStatus;
 use weir_control::changes::request::{AppliedChange, Snapshot};
 use weir_control::cluster::{LaggingNode, UNHEARD};
 use weir_document::SetKey;
+use weir_state::MissingNode;
 
 use super::objects::tagged;
 use crate::ApiContext;
@@ -106,19 +107,19 @@ pub(super) async fn adopted(
             let names = names.join(", ");
             format!("epoch {epoch} is served here, but not yet by {names}")
         };
-        let missing: Vec<Value> = missing.iter().map(shown).collect();
-        late(&detail, epoch.revision(), &[("missing", missing.into())])
+        let missing: Vec<MissingNode> = missing.iter().map(shown).collect();
+        late(&detail, epoch.revision(), &[("missing", json!(missing))])
     })
 }
 
-fn shown(missing: &LaggingNode) -> Value {
-    json!({
-        "node": &*missing.node,
-        "standing": missing.standing.map_or(UNHEARD, PeerStatus::name),
-        "epoch": missing.epoch.map(|epoch| epoch.revision()),
-        "stragglers": missing.workers,
-        "differs": missing.differs,
-    })
+fn shown(lagging: &LaggingNode) -> MissingNode {
+    MissingNode {
+        node: lagging.node.to_string(),
+        standing: lagging.standing.map_or(UNHEARD, PeerStatus::name).into(),
+        epoch: lagging.epoch.map(|epoch| epoch.revision()),
+        stragglers: lagging.workers.clone(),
+        differs: lagging.differs,
+    }
 }
 
 fn late(detail: &str, epoch: u64, members: &[(&str, Value)]) -> Response {

@@ -53,7 +53,7 @@ fn silent(workers: &[usize]) -> String {
         return String::new();
     }
     let numbers: Vec<String> = workers.iter().map(ToString::to_string).collect();
-    format!("incomplete: no reply from worker {}\n", joined(numbers))
+    format!("incomplete: no reply from worker {}\n", joined(&numbers))
 }
 
 pub(crate) fn closed(result: &ClosedConnections) -> String {

@@ -1,10 +1,9 @@
 //! Formats the nodes of a cluster.
 
-use serde_json::Value;
-use weir_state::Member;
+use weir_state::{Member, MissingNode};
 
 use super::or_dash;
-use super::table::{Table, in_one_line, text};
+use super::table::{Table, in_one_line};
 
 pub(super) fn list_of(members: &[Member]) -> String {
     let heads = [
@@ -45,13 +44,15 @@ pub(super) fn list_of(members: &[Member]) -> String {
 }
 
 /// Formats a line about a node that did not respond in time.
-pub(super) fn missing(missing: &Value) -> String {
-    let node = text(&missing["node"]);
-    let standing = text(&missing["standing"]);
-    let what = match (&missing["differs"], &missing["epoch"]) {
-        (Value::Bool(true), _) => "has different content for that revision".to_owned(),
-        (_, Value::Null) => "has not reported its epoch".to_owned(),
-        (_, epoch) => format!("is at epoch {}", text(epoch)),
+pub(super) fn missing(missing: &MissingNode) -> String {
+    let node = in_one_line(&missing.node);
+    let standing = in_one_line(&missing.standing);
+    let what = if missing.differs {
+        "has different content for that revision".to_owned()
+    } else if let Some(epoch) = missing.epoch {
+        format!("is at epoch {epoch}")
+    } else {
+        "has not reported its epoch".to_owned()
     };
     format!("  {node}, {standing}, {what}\n")
 }

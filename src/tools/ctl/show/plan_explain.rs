@@ -131,10 +131,9 @@ fn problems(plan: &Plan) -> String {
     for unserved in &plan.unserved {
         let still = if unserved.new { "" } else { " (as before)" };
         let group = required(&unserved.group, &unserved.require);
-        let by = unserved.reached_by.iter().map(|source| in_one_line(source));
         out.push_str(&format!(
             "\nNO BACKEND READY in group {group}{still}, reached by {}\n",
-            joined(by.collect())
+            joined(&unserved.reached_by)
         ));
     }
     for name in &plan.unknown_names {

@@ -64,11 +64,11 @@ pub(super) fn whole(status: &Status) -> String {
     let others: Vec<String> = status
         .cluster
         .iter()
-        .filter(|node| node.certificates_differ)
-        .map(|member| in_one_line(&member.node))
+        .filter(|member| member.certificates_differ)
+        .map(|member| member.node.clone())
         .collect();
     if !others.is_empty() {
-        let others = joined(others);
+        let others = joined(&others);
         out.push_str(&format!(
             "other certificates on {others}: compare weir ctl certificate list\n"
         ));

@@ -43,11 +43,6 @@ impl Table {
     }
 }
 
-/// Returns the items of a list; none if the value is not a list.
-pub(in super::super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Formats a value without quotes; `-` if there is none.
 pub(in super::super) fn text(value: &Value) -> String {
     match value {

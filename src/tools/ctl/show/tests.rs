@@ -72,6 +72,31 @@ fn a_route_shows_every_condition() {
 }
 
 #[test]
+fn lists_accept_single_values_and_show_every_kind_of_target() {
+    let rows = |format, values: &[Value]| {
+        let items: Vec<Value> = values.iter().map(|value| json!({"value": value})).collect();
+        let shown = shown_as(format, &json!({"items": items}));
+        let lines = shown.lines().skip(1);
+        lines
+            .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect::<Vec<_>>()
+    };
+    let sites = [
+        json!({"name": "a", "hosts": "a.test", "redirect": {"scheme": "https"}}),
+        json!({"name": "b", "listeners": ["web"], "route": [{}], "return": {"status": 404}}),
+    ];
+    assert_eq!(
+        rows(ResponseFormat::Sites, &sites),
+        ["a a.test - 0 redirect", "b - web 1 return 404"]
+    );
+    let route = json!({"name": "r", "header": {"name": "x"}, "not": {"path": "/"}, "host": null});
+    assert_eq!(
+        rows(ResponseFormat::Routes, &[route]),
+        ["r - - x not path -"]
+    );
+}
+
+#[test]
 fn required_labels_are_shown_with_the_target() {
     let body = json!({"items": [{"path": "sites/web/routes/r", "value": {
         "name": "r", "group": "app", "require": ["gpu", "zone=eu"],
