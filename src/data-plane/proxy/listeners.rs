@@ -8,8 +8,9 @@
 //! `pressure` sheds connections and accepting resumes soon after.
 //!
 //! The connections of a listener may outlive it, and must still follow every later change of the
-//! access rules. So they are routed by its successor: the listener that has taken over its address
-//! or, failing that, its name. Without a successor, nothing more is routed for them.
+//! access rules. So they are routed by its successor, the listener that has its address now, or not
+//! at all. A listener of the same name at another address is no successor: it may serve what these
+//! clients must not reach.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use weir_balance::backends::limit::Permit;
 use weir_balance::backends::queue::{Call, Calls, Ticket, Waiter};
-use weir_balance::table::{Listener, ListenerTimeouts, Table};
+use weir_balance::table::{Listener, ListenerTimeouts, Protocol, Table};
 use weir_base::address::Address;
 use weir_base::cold::unlikely;
 use weir_base::epoch::Epoch;
@@ -48,8 +49,8 @@ struct ListenerState {
     ticket: Option<Ticket>,
     /// True if it is no longer in the table: requests in flight finish, nothing new is accepted.
     removed: bool,
-    /// The listener of the latest table that routes for a removed one.
-    successor: Option<Arc<Listener>>,
+    /// If it was removed, the listener of the latest table that has its address.
+    successor: Option<ListenerSlot>,
 }
 
 /// A socket this worker accepts on; most listeners have one. The driver identifies it by its
@@ -130,13 +131,21 @@ impl Listeners {
     /// Returns the latest table, and the listener in it that routes for the connections accepted by
     /// `slot`; `None` if that was removed and has no successor.
     #[inline]
-    pub(super) fn current(&self, slot: ListenerSlot) -> Option<(&PinnedTable, ListenerSlot)> {
+    pub(super) fn current(&self, slot: ListenerSlot) -> Option<(&PinnedTable, &Listener)> {
         let state = self.state(slot)?;
-        if unlikely(state.removed) {
-            let successor = state.successor.as_ref()?.slot;
-            return Some((self.table(successor)?, successor));
-        }
-        Some((&state.table, slot))
+        let (table, slot) = if unlikely(state.removed) {
+            (self.table(state.successor?)?, state.successor?)
+        } else {
+            (&state.table, slot)
+        };
+        Some((table, table.listener(slot)?))
+    }
+
+    /// Returns the same as [`Self::current`], unless that listener no longer speaks HTTP.
+    #[inline]
+    pub(super) fn current_http(&self, slot: ListenerSlot) -> Option<(&PinnedTable, &Listener)> {
+        self.current(slot)
+            .filter(|(_, listener)| listener.config.protocol == Protocol::Http)
     }
 
     /// Returns the listeners of the latest table.
@@ -184,7 +193,10 @@ impl Listeners {
     #[inline]
     pub(super) fn ends_when_idle(&self, slot: ListenerSlot) -> bool {
         let draining = self.draining.as_ref();
-        draining.is_some_and(|draining| draining.idle_closed) || self.current(slot).is_none()
+        draining.is_some_and(|draining| draining.idle_closed)
+            || self
+                .state(slot)
+                .is_none_or(|state| state.removed && state.successor.is_none())
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -437,13 +449,11 @@ impl Listeners {
             let Some(state) = state.as_mut().filter(|_| table.listener(slot).is_none()) else {
                 continue;
             };
-            let predecessor = if std::mem::replace(&mut state.removed, true) {
-                state.successor.as_ref()
-            } else {
+            if !std::mem::replace(&mut state.removed, true) {
                 removed.push(slot);
-                state.table.listener(slot)
-            };
-            state.successor = predecessor.and_then(|listener| successor_of(listener, table));
+            }
+            let previous = state.table.listener(slot);
+            state.successor = previous.and_then(|previous| listener_at(&previous.address, table));
         }
         removed
     }
@@ -577,18 +587,21 @@ impl Listeners {
     }
 }
 
-/// Finds the listener of `table` that continues `previous`, which is from the table before.
-fn successor_of(previous: &Listener, table: &Table) -> Option<Arc<Listener>> {
-    let alike = || {
-        let listeners = table.listeners.iter().flatten();
-        listeners.filter(|listener| listener.config.protocol == previous.config.protocol)
-    };
+/// Finds the listener of `table` that has this address.
+fn listener_at(address: &Address, table: &Table) -> Option<ListenerSlot> {
     // With port 0, the kernel gives each listener another port.
-    let is_any_port = previous.address.socket_addr().is_some() && previous.address.port() == 0;
-    alike()
-        .find(|listener| listener.address == previous.address && !is_any_port)
-        .or_else(|| alike().find(|listener| listener.config.name == previous.config.name))
-        .map(Arc::clone)
+    if address
+        .socket_addr()
+        .is_some_and(|address| address.port() == 0)
+    {
+        return None;
+    }
+    let mut listeners = table.listeners.iter().flatten();
+    Some(
+        listeners
+            .find(|listener| listener.address == *address)?
+            .slot,
+    )
 }
 
 impl OpenSocket {

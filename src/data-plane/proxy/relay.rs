@@ -9,13 +9,11 @@
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
 use rustix::io::Errno;
 use weir_balance::backends::attempt::Attempt;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::sticky::affinity_of_client;
-use weir_balance::route::handshake::SiteHandshake;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{Listener, OnDown, Table};
 use weir_base::cold::unlikely;
@@ -25,12 +23,11 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
-use weir_tls::ClientVerdict;
 
 use crate::connections::closing::wind_down;
 use crate::connections::peer::{Arrival, admit};
 use crate::connections::{BULK_AFTER, Next, Role, tls};
-use crate::listeners::{Listeners, PinnedTable};
+use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::placement::{Placement, SentAttempt};
 use crate::read_buffer::ReadBuffer;
@@ -40,6 +37,7 @@ use crate::upstreams::hold;
 mod lost;
 mod side;
 mod tunnel;
+mod verification;
 
 use lost::LostSide;
 pub(super) use side::RelaySide;
@@ -54,7 +52,7 @@ pub(super) struct Relay {
     pub(super) client: Key,
     /// The listener that counts the client's connection.
     pub(super) accepted_by: ListenerSlot,
-    /// Its listener in the table of `placement`: that one or its successor.
+    /// Its listener in the table of `placement`: that one, or the same under a new name.
     pub(super) listener: ListenerSlot,
     pub(super) placement: Placement,
     pub(super) origin: Origin,
@@ -94,66 +92,6 @@ impl Relay {
             Origin::Tcp(name) => name.as_ref()?.site,
             Origin::Queued(_) | Origin::Unrouted(_) | Origin::Tunnel(_) => None,
         }
-    }
-
-    /// Reports whether the current TLS settings still accept the client. One that was accepted with
-    /// a certificate must still have a valid one, because its route may depend on that.
-    fn is_accepted<D: Driver>(&self, parts: &mut Parts<D>) -> bool {
-        if self.placement.attempt.is_none() {
-            // It is routed by the latest table before it gets a backend.
-            return true;
-        }
-        let mut had_certificate = false;
-        let name = match &self.origin {
-            Origin::Tunnel(upgraded) => {
-                had_certificate = upgraded.exchange.certificate.is_some();
-                Some(&*upgraded.host)
-            }
-            Origin::Tcp(Some(name)) => str::from_utf8(&name.text).ok(),
-            _ => tls::server_name(&parts.conns, self.client),
-        };
-        let current = parts.listeners.current(self.accepted_by);
-        let Some(listener) = current.and_then(|(table, slot)| table.listener(slot)) else {
-            // No settings are left by which a certificate could be verified.
-            return !self.site_asks_for_certificate(&parts.listeners, name)
-                && tls::handshake_mut(&mut parts.conns, self.client)
-                    .is_none_or(|handshake| !handshake.is_authenticated());
-        };
-        if listener.withholds(name.unwrap_or_default().as_bytes()) {
-            return false;
-        }
-        let settings = match listener.handshake_for(name) {
-            SiteHandshake::Passthrough => None,
-            handshake => listener.tls_of(handshake),
-        };
-        let Some(settings) = settings else {
-            return true;
-        };
-        let now = parts.conns.clock.now.unix_time();
-        let Some(handshake) = tls::handshake_mut(&mut parts.conns, self.client) else {
-            return settings.accepts_anonymous();
-        };
-        match handshake.verify(settings, now) {
-            ClientVerdict::Authenticated => true,
-            ClientVerdict::Anonymous => !(had_certificate && settings.asks_for_certificate()),
-            ClientVerdict::Rejected => false,
-        }
-    }
-
-    /// Reports whether the site to which `name` led has `client_auth` now, on any listener.
-    fn site_asks_for_certificate(&self, listeners: &Listeners, name: Option<&str>) -> bool {
-        let name = name.unwrap_or_default().as_bytes();
-        let Some(routed_by) = self.placement.table.listener(self.listener) else {
-            return false;
-        };
-        let Some(previous) = routed_by.site_of_connection(name) else {
-            return false;
-        };
-        let site_name = routed_by.site(previous).name();
-        listeners
-            .all_current()
-            .filter_map(|listener| Some(listener.site(listener.site_of_connection(name)?)))
-            .any(|site| site.name() == site_name && site.config.client_auth().is_some())
     }
 
     /// Returns the idle timeout in ticks.
@@ -520,22 +458,7 @@ impl Relays {
         before: &Table,
         after: &Table,
     ) {
-        if self.0.is_empty() {
-            return;
-        }
-        let mut former_listeners = before.listeners.iter().flatten();
-        let has_removed = former_listeners.any(|former| after.listener(former.slot).is_none());
-        let mut listeners = after.listeners.iter().flatten();
-        let has_changed = listeners.any(|listener| {
-            let former = before.listener(listener.slot);
-            if former.is_some_and(|former| Arc::ptr_eq(former, listener)) {
-                return false;
-            }
-            let former = former.into_iter().flat_map(|it| it.verifications());
-            let mut now = listener.verifications();
-            now.any(|(_, settings)| settings.is_some()) && !listener.verifications().eq(former)
-        });
-        if has_changed || has_removed {
+        if !self.0.is_empty() && verification::may_have_changed(before, after) {
             let relays = self.0.keys().filter_map(|key| self.0.at(key));
             tls::verify_later(&mut parts.conns, relays.map(|relay| relay.client));
         }
@@ -551,7 +474,9 @@ impl Relays {
     /// Resets a relay whose client the current TLS settings do not accept. Returns false then.
     #[cold]
     fn verify<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) -> bool {
-        let is_accepted = self.at(id).is_some_and(|relay| relay.is_accepted(parts));
+        let is_accepted = self
+            .at(id)
+            .is_some_and(|relay| verification::is_accepted(relay, parts));
         if !is_accepted {
             self.reset(parts, id, Fault::Denied);
         }

@@ -415,7 +415,7 @@ impl Relay {
     /// listener was removed and has no successor.
     fn switch_table<D>(&mut self, parts: &Parts<D>) -> Option<Placement> {
         let (table, listener) = parts.listeners.current(self.accepted_by)?;
-        self.listener = listener;
+        self.listener = listener.slot;
         let placement = Placement::new(PinnedTable::clone(table));
         Some(std::mem::replace(&mut self.placement, placement))
     }

@@ -410,7 +410,7 @@ const MISDIRECTED: Reply = Reply {
     close: false,
 };
 
-/// The response to a request whose listener was removed before a backend got it.
+/// The response to a request that no backend has got, at an address that no longer serves HTTP.
 pub(super) const LISTENER_REMOVED: Reply = Reply {
     status: 503,
     detail: Cow::Borrowed("this address is no longer served"),

@@ -234,10 +234,11 @@ impl Http {
         };
         let accepted_by = client.listener;
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
-        let Some((table, slot)) = parts.listeners.current(accepted_by) else {
+        let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
             self.refuse(parts, key, bytes, LISTENER_REMOVED);
             return HeadOutcome::Answered(bytes.len());
         };
+        let slot = listener.slot;
         let table = PinnedTable::clone(table);
         let Some(listener) = table.listener(slot) else {
             return HeadOutcome::Answered(bytes.len());

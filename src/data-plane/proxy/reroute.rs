@@ -18,7 +18,7 @@
 //! It also keeps that table if it goes on after its HTTP/2 connection has ended
 //! (`ignore_client_abort`), because nothing is left by which its client could be judged.
 //!
-//! If its listener was removed and has no successor, the request gets 503.
+//! If the address at which it arrived no longer serves HTTP, the request gets 503.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -130,10 +130,12 @@ fn apply_latest_table<D: Driver>(
     };
     let client = exchange.client;
     let accepted_by = parts.conns.client(client).map(|client| client.listener);
-    let Some((table, slot)) = accepted_by.and_then(|slot| parts.listeners.current(slot)) else {
+    let Some((table, listener)) = accepted_by.and_then(|slot| parts.listeners.current_http(slot))
+    else {
         http.respond(parts, id, LISTENER_REMOVED);
         return Break(());
     };
+    let slot = listener.slot;
     let table = PinnedTable::clone(table);
     let Some(listener) = table.listener(slot) else {
         return Break(());

@@ -197,18 +197,18 @@ fn relay_of(issuer: &Authority) -> (World, Caller) {
 }
 
 #[test]
-fn relay_follows_its_listener_through_renames_and_moves() {
+fn relay_follows_its_listener_when_that_is_renamed_or_moved() {
     let issuer = Authority::new();
-    let (mut world, client) = relay_of(&issuer);
-    for (name, port) in [("sql", 80), ("sql", 81), ("store", 81)] {
+    for (name, port) in [("sql", 80), ("db", 81)] {
+        let (mut world, client) = relay_of(&issuer);
         publish_tcp(&mut world, name, port, &issuer);
         world.run_for(millis(1500));
         assert_eq!(ending(&client), None, "{name} on {port}");
+        publish_tcp(&mut world, name, port, &Authority::new());
+        assert_eq!(ending(&client), Some(Ending::Reset));
+        world.run_for(millis(2500));
+        assert_eq!(world.tables_held(), 1);
     }
-    publish_tcp(&mut world, "store", 81, &Authority::new());
-    assert_eq!(ending(&client), Some(Ending::Reset));
-    world.run_for(millis(2500));
-    assert_eq!(world.tables_held(), 1);
 }
 
 #[test]
@@ -220,24 +220,35 @@ fn relay_with_a_certificate_ends_when_its_listener_is_removed() {
 }
 
 #[test]
-fn tunnel_outlasts_its_listener_until_its_site_asks_for_a_certificate() {
-    let mut world = World::new(1, Rule::FAIR);
-    let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-    world.backend(1, move |_, _| vec![send(switch)]);
-    let site = "[[site]]\nname = 'a'\nhosts = 'a.test'\ngroup = 'app'";
-    publish(&mut world, "", site);
-    let upgrade =
-        "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-    let client = world.client(WEB, vec![send(upgrade)]);
-    world.run_for(millis(20));
-    let protected = client_auth("required", &Authority::new());
-    for (keys, expected) in [("", None), (&*protected, Some(Ending::Reset))] {
-        world.publish(&load(&format!(
-            "[[certificate]]\ncert_file = 'a.pem'\n\
-             [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n\
-             [[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\ntls = {{}}\n{site}\n{keys}"
-        )));
+fn tunnel_ends_when_its_site_needs_a_certificate_wherever_it_has_moved() {
+    let required = client_auth("required", &Authority::new());
+    let old_listener = format!("[[listener]]\nname = 'web'\naddress = '{WEB}'\n");
+    for (of_listener, of_site, kept) in [
+        ("tls = {}", &*required, ""),
+        (&required, "", ""),
+        (&required, "", &old_listener),
+    ] {
+        let mut world = World::new(1, Rule::FAIR);
+        let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        world.backend(1, move |_, _| vec![send(switch)]);
+        let site = "[[site]]\nhosts = 'a.test'\ngroup = 'app'";
+        publish(&mut world, "", site);
+        let upgrade =
+            "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        let client = world.client(WEB, vec![send(upgrade)]);
         world.run_for(millis(20));
-        assert_eq!(ending(&client), expected);
+        for (of_listener, of_site, expected) in [
+            ("tls = {}", "", None),
+            (of_listener, of_site, Some(Ending::Reset)),
+        ] {
+            world.publish(&load(&format!(
+                "[[certificate]]\ncert_file = 'a.pem'\n\
+                 [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n{kept}\
+                 [[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\n{of_listener}\n\
+                 {site}\nlisteners = 'secure'\n{of_site}"
+            )));
+            world.run_for(millis(20));
+            assert_eq!(ending(&client), expected, "{of_listener} {of_site} {kept}");
+        }
     }
 }

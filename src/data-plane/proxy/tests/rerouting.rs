@@ -418,15 +418,11 @@ fn with_listener(text: &str, name: &str, port: u16) -> String {
 }
 
 #[test]
-fn request_follows_a_renamed_or_moved_listener_and_ends_with_a_removed_one() {
+fn request_follows_the_address_of_its_listener_and_not_the_name() {
     let before = config("", &site("a", "group = 'one'"), GROUPS);
     let after = config("", &site("a", "group = 'two'"), GROUPS);
     for wait in WAITS {
-        for (name, port, expected) in [
-            ("www", 80, (200, Some(2))),
-            ("web", 81, (200, Some(2))),
-            ("other", 81, (503, None)),
-        ] {
+        for (name, port, expected) in [("www", 80, (200, Some(2))), ("web", 81, (503, None))] {
             let (response, seen) = wait_through(wait, &before, &with_listener(&after, name, port));
             let backend = seen.map(|(number, _)| number);
             assert_eq!((response.status(), backend), expected, "{wait:?} {name}");
@@ -439,13 +435,22 @@ fn request_follows_a_renamed_or_moved_listener_and_ends_with_a_removed_one() {
 fn head_that_is_completed_after_its_listener_has_gone_is_routed_by_the_latest_table() {
     let open = config("", &site("a", "group = 'one'"), GROUPS);
     let closed = config("", &site("a", "return = { status = 403 }"), GROUPS);
-    for (name, port, status) in [("www", 80, 403), ("web", 81, 403), ("other", 81, 503)] {
+    let relaying = config(
+        "protocol = 'tcp'",
+        "[[site]]\nlisteners = 'web'\nhosts = 'a'\ngroup = 'one'",
+        GROUPS,
+    );
+    for (name, port, last, status) in [
+        ("www", 80, &closed, 403),
+        ("web", 81, &open, 503),
+        ("web", 80, &relaying, 503),
+    ] {
         let mut world = World::new(1, Rule::FAIR);
         world.backend(1, |_, _| vec![reply("")]);
         world.publish(&load(&open));
         world.run_for(millis(1));
         let client = world.client(WEB, vec![send("GET / HTTP/1.1\r\n")]);
-        for text in [&open, &closed] {
+        for text in [&open, last] {
             world.run_for(millis(10));
             world.publish(&load(&with_listener(text, name, port)));
         }

@@ -152,13 +152,22 @@ impl Listener {
     /// Returns the settings by which clients are verified, each with the names to which they apply;
     /// `None` where weir asks for no certificate.
     pub fn verifications(&self) -> impl Iterator<Item = (&[HostPattern], Option<Verification>)> {
-        let by_site = self.tls_by_site.iter().flat_map(move |tls| {
-            let sites = self.sites.iter().zip(&tls.sites);
-            sites.map(move |(site, handshake)| {
-                (&site.config.hosts[..], self.verification_of(*handshake))
-            })
+        let by_site = (0..).zip(self.sites.iter()).map(|(at, site)| {
+            let tls = self.tls_by_site.as_ref();
+            let handshake = tls.map_or(SiteHandshake::OfListener, |tls| tls.handshake(Some(at)));
+            (&site.config.hosts[..], self.verification_of(handshake))
         });
         iter::once((&[][..], self.verification_of(SiteHandshake::OfListener))).chain(by_site)
+    }
+
+    /// Reports whether the listener or one of its sites asks clients for a certificate.
+    #[must_use]
+    pub fn asks_for_certificates(&self) -> bool {
+        let of_sites = self.tls_by_site.iter().flat_map(|tls| &tls.settings);
+        self.tls
+            .iter()
+            .chain(of_sites)
+            .any(ServerTls::asks_for_certificate)
     }
 
     fn verification_of(&self, handshake: SiteHandshake) -> Option<Verification> {
