@@ -75,10 +75,15 @@ impl<D: Driver> DataPlane<D> {
             return self.reject(slot, socket);
         }
         self.parts.listeners.opened(slot, permit);
-        if unlikely(!listener.proxy_protocol_from.is_empty()) {
+        // The listener may have been renamed while the client waited for its permit.
+        let current = self.parts.listeners.current(slot);
+        let proxies = &current
+            .map_or(&**listener, |(_, current)| current)
+            .proxy_protocol_from;
+        if unlikely(!proxies.is_empty()) {
             let peer = self.parts.conns.driver.peer_address(socket.as_fd());
             // A connection that has already ended has no address.
-            if peer.is_none_or(|peer| listener.proxy_protocol_from.contains(peer.ip())) {
+            if peer.is_none_or(|peer| proxies.contains(peer.ip())) {
                 return proxy_header::await_header(&mut self.parts, listener, socket);
             }
         }

@@ -30,7 +30,7 @@ use crate::client::{
 };
 use crate::connection_age::retire_if_old;
 use crate::connections::peer::{Arrival, admit};
-use crate::connections::{Role, streams};
+use crate::connections::{Role, carrier, streams};
 use crate::detached::{DetachedCounts, abandon, outlives_client};
 use crate::dispatch::Dispatcher;
 use crate::exchange::{DispatchReason, Event, Exchange, ExchangeId, Exchanges, Persistence, Phase};
@@ -235,6 +235,7 @@ impl Http {
         let accepted_by = client.listener;
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
         let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
+            carrier::leave(&mut parts.conns, key);
             self.refuse(parts, key, bytes, LISTENER_REMOVED);
             return HeadOutcome::Answered(bytes.len());
         };

@@ -1,17 +1,16 @@
 //! Checks whether the current TLS settings still accept the client of an open relay or tunnel.
 //!
-//! The listener at the client's address decides, as long as it serves the relay's site. If the site
-//! has moved, every listener that serves it now must accept the client. So a change can end a
-//! relay, but never gives it anything.
+//! The listener at the client's address must accept it, and so must the relay's site, wherever that
+//! is served now. A site is recognized by its name and by its hosts, because either may have
+//! changed. A change can only end a relay, so a site that is mistaken for it opens nothing.
 
 use std::sync::Arc;
 
-use weir_balance::route::handshake::SiteHandshake;
-use weir_balance::route::site::Site;
+use weir_balance::route::site::{RoutePosition, Site};
 use weir_balance::table::{Listener, Table};
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
-use weir_tls::ClientVerdict;
+use weir_tls::{ClientVerdict, ServerTls};
 
 use super::{Origin, Relay};
 use crate::connections::{Connections, tls};
@@ -28,6 +27,13 @@ struct RelayedClient<'r> {
     site: Option<&'r Site>,
 }
 
+/// A listener, and the site on it whose settings apply.
+#[derive(Clone, Copy)]
+struct Entrance<'l> {
+    listener: &'l Listener,
+    position: Option<RoutePosition>,
+}
+
 /// Reports whether the current TLS settings accept the client of a relay.
 pub(super) fn is_accepted<D: Driver>(relay: &Relay, parts: &mut Parts<D>) -> bool {
     let Some(client) = RelayedClient::of(relay, &parts.conns) else {
@@ -36,24 +42,26 @@ pub(super) fn is_accepted<D: Driver>(relay: &Relay, parts: &mut Parts<D>) -> boo
     };
     let conns = &mut parts.conns;
     let at_address = parts.listeners.current(relay.accepted_by);
-    let at_address = at_address.map(|(_, listener)| listener);
-    if let Some(listener) = at_address.filter(|listener| client.has_site_on(listener)) {
-        return client.is_accepted_by(listener, conns);
+    let entrance = at_address.map(|(_, listener)| client.entrance_of(listener));
+    let was_authenticated =
+        tls::handshake_mut(conns, client.key).is_some_and(|handshake| handshake.is_authenticated());
+    if let Some(entrance) = entrance {
+        if !client.is_accepted_at(entrance, conns) {
+            return false;
+        }
+        if client.is_unmoved(entrance) {
+            return true;
+        }
     }
-    let mut others = parts
-        .listeners
-        .all_current()
-        .filter(|listener| client.has_moved_to(listener))
-        .peekable();
-    if others.peek().is_some() {
-        return others.all(|listener| client.is_accepted_by(listener, conns));
+    let entrances = client.entrances_to_its_site(parts.listeners.all_current());
+    if entrances.is_empty() {
+        // Its certificate could never be revoked if nothing verified it any more.
+        let settings = entrance.and_then(Entrance::settings);
+        return !was_authenticated || settings.is_some_and(ServerTls::asks_for_certificate);
     }
-    match at_address {
-        Some(listener) => client.is_accepted_by(listener, conns),
-        // No settings are left by which a certificate could be verified.
-        None => tls::handshake_mut(conns, client.key)
-            .is_none_or(|handshake| !handshake.is_authenticated()),
-    }
+    entrances
+        .into_iter()
+        .all(|entrance| client.is_accepted_at(entrance, conns))
 }
 
 /// Reports whether a change of the table may give [`is_accepted`] another result.
@@ -65,6 +73,7 @@ pub(super) fn may_have_changed(before: &Table, after: &Table) -> bool {
     let mut listeners = after.listeners.iter().flatten();
     let is_anybody_verified = listeners
         .clone()
+        .chain(before.listeners.iter().flatten())
         .any(|listener| listener.asks_for_certificates());
     is_anybody_verified
         && listeners.any(|listener| {
@@ -104,39 +113,72 @@ impl<'r> RelayedClient<'r> {
         self.name.as_deref().unwrap_or_default().as_bytes()
     }
 
-    fn site_on<'l>(&self, listener: &'l Listener) -> Option<&'l Site> {
-        Some(listener.site(listener.site_of_connection(self.name_bytes())?))
+    /// Returns where the client's name leads on a listener.
+    fn entrance_of<'l>(&self, listener: &'l Listener) -> Entrance<'l> {
+        Entrance {
+            listener,
+            position: listener.site_of_connection(self.name_bytes()),
+        }
     }
 
-    /// Reports whether `listener` serves the client's site, or the client has none.
-    fn has_site_on(&self, listener: &Listener) -> bool {
+    /// Reports whether an entrance still leads to the client's site, or the client has none.
+    fn is_unmoved(&self, entrance: Entrance<'_>) -> bool {
         self.site.is_none_or(|previous| {
-            self.site_on(listener)
-                .is_some_and(|site| site.succeeds(previous))
+            entrance
+                .site()
+                .is_some_and(|site| site.name() == previous.name() && site.succeeds(previous))
         })
     }
 
-    /// Reports whether `listener`, which has another address, serves what the client has reached.
-    fn has_moved_to(&self, listener: &Listener) -> bool {
+    /// Returns the ways to what the client has reached. Where a site is on several listeners, only
+    /// the client's own counts, if it is among them.
+    fn entrances_to_its_site<'l>(
+        &self,
+        listeners: impl Iterator<Item = &'l Listener>,
+    ) -> Vec<Entrance<'l>> {
         let Some(previous) = self.site else {
-            return listener.config.name == self.listener.config.name;
+            return listeners
+                .filter(|listener| self.is_own(listener))
+                .map(|listener| self.entrance_of(listener))
+                .collect();
         };
-        // Any listener may have a site without hosts, so only the name identifies one.
-        self.site_on(listener).is_some_and(|site| {
-            site.name() == previous.name()
-                || !site.config.hosts.is_empty() && site.succeeds(previous)
-        })
+        let mut by_name = Vec::new();
+        let mut by_hosts = Vec::new();
+        for listener in listeners {
+            let position = listener.position_of_site(previous.name());
+            if position.is_some() {
+                by_name.push(Entrance { listener, position });
+            }
+            let entrance = self.entrance_of(listener);
+            // Any listener may have a site without hosts.
+            let is_telling = !previous.config.hosts.is_empty() || self.is_own(listener);
+            if is_telling && entrance.site().is_some_and(|site| site.succeeds(previous)) {
+                by_hosts.push(entrance);
+            }
+        }
+        for found in [&mut by_name, &mut by_hosts] {
+            if found.iter().any(|entrance| self.is_own(entrance.listener)) {
+                found.retain(|entrance| self.is_own(entrance.listener));
+            }
+        }
+        [by_name, by_hosts].concat()
     }
 
-    fn is_accepted_by<D: Driver>(&self, listener: &Listener, conns: &mut Connections<D>) -> bool {
-        if listener.withholds(self.name_bytes()) {
+    /// Reports whether a listener is the client's, with a new name or a new address at most.
+    fn is_own(&self, listener: &Listener) -> bool {
+        listener.config.name == self.listener.config.name
+            || listener.address == self.listener.address
+    }
+
+    fn is_accepted_at<D: Driver>(
+        &self,
+        entrance: Entrance<'_>,
+        conns: &mut Connections<D>,
+    ) -> bool {
+        if entrance.listener.withholds(self.name_bytes()) {
             return false;
         }
-        let settings = match listener.handshake_for(self.name.as_deref()) {
-            SiteHandshake::Passthrough => None,
-            handshake => listener.tls_of(handshake),
-        };
-        let Some(settings) = settings else {
+        let Some(settings) = entrance.settings() else {
             return true;
         };
         let now = conns.clock.now.unix_time();
@@ -148,5 +190,22 @@ impl<'r> RelayedClient<'r> {
             ClientVerdict::Anonymous => !(self.had_certificate && settings.asks_for_certificate()),
             ClientVerdict::Rejected => false,
         }
+    }
+}
+
+impl<'l> Entrance<'l> {
+    fn site(self) -> Option<&'l Site> {
+        Some(self.listener.site(self.position?))
+    }
+
+    /// Returns `None` if weir does not terminate TLS here.
+    fn settings(self) -> Option<&'l ServerTls> {
+        if self
+            .site()
+            .is_some_and(|site| site.config.is_passed_through())
+        {
+            return None;
+        }
+        self.listener.tls_of_site(self.position)
     }
 }

@@ -252,3 +252,34 @@ fn tunnel_ends_when_its_site_needs_a_certificate_wherever_it_has_moved() {
         }
     }
 }
+
+#[test]
+fn tunnel_is_verified_by_its_site_after_its_host_has_passed_to_another() {
+    let issuer = Authority::new();
+    let site = |name: &str, host: &str, tls: &str| {
+        format!("[[site]]\nname = '{name}'\nhosts = '{host}'\ngroup = 'app'\n{tls}\n")
+    };
+    let own = client_auth("required", &issuer);
+    let other = client_auth("required", &Authority::new());
+    let stub = site("stub", "a.test", "");
+    for (after, expected) in [
+        (site("a", "b.test", &own), None),
+        (site("renamed", "a.test", &own), None),
+        (site("a", "b.test", &other), Some(Ending::Reset)),
+        (site("a", "b.test", &other) + &stub, Some(Ending::Reset)),
+        (site("b", "b.test", ""), Some(Ending::Reset)),
+    ] {
+        let mut world = World::new(1, Rule::FAIR);
+        let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        world.backend(1, move |_, _| vec![send(switch)]);
+        publish(&mut world, "tls = {}", &site("a", "a.test", &own));
+        let client = connect(&mut world, clients_of(&issuer));
+        let upgrade =
+            "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+        world.go_on(&client, vec![send(upgrade)]);
+        world.run_for(millis(20));
+        publish(&mut world, "tls = {}", &after);
+        world.run_for(millis(20));
+        assert_eq!(ending(&client), expected, "{after}");
+    }
+}

@@ -86,6 +86,16 @@ impl Listener {
         Some(RoutePosition { site, route })
     }
 
+    /// Finds a site by its own name, like [`Self::site_of_connection`] by a host. This goes through
+    /// all sites.
+    #[must_use]
+    pub fn position_of_site(&self, name: &str) -> Option<RoutePosition> {
+        let mut sites = (0..).zip(self.sites.iter());
+        let (site, found) = sites.find(|(_, site)| **site.name() == *name)?;
+        let route = found.rest;
+        Some(RoutePosition { site, route })
+    }
+
     /// Returns how a handshake with this name goes on.
     #[must_use]
     pub fn handshake_for(&self, name: Option<&str>) -> SiteHandshake {
