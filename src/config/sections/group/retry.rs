@@ -1,4 +1,4 @@
-//! `[group.retry]`: which requests are retried, and how many.
+//! `[group.retry]`: which failures lead to a retry. The key `retries` belongs to the group itself.
 
 use weir_base::ticks::Timeout;
 

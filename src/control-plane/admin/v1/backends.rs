@@ -1,222 +1,206 @@
-//! Shortcuts for frequent changes: the weight or state of a backend, the policy of a group.
+//! `/v1/backends` and `/v1/heartbeat`: the health of all backends, and the heartbeats they send.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{ConnectInfo, FromRequestParts, Path, Query, State};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::Response;
-use serde_json::{Value, json};
-use weir_base::drain::DrainEnd;
+use serde::Deserialize;
+use serde_json::json;
+use weir_base::id::BackendSlot;
 use weir_control::changes::request::ChangeError;
-use weir_control::changes::servers::WEIGHT_DEFAULT;
-use weir_document::{ObjectError, ObjectPath, Operation, Section, drain_value};
-use weir_health::status::{HealthSource, OperatorState};
+use weir_control::health::Heartbeat;
+use weir_document::ObjectPath;
+use weir_health::heartbeat::HeartbeatRejection;
 use weir_runtime::clock::unix_time;
+use weir_state::{Backend, BackendDetails, Backends};
 
-use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObject};
-use super::objects::{changed, tagged};
-use super::trial::NoTrial;
-use crate::ApiContext;
-use crate::problem::{invalid, problem, refused};
+use super::extract::{JsonObject, Signed};
+use super::objects::tagged;
+use super::pages;
+use super::rpc::read;
+use crate::problem::{bad_request, problem, problem_with, refused};
+use crate::status::{BackendFilter, SiteFilter, backends};
+use crate::{ApiContext, ClientAddress};
 
-/// Longest drain timeout for sticky clients, as in the configuration file.
-const DRAIN_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of backends whose latency histograms can be requested at once.
+const LATENCIES_MAX: usize = 200;
 
-pub(super) async fn weight(
-    State(sources): State<Arc<ApiContext>>,
-    ObjectPathParam(path): ObjectPathParam,
-    params: ChangeParams,
-    JsonObject(mut value): JsonObject,
-) -> Response {
-    if value.get("weight") == Some(&WEIGHT_DEFAULT.into()) && value.len() == 1 {
-        // Like a file that does not mention it, so that the next reload finds no difference.
-        value.insert("weight".to_owned(), Value::Null);
-        return patch(&sources, &params, path, value).await;
-    }
-    one_key(&sources, &params, path, "weight", value).await
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct HealthParameters {
+    backends: Option<String>,
+    group: Option<String>,
+    down: Option<String>,
+    latency: Option<String>,
+    sites: Option<String>,
+    site: Option<String>,
 }
 
-pub(super) async fn policy(
-    State(sources): State<Arc<ApiContext>>,
-    ObjectPathParam(path): ObjectPathParam,
-    params: ChangeParams,
-    JsonObject(value): JsonObject,
-) -> Response {
-    one_key(&sources, &params, path, "policy", value).await
+/// The backends that a query selects.
+pub(super) struct BackendParams {
+    /// Whether a page that shows more than backends contains them.
+    pub(super) is_listed: bool,
+    pub(super) filter: BackendFilter,
+    /// The sites that this page contains, too.
+    pub(super) sites: Option<SiteFilter>,
 }
 
-pub(super) async fn drain(
-    State(sources): State<Arc<ApiContext>>,
-    ObjectPathParam(path): ObjectPathParam,
-    params: ChangeParams,
-    OptionalJsonObject(body): OptionalJsonObject,
-) -> Response {
-    match drain_of(&body) {
-        Ok(value) => patch(&sources, &params, path, value).await,
-        Err((field, problem)) => {
-            let mistake = ObjectError {
-                object: Some(path),
-                field,
-                problem,
-                fix: "write timeout as \"10m\" (at most 24h) or \"none\", and no other key"
-                    .to_owned(),
-                missing: None,
-            };
-            invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake])
-        }
-    }
-}
+impl<S: Send + Sync> FromRequestParts<S> for BackendParams {
+    type Rejection = Response;
 
-/// Returns the value that drains a backend; the body may set the time after which sticky clients
-/// must leave. The error has the name of a key and what is wrong with it.
-fn drain_of(body: &Section) -> Result<Section, (String, String)> {
-    if let Some(other) = body.keys().find(|key| *key != "timeout") {
-        return Err((other.clone(), "is not allowed here".to_owned()));
-    }
-    let Some(timeout) = body.get("timeout") else {
-        return Ok(drain_value(None));
-    };
-    if timeout == "none" {
-        return Ok(drain_value(Some(DrainEnd::Never)));
-    }
-    let problem = match timeout.as_str().map(weir_config::duration) {
-        Some(Ok(timeout)) if timeout <= DRAIN_MAX => {
-            return Ok(drain_value(Some(DrainEnd::At(unix_time() + timeout))));
-        }
-        Some(Err(problem)) => problem,
-        Some(Ok(_)) | None => format!("{timeout} is not a duration"),
-    };
-    Err(("timeout".to_owned(), problem))
-}
-
-pub(super) async fn maint(
-    State(sources): State<Arc<ApiContext>>,
-    ObjectPathParam(path): ObjectPathParam,
-    params: ChangeParams,
-) -> Response {
-    state(&sources, &params, path, "maint".into()).await
-}
-
-/// Removes the key `state`, because a backend without it is ready. Also ends an ejection.
-pub(super) async fn ready(
-    State(sources): State<Arc<ApiContext>>,
-    ObjectPathParam(path): ObjectPathParam,
-    params: ChangeParams,
-) -> Response {
-    let response = state(&sources, &params, path.clone(), Value::Null).await;
-    // With 504 the change is made, although not all workers or nodes serve it yet.
-    if response.status().is_success() || response.status() == StatusCode::GATEWAY_TIMEOUT {
-        readmit(&sources, &path);
-    }
-    response
-}
-
-/// Ends the ejection of a backend on this node.
-fn readmit(sources: &ApiContext, path: &ObjectPath) {
-    if let ObjectPath::Backend { group, id } = path {
-        let health = sources.node.handle.health();
-        health.readmit(group, id, HealthSource::Operator);
-    }
-}
-
-async fn state(
-    sources: &Arc<ApiContext>,
-    params: &ChangeParams,
-    path: ObjectPath,
-    value: Value,
-) -> Response {
-    let value = Section::from_iter([("state".to_owned(), value)]);
-    patch(sources, params, path, value).await
-}
-
-/// Sets some keys of an object; null removes a key.
-async fn patch(
-    sources: &Arc<ApiContext>,
-    params: &ChangeParams,
-    path: ObjectPath,
-    value: Section,
-) -> Response {
-    let op = Operation::Patch {
-        path: path.clone(),
-        value,
-    };
-    changed(sources, params, path, op).await
-}
-
-/// Sets the state of a backend on this node only; it is not written to the store.
-pub(super) async fn node_state(
-    State(sources): State<Arc<ApiContext>>,
-    _: NoTrial,
-    ObjectPathParam(path): ObjectPathParam,
-    JsonObject(value): JsonObject,
-) -> Response {
-    let named = value.get("state").and_then(Value::as_str);
-    let state = named.and_then(OperatorState::named);
-    let (Some(state), 1) = (state, value.len()) else {
-        let mistake = ObjectError {
-            object: Some(path),
-            field: "state".to_owned(),
-            problem: "is missing, unknown, or not the only key".to_owned(),
-            fix: "write \"drain\", \"maint\" or \"ready\", and no other key".to_owned(),
-            missing: None,
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        let Query(params) = Query::<HealthParameters>::try_from_uri(&parts.uri)
+            .map_err(|error| bad_request(&error.body_text()))?;
+        let latency = slots(params.latency.as_deref().unwrap_or_default())
+            .filter(|slots| slots.len() <= LATENCIES_MAX)
+            .ok_or_else(|| {
+                bad_request(&format!(
+                    "latency: at most {LATENCIES_MAX} backend slots, separated by commas"
+                ))
+            })?;
+        let (Some(is_listed), Some(down)) = (flag(params.backends), flag(params.down)) else {
+            return Err(bad_request("a flag is true or false"));
         };
-        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
-    };
-    if sources.node.handle.health().is_handed_over() {
-        return refused(&ChangeError::HandingOver, &[]);
+        Ok(BackendParams {
+            is_listed,
+            filter: BackendFilter {
+                group: params.group,
+                id: None,
+                down,
+                latency,
+            },
+            sites: params
+                .site
+                .map(SiteFilter::Named)
+                .or_else(|| params.sites.map(SiteFilter::Containing)),
+        })
     }
-    let configured = match &path {
-        ObjectPath::Backend { group, id } => {
-            let health = sources.node.handle.health();
-            health.set_node_state(group, id, state)
-        }
-        _ => None,
+}
+
+fn flag(text: Option<String>) -> Option<bool> {
+    match text.as_deref() {
+        None | Some("false") => Some(false),
+        Some("" | "true") => Some(true),
+        Some(_) => None,
+    }
+}
+
+fn slots(text: &str) -> Option<Vec<BackendSlot>> {
+    let words = text.split(',').filter(|word| !word.is_empty());
+    words
+        .map(|word| word.parse().ok().map(BackendSlot))
+        .collect()
+}
+
+pub(super) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    BackendParams { filter, .. }: BackendParams,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let path = filter
+        .group
+        .as_deref()
+        .map(|name| ObjectPath::Group(name.into()));
+    if let Some(path) = path.filter(|path| !snapshot.document.contains(path)) {
+        return refused(&ChangeError::Absent(path), &[]);
+    }
+    pages::json(&Backends {
+        at_ms: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),
+        items: selected(&sources, &filter),
+    })
+}
+
+pub(super) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    Path(id): Path<String>,
+    BackendParams { filter, .. }: BackendParams,
+) -> Response {
+    let filter = BackendFilter {
+        id: Some(id),
+        ..filter
     };
-    match configured {
-        None => refused(&ChangeError::Absent(path), &[]),
-        Some(other) if state == OperatorState::Ready && other != OperatorState::Ready => {
-            let detail = format!(
-                "what was set for this node only is removed, but the configuration still has \
-                 {path} in {}",
-                other.name()
-            );
-            problem(StatusCode::CONFLICT, &detail)
+    let health = sources.node.handle.health();
+    let details = selected(&sources, &filter)
+        .into_iter()
+        .filter_map(|backend| {
+            let details = health.details(BackendSlot(backend.slot?))?;
+            Some(BackendDetails { backend, ..details })
+        });
+    let items: Vec<BackendDetails> = details.collect();
+    if items.is_empty() {
+        let detail = format!(
+            "no backend with the id {:?} is in use",
+            filter.id.unwrap_or_default()
+        );
+        return problem(StatusCode::NOT_FOUND, &detail);
+    }
+    pages::json(&json!({"items": items}))
+}
+
+fn selected(sources: &ApiContext, filter: &BackendFilter) -> Vec<Backend> {
+    let view = sources.node.view.load();
+    let snapshot = sources.node.handle.snapshot();
+    let health = sources.node.handle.health();
+    let view = view.as_ref();
+    view.map_or_else(Vec::new, |view| backends(view, &snapshot, health, filter))
+}
+
+pub(super) async fn heartbeat(
+    State(sources): State<Arc<ApiContext>>,
+    ConnectInfo(ClientAddress(sender)): ConnectInfo<ClientAddress>,
+    signed: Result<Signed, Response>,
+) -> Response {
+    let health = sources.node.handle.health();
+    let (claim, signed) = match signed {
+        Ok(signed) => {
+            let claim = JsonObject::parse(&signed.bytes)
+                .and_then(|JsonObject(body)| read::<Heartbeat>(body));
+            (claim, Some(signed))
         }
-        Some(_) => {
-            if state == OperatorState::Ready {
-                readmit(&sources, &path);
-            }
-            let body = json!({"path": path.to_string(), "state": state.name()});
+        Err(refusal) => (Err(Box::new(refusal)), None),
+    };
+    let claim = match claim {
+        Ok(claim) => claim,
+        Err(refusal) => {
+            health.count_rejection(HeartbeatRejection::Malformed);
+            return *refusal;
+        }
+    };
+    let authentic = signed.map_or(Ok(()), |signed| {
+        let result = health.authenticate(&claim, &signed.bytes, signed.signature.as_deref());
+        result.inspect_err(|rejection| health.count_rejection(*rejection))
+    });
+    match authentic.and_then(|()| health.accept_heartbeat(&claim, sender)) {
+        Ok(believed) => {
+            let body = json!({"backends": believed.backends, "discounted": believed.discounted});
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
         }
+        Err(rejection) => {
+            let status = match rejection {
+                HeartbeatRejection::Unauthorized => StatusCode::FORBIDDEN,
+                HeartbeatRejection::Unknown => StatusCode::NOT_FOUND,
+                HeartbeatRejection::Future
+                | HeartbeatRejection::Impossible
+                | HeartbeatRejection::Malformed => StatusCode::UNPROCESSABLE_ENTITY,
+                _ => StatusCode::CONFLICT,
+            };
+            let detail = format!("heartbeat rejected: {}", rejection.name());
+            problem_with(status, &detail, &[("reason", rejection.name().into())])
+        }
     }
 }
 
-/// Sets one key from a body that must have this key and no other.
-async fn one_key(
-    sources: &Arc<ApiContext>,
-    params: &ChangeParams,
-    path: ObjectPath,
-    key: &str,
-    value: Section,
-) -> Response {
-    let set = value.get(key).is_some_and(|value| !value.is_null());
-    if !set || value.len() > 1 {
-        let other = value.keys().find(|found| *found != key);
-        let mistake = ObjectError {
-            object: Some(path),
-            field: other.map_or(key, |other| other).to_owned(),
-            problem: if set {
-                "is not allowed here"
-            } else {
-                "is missing"
-            }
-            .to_owned(),
-            fix: format!("write {key} and no other key"),
-            missing: None,
-        };
-        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_numbers_between_commas() {
+        assert_eq!(slots(""), Some(Vec::new()));
+        assert_eq!(slots("3,0"), Some(vec![BackendSlot(3), BackendSlot(0)]));
+        assert_eq!(slots("3,x"), None);
+        assert_eq!(slots("-1"), None);
     }
-    patch(sources, params, path, value).await
 }

@@ -13,7 +13,6 @@ mod connections;
 mod explain;
 mod extract;
 mod handover;
-mod health;
 mod log_level;
 mod map_entries;
 mod monitor;
@@ -24,6 +23,7 @@ mod rate_limits;
 mod reload;
 mod requests;
 mod rpc;
+mod shortcuts;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -106,20 +106,20 @@ endpoints! {
     put "/v1/groups/{group}" => objects::write,
     patch "/v1/groups/{group}" => objects::merge,
     delete "/v1/groups/{group}" => objects::remove,
-    put "/v1/groups/{group}/policy" => backends::policy,
+    put "/v1/groups/{group}/policy" => shortcuts::policy,
     get "/v1/groups/{group}/backends" => objects::list,
     get "/v1/groups/{group}/backends/{backend}" => objects::read,
     put "/v1/groups/{group}/backends/{backend}" => objects::write,
     patch "/v1/groups/{group}/backends/{backend}" => objects::merge,
     delete "/v1/groups/{group}/backends/{backend}" => objects::remove,
-    put "/v1/groups/{group}/backends/{backend}/weight" => backends::weight,
-    post "/v1/groups/{group}/backends/{backend}/drain" => backends::drain,
-    post "/v1/groups/{group}/backends/{backend}/maint" => backends::maint,
-    post "/v1/groups/{group}/backends/{backend}/ready" => backends::ready,
-    put "/v1/groups/{group}/backends/{backend}/node_state" => backends::node_state,
-    get "/v1/backends" => health::list,
-    get "/v1/backends/{backend}" => health::show,
-    post "/v1/heartbeat" => health::heartbeat,
+    put "/v1/groups/{group}/backends/{backend}/weight" => shortcuts::weight,
+    post "/v1/groups/{group}/backends/{backend}/drain" => shortcuts::drain,
+    post "/v1/groups/{group}/backends/{backend}/maint" => shortcuts::maint,
+    post "/v1/groups/{group}/backends/{backend}/ready" => shortcuts::ready,
+    put "/v1/groups/{group}/backends/{backend}/node_state" => shortcuts::node_state,
+    get "/v1/backends" => backends::list,
+    get "/v1/backends/{backend}" => backends::show,
+    post "/v1/heartbeat" => backends::heartbeat,
     post "/v1/transaction" => transaction::run,
     get "/v1/trial" => trial::show,
     post "/v1/trial/accept" => trial::accept,

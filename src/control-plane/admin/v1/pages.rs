@@ -12,7 +12,7 @@ use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_control::interfaces::export::of_document;
 
-use super::health::BackendParams;
+use super::backends::BackendParams;
 use super::objects::tag;
 use crate::problem::problem;
 use crate::{ApiContext, answer, status};

@@ -1,0 +1,222 @@
+//! Shortcuts for frequent changes: the weight or state of a backend, the policy of a group.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::{Value, json};
+use weir_base::drain::DrainEnd;
+use weir_control::changes::request::ChangeError;
+use weir_control::changes::servers::WEIGHT_DEFAULT;
+use weir_document::{ObjectError, ObjectPath, Operation, Section, drain_value};
+use weir_health::status::{HealthSource, OperatorState};
+use weir_runtime::clock::unix_time;
+
+use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObject};
+use super::objects::{changed, tagged};
+use super::trial::NoTrial;
+use crate::ApiContext;
+use crate::problem::{invalid, problem, refused};
+
+/// Longest drain timeout for sticky clients, as in the configuration file.
+const DRAIN_MAX: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) async fn weight(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+    JsonObject(mut value): JsonObject,
+) -> Response {
+    if value.get("weight") == Some(&WEIGHT_DEFAULT.into()) && value.len() == 1 {
+        // Like a file that does not mention it, so that the next reload finds no difference.
+        value.insert("weight".to_owned(), Value::Null);
+        return patch(&sources, &params, path, value).await;
+    }
+    one_key(&sources, &params, path, "weight", value).await
+}
+
+pub(super) async fn policy(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+    JsonObject(value): JsonObject,
+) -> Response {
+    one_key(&sources, &params, path, "policy", value).await
+}
+
+pub(super) async fn drain(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+    OptionalJsonObject(body): OptionalJsonObject,
+) -> Response {
+    match drain_of(&body) {
+        Ok(value) => patch(&sources, &params, path, value).await,
+        Err((field, problem)) => {
+            let mistake = ObjectError {
+                object: Some(path),
+                field,
+                problem,
+                fix: "write timeout as \"10m\" (at most 24h) or \"none\", and no other key"
+                    .to_owned(),
+                missing: None,
+            };
+            invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake])
+        }
+    }
+}
+
+/// Returns the value that drains a backend; the body may set the time after which sticky clients
+/// must leave. The error has the name of a key and what is wrong with it.
+fn drain_of(body: &Section) -> Result<Section, (String, String)> {
+    if let Some(other) = body.keys().find(|key| *key != "timeout") {
+        return Err((other.clone(), "is not allowed here".to_owned()));
+    }
+    let Some(timeout) = body.get("timeout") else {
+        return Ok(drain_value(None));
+    };
+    if timeout == "none" {
+        return Ok(drain_value(Some(DrainEnd::Never)));
+    }
+    let problem = match timeout.as_str().map(weir_config::duration) {
+        Some(Ok(timeout)) if timeout <= DRAIN_MAX => {
+            return Ok(drain_value(Some(DrainEnd::At(unix_time() + timeout))));
+        }
+        Some(Err(problem)) => problem,
+        Some(Ok(_)) | None => format!("{timeout} is not a duration"),
+    };
+    Err(("timeout".to_owned(), problem))
+}
+
+pub(super) async fn maint(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+) -> Response {
+    state(&sources, &params, path, "maint".into()).await
+}
+
+/// Removes the key `state`, because a backend without it is ready. Also ends an ejection.
+pub(super) async fn ready(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+) -> Response {
+    let response = state(&sources, &params, path.clone(), Value::Null).await;
+    // With 504 the change is made, although not all workers or nodes serve it yet.
+    if response.status().is_success() || response.status() == StatusCode::GATEWAY_TIMEOUT {
+        readmit(&sources, &path);
+    }
+    response
+}
+
+/// Ends the ejection of a backend on this node.
+fn readmit(sources: &ApiContext, path: &ObjectPath) {
+    if let ObjectPath::Backend { group, id } = path {
+        let health = sources.node.handle.health();
+        health.readmit(group, id, HealthSource::Operator);
+    }
+}
+
+async fn state(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    path: ObjectPath,
+    value: Value,
+) -> Response {
+    let value = Section::from_iter([("state".to_owned(), value)]);
+    patch(sources, params, path, value).await
+}
+
+/// Sets some keys of an object; null removes a key.
+async fn patch(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    path: ObjectPath,
+    value: Section,
+) -> Response {
+    let op = Operation::Patch {
+        path: path.clone(),
+        value,
+    };
+    changed(sources, params, path, op).await
+}
+
+/// Sets the state of a backend on this node only; it is not written to the store.
+pub(super) async fn node_state(
+    State(sources): State<Arc<ApiContext>>,
+    _: NoTrial,
+    ObjectPathParam(path): ObjectPathParam,
+    JsonObject(value): JsonObject,
+) -> Response {
+    let named = value.get("state").and_then(Value::as_str);
+    let state = named.and_then(OperatorState::named);
+    let (Some(state), 1) = (state, value.len()) else {
+        let mistake = ObjectError {
+            object: Some(path),
+            field: "state".to_owned(),
+            problem: "is missing, unknown, or not the only key".to_owned(),
+            fix: "write \"drain\", \"maint\" or \"ready\", and no other key".to_owned(),
+            missing: None,
+        };
+        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
+    };
+    if sources.node.handle.health().is_handed_over() {
+        return refused(&ChangeError::HandingOver, &[]);
+    }
+    let configured = match &path {
+        ObjectPath::Backend { group, id } => {
+            let health = sources.node.handle.health();
+            health.set_node_state(group, id, state)
+        }
+        _ => None,
+    };
+    match configured {
+        None => refused(&ChangeError::Absent(path), &[]),
+        Some(other) if state == OperatorState::Ready && other != OperatorState::Ready => {
+            let detail = format!(
+                "what was set for this node only is removed, but the configuration still has \
+                 {path} in {}",
+                other.name()
+            );
+            problem(StatusCode::CONFLICT, &detail)
+        }
+        Some(_) => {
+            if state == OperatorState::Ready {
+                readmit(&sources, &path);
+            }
+            let body = json!({"path": path.to_string(), "state": state.name()});
+            tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
+        }
+    }
+}
+
+/// Sets one key from a body that must have this key and no other.
+async fn one_key(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    path: ObjectPath,
+    key: &str,
+    value: Section,
+) -> Response {
+    let set = value.get(key).is_some_and(|value| !value.is_null());
+    if !set || value.len() > 1 {
+        let other = value.keys().find(|found| *found != key);
+        let mistake = ObjectError {
+            object: Some(path),
+            field: other.map_or(key, |other| other).to_owned(),
+            problem: if set {
+                "is not allowed here"
+            } else {
+                "is missing"
+            }
+            .to_owned(),
+            fix: format!("write {key} and no other key"),
+            missing: None,
+        };
+        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
+    }
+    patch(sources, params, path, value).await
+}
