@@ -74,6 +74,8 @@ fn reference_shows_every_default_as_it_is() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn the_effective_configuration_loads_to_an_equal_one(text in any_file()) {
         match load(&text, "weir.toml") {

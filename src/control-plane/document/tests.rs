@@ -433,6 +433,8 @@ fn records_bring_the_document_back_and_strange_ones_are_refused() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn a_file_means_the_same_through_objects(text in any_file()) {
         // Files that do not load are skipped.

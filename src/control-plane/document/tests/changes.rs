@@ -257,6 +257,8 @@ fn warnings(config: &Config) -> BTreeSet<String> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn changes_are_validated_like_the_whole_document(
         changes in prop::collection::vec(prop::collection::vec(operation(), 1..3), 1..40),

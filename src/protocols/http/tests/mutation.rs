@@ -1,9 +1,9 @@
 //! Time-limited fuzzing: mutates the vectors at random for a few seconds and passes them to the
 //! fuzz entry points.
 //!
-//! `WEIR_FUZZ_SECONDS` sets the duration; `WEIR_FUZZ_SEED` replays one failing round.
+//! `WEIR_SEEDS` sets the number of rounds; `WEIR_SEED` replays one that has failed.
 
-use std::time::{Duration, Instant};
+use weir_fixtures::simulated::for_seeds;
 
 use super::super::fuzz::{fuzz_chunked, fuzz_request, fuzz_response};
 use super::vectors::{REQUESTS, RESPONSES, corpus};
@@ -95,31 +95,17 @@ fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn drive(corpus: &[Vec<u8>], entry: fn(&[u8])) {
-    let setting = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
-    let replayed = setting("WEIR_FUZZ_SEED");
-    let until = Instant::now() + Duration::from_secs(setting("WEIR_FUZZ_SECONDS").unwrap_or(3));
     for input in corpus {
         entry(input);
     }
-    let mut seed = replayed.unwrap_or(1);
-    loop {
-        let input = mutate(
-            &mut Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
-            corpus,
-        );
-        let result = std::panic::catch_unwind(|| entry(&input));
-        if let Err(panic) = result {
-            eprintln!(
-                "failed with WEIR_FUZZ_SEED={seed}: {}",
-                input.escape_ascii()
-            );
+    for_seeds("mutation", 40_000, |seed| {
+        let mut random = Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+        let input = mutate(&mut random, corpus);
+        if let Err(panic) = std::panic::catch_unwind(|| entry(&input)) {
+            eprintln!("failed with {}", input.escape_ascii());
             std::panic::resume_unwind(panic);
         }
-        seed += 1;
-        if replayed.is_some() || Instant::now() > until {
-            return;
-        }
-    }
+    });
 }
 
 /// Removes long inputs, which are all alike and slow the loop down.

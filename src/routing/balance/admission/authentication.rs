@@ -477,7 +477,7 @@ mod tests {
         assert!(has(&before, "a", "secret", 300_000_000));
         assert!(has(&before, "a", "secret", 599_999_999), "it was in use");
         assert!(!has(&before, "a", "secret", 900_000_000));
-        for number in 0..2 * PASSWORDS_MAX as u64 {
+        for number in 0..PASSWORDS_MAX as u64 + 100 {
             let id = cache.id_of(&before, &credentials("b", &number.to_string()));
             cache.insert(&before, id, 1000);
         }

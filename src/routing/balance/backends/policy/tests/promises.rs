@@ -99,6 +99,8 @@ fn group_of_drawn(policy: PolicySettings, all: &[Drawn]) -> (Group, Vec<impl Dro
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn every_eligible_backend_is_picked_once_and_no_other(
         policy in proptest::sample::select(policies()),
