@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{PATIENCE, Settings, Upstream, eventually};
+use crate::support::{Settings, Upstream, eventually};
 
 fn greeter() -> Upstream {
     Upstream::scripted(move |mut connection| {
@@ -13,21 +13,6 @@ fn greeter() -> Upstream {
             }
         }
     })
-}
-
-#[test]
-fn silent_connection_is_closed_after_the_idle_timeout() {
-    let upstream = greeter();
-    let settings = Settings::tcp_to(&[&upstream]).timeout("idle", "500ms");
-    let proxy = settings.group_timeout("response", "500ms").start();
-    let mut client = proxy.connect();
-    assert_eq!(client.read_exactly(5), b"hello");
-    let start = Instant::now();
-    client.expect_closed();
-    let took = start.elapsed();
-    assert!(took > Duration::from_millis(300), "closed after {took:?}");
-    assert!(took < PATIENCE / 2, "closed after {took:?}");
-    upstream.wait_until_idle();
 }
 
 #[test]

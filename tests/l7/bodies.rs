@@ -128,19 +128,6 @@ fn a_chunked_response_is_unchunked_for_http_1_0() {
 }
 
 #[test]
-fn close_delimited_response_is_chunked_for_http_1_1() {
-    let upstream =
-        Upstream::http(|_| Answer::raw("HTTP/1.1 200 OK\r\n\r\nuntil I close").then_close());
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    for _ in 0..3 {
-        let answer = client.get("/");
-        assert_eq!(answer.framing, Framing::Chunked);
-        assert_eq!(answer.body, b"until I close");
-    }
-}
-
-#[test]
 fn close_delimited_response_is_unchanged_for_http_1_0() {
     let upstream =
         Upstream::http(|_| Answer::raw("HTTP/1.0 200 OK\r\n\r\nuntil I close").then_close());

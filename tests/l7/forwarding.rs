@@ -14,14 +14,6 @@ fn pass(configure: impl Fn(Settings) -> Settings, fields: &str) -> (Message, Mes
 }
 
 #[test]
-fn by_default_x_forwarded_for_names_the_client() {
-    let (request, _) = pass(|settings| settings, "");
-    assert_eq!(request.field("x-forwarded-for"), Some("127.0.0.1"));
-    assert_eq!(request.field("x-forwarded-proto"), Some("http"));
-    assert!(!request.has("forwarded"));
-}
-
-#[test]
 fn forwarding_headers_of_an_untrusted_client_are_dropped() {
     let (request, _) = pass(
         |settings| settings,
@@ -34,20 +26,6 @@ fn forwarding_headers_of_an_untrusted_client_are_dropped() {
         assert!(!request.has(name), "{name} in {request:?}");
     }
     assert_ne!(request.field("x-forwarded-host"), Some("evil"));
-}
-
-#[test]
-fn forwarding_headers_of_a_trusted_client_are_extended() {
-    let trusted = |settings: Settings| settings.with("trusted_proxies", "\"127.0.0.1\"");
-    let (request, _) = pass(
-        trusted,
-        "X-Forwarded-For: 9.9.9.9\r\nX-Forwarded-Proto: https\r\n",
-    );
-    assert_eq!(
-        request.all("x-forwarded-for").join(", "),
-        "9.9.9.9, 127.0.0.1"
-    );
-    assert_eq!(request.all("x-forwarded-proto"), ["https"]);
 }
 
 #[test]

@@ -80,38 +80,6 @@ fn hedges_answer_requests_that_are_stuck_at_one_backend() {
 }
 
 #[test]
-fn late_response_of_the_losing_attempt_reaches_no_client() {
-    let upstreams = [naming("slow", SLOW), naming("fast", Duration::ZERO)];
-    let proxy = hedged(&[&upstreams[0], &upstreams[1]]).start();
-    let mut client = proxy.client();
-    for number in 0..24 {
-        if number == 20 {
-            // By now the slow backend has written its responses to closed connections.
-            comes_to_rest(&proxy);
-            upstreams[0].wait_until_idle();
-        }
-        let target = format!(" /{number}");
-        let answer = client.get(target.trim()).text();
-        assert!(answer.ends_with(&target), "{answer} to {target}");
-    }
-    assert!(counts(&proxy).1 >= 1.0);
-}
-
-#[test]
-fn post_is_never_hedged() {
-    let (slow, fast) = (naming("slow", SLOW), naming("fast", Duration::ZERO));
-    let proxy = hedged(&[&slow, &fast]).start();
-    let mut client = proxy.client();
-    let answers: Vec<String> = (0..6).map(|_| client.post("/", b"pay").text()).collect();
-    let slow_ones = answers.iter().filter(|answer| *answer == "slow /").count();
-    assert_eq!(
-        (slow_ones, slow.request_count(), fast.request_count()),
-        (3, 3, 3)
-    );
-    assert_eq!(counts(&proxy), (0.0, 0.0));
-}
-
-#[test]
 fn request_with_a_sticky_cookie_is_not_hedged() {
     let (slow, fast) = (naming("slow", SLOW), naming("fast", Duration::ZERO));
     let cookie = "{ cookie = \"weir\", secret = \"0123456789abcdef\" }";

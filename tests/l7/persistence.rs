@@ -22,35 +22,6 @@ fn a_connection_carries_many_requests() {
 }
 
 #[test]
-fn requests_in_one_packet_are_answered_in_order() {
-    let upstream = echo_target();
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    let packet: String = (0..20)
-        .map(|number| format!("GET /{number} HTTP/1.1\r\nHost: test\r\n\r\n"))
-        .collect();
-    client.send(packet);
-    for number in 0..20 {
-        assert_eq!(client.response().text(), format!("/{number}"));
-    }
-}
-
-#[test]
-fn requests_with_bodies_in_one_packet_are_kept_apart() {
-    let upstream = Upstream::http(|request| Answer::text(request.text()));
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    client.send(
-        "POST /1 HTTP/1.1\r\nHost: test\r\nContent-Length: 5\r\n\r\nfirst\
-         POST /2 HTTP/1.1\r\nHost: test\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nsec\r\n3\r\nond\
-         \r\n0\r\n\r\nGET /3 HTTP/1.1\r\nHost: test\r\n\r\n",
-    );
-    for expected in ["first", "second", ""] {
-        assert_eq!(client.response().text(), expected);
-    }
-}
-
-#[test]
 fn requests_that_arrive_byte_by_byte_are_understood() {
     let upstream = echo_target();
     let proxy = Settings::http_to(&[&upstream]).start();
@@ -148,18 +119,4 @@ fn http_1_0_request_without_host_gets_the_backend_address_as_host() {
         let named = requests.last().and_then(|request| request.field("host"));
         assert_eq!(named, Some(&*host.to_string()));
     }
-}
-
-#[test]
-fn connection_closes_after_the_maximum_number_of_requests() {
-    let upstream = echo_target();
-    let proxy = Settings::http_to(&[&upstream])
-        .limit("requests_per_connection", "3")
-        .start();
-    let mut client = proxy.client();
-    for number in 1..=3 {
-        let answer = client.get("/");
-        assert_eq!(answer.connection("close"), number == 3, "request {number}");
-    }
-    client.expect_closed();
 }

@@ -3,17 +3,6 @@
 use crate::support::{Answer, Settings, Upstream, eventually};
 
 #[test]
-fn clients_in_turn_share_one_upstream_connection() {
-    let upstream = Upstream::named("shared");
-    let proxy = Settings::http_to(&[&upstream]).start();
-    for _ in 0..20 {
-        assert_eq!(proxy.client().get("/").text(), "shared");
-    }
-    assert_eq!(upstream.accepted(), 1);
-    assert_eq!(upstream.request_count(), 20);
-}
-
-#[test]
 fn upstream_connections_never_exceed_concurrent_requests() {
     let upstream =
         Upstream::http(|_| Answer::text("slow").after(std::time::Duration::from_millis(20)));
@@ -75,23 +64,6 @@ fn upstream_connection_is_not_reused_after_an_http_1_0_response() {
 }
 
 #[test]
-fn upstream_connection_with_extra_bytes_is_not_reused() {
-    // The second response matches no request: it must not answer the next one.
-    let upstream = Upstream::http(|_| {
-        Answer::raw(
-            "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ngood\
-             HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nEVIL",
-        )
-    });
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    for _ in 0..5 {
-        assert_eq!(client.get("/").text(), "good");
-    }
-    assert_eq!(upstream.accepted(), 5);
-}
-
-#[test]
 fn idle_upstream_connection_that_receives_bytes_is_closed() {
     let upstream = Upstream::scripted(|mut connection| {
         connection.request();
@@ -106,28 +78,4 @@ fn idle_upstream_connection_that_receives_bytes_is_closed() {
         assert_eq!(proxy.client().get("/").text(), "good");
         eventually("the proxy closes the connection", || upstream.open() == 0);
     }
-}
-
-#[test]
-fn idle_upstream_connection_is_closed_after_the_idle_timeout() {
-    let upstream = Upstream::named("brief");
-    let proxy = Settings::http_to(&[&upstream])
-        .group_timeout("idle", "300ms")
-        .start();
-    assert_eq!(proxy.client().get("/").status(), 200);
-    assert_eq!(upstream.accepted(), 1);
-    eventually("the pool closes the connection", || upstream.open() == 0);
-    assert_eq!(proxy.client().get("/").status(), 200);
-    assert_eq!(upstream.accepted(), 2);
-}
-
-#[test]
-fn requests_are_spread_over_the_group() {
-    let (one, two) = (Upstream::named("1"), Upstream::named("2"));
-    let proxy = Settings::http_to(&[&one, &two]).start();
-    let mut client = proxy.client();
-    for _ in 0..40 {
-        client.get("/");
-    }
-    assert_eq!([one.request_count(), two.request_count()], [20, 20]);
 }

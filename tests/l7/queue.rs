@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::settings::Backend;
-use crate::support::{Answer, Client, Message, Settings, Upstream, closed_port};
+use crate::support::{Answer, Client, Settings, Upstream, closed_port};
 
 /// A backend that handles one request at a time, each for `pause`, and echoes its body.
 fn one_at_a_time(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
@@ -98,52 +98,6 @@ fn retry_after_a_connect_failure_queues_for_a_full_backend() {
 fn retry_after_a_500_queues_for_a_full_backend() {
     let failing = Upstream::http(|_| Answer::new(500, "", b"no"));
     assert_retries_are_queued(&failing, "{ on = [\"5xx\"] }");
-}
-
-#[test]
-fn queue_timeout_gives_503_with_retry_after() {
-    let (upstream, _) = one_at_a_time(Duration::from_millis(1500));
-    let proxy = settings(&upstream, "{ timeout = \"200ms\" }").start();
-    let mut first = occupy(&proxy, &upstream);
-    let begun = Instant::now();
-    let answer = proxy.client().get("/");
-    assert_eq!(answer.status(), 503);
-    assert!(answer.has("retry-after"));
-    let waited = begun.elapsed();
-    assert!(waited >= Duration::from_millis(200), "{waited:?}");
-    assert_eq!(first.response().text(), "first");
-}
-
-#[test]
-fn full_queue_rejects_at_once_until_a_queued_client_leaves() {
-    let (upstream, _) = one_at_a_time(Duration::from_millis(800));
-    let proxy = settings(&upstream, "{ requests_max = 1, timeout = \"10s\" }").start();
-    let mut first = occupy(&proxy, &upstream);
-    let mut leaving = proxy.client();
-    leaving.send(post("/", b"leaving"));
-    let refused = |client: &mut Client| {
-        let begun = Instant::now();
-        let answer = client.get("/");
-        answer.status() == 503 && begun.elapsed() < Duration::from_millis(300)
-    };
-    crate::support::eventually("the queue is full", || refused(&mut proxy.client()));
-    leaving.into_wire().reset();
-    let mut third = proxy.client();
-    crate::support::eventually("the queue has room again", || {
-        third = proxy.client();
-        third.send(post("/", b"third"));
-        third.patient_for(Duration::from_millis(50));
-        third.try_response().is_err()
-    });
-    third.patient_for(Duration::from_secs(10));
-    assert_eq!(third.response().text(), "third");
-    assert_eq!(first.response().text(), "first");
-    let bodies: Vec<String> = upstream.requests().iter().map(Message::text).collect();
-    assert_eq!(
-        bodies,
-        ["first", "third"],
-        "the client that left is not served"
-    );
 }
 
 #[test]

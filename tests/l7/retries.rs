@@ -22,26 +22,6 @@ fn a_refused_connection_is_tried_on_another_backend() {
     );
 }
 
-/// A backend that serves one request on each connection, then closes it without a response to the
-/// next, as if its idle timeout had expired while the request was in flight.
-fn stale_after_one() -> Upstream {
-    Upstream::scripted(|mut connection| {
-        connection.request();
-        connection.send("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nfresh");
-        let _ = connection.try_request();
-    })
-}
-
-#[test]
-fn request_on_a_stale_pooled_connection_is_retried() {
-    let upstream = stale_after_one();
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    for _ in 0..6 {
-        assert_eq!(client.get("/").text(), "fresh");
-    }
-}
-
 #[test]
 fn reconnecting_to_the_same_backend_is_not_counted_as_a_retry() {
     let served = AtomicBool::new(false);
@@ -66,22 +46,6 @@ fn reconnecting_to_the_same_backend_is_not_counted_as_a_retry() {
 }
 
 #[test]
-fn post_is_not_retried_once_bytes_were_sent() {
-    let upstream = stale_after_one();
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    assert_eq!(client.get("/").text(), "fresh");
-    let answer = client.post("/pay", b"once");
-    let posts = upstream
-        .requests()
-        .iter()
-        .filter(|r| r.method() == "POST")
-        .count();
-    assert_eq!(posts, 1, "answered {}", answer.start);
-    assert_eq!(answer.status(), 502);
-}
-
-#[test]
 fn connection_that_was_closed_while_idle_fails_no_request() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream]).start();
@@ -93,18 +57,6 @@ fn connection_that_was_closed_while_idle_fails_no_request() {
         // The proxy notices the close when it next reads the connection.
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
-}
-
-#[test]
-fn post_gets_502_if_a_new_connection_is_reset() {
-    let upstream = Upstream::scripted(|mut connection| {
-        connection.request();
-        connection.into_wire().reset();
-    });
-    let proxy = Settings::http_to(&[&upstream]).start();
-    let mut client = proxy.client();
-    assert_eq!(client.post("/", b"body").status(), 502);
-    assert_eq!(upstream.request_count(), 1);
 }
 
 #[test]

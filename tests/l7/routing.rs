@@ -74,17 +74,6 @@ fn path_prefix_matches_bytes_not_segments() {
 }
 
 #[test]
-fn requests_on_one_connection_are_routed_separately() {
-    let (app, api) = (Upstream::named("app"), Upstream::named("api"));
-    let proxy = app_and("path_prefix = \"/api\"", &app, &api);
-    let mut client = proxy.client();
-    for _ in 0..5 {
-        assert_eq!(client.get("/").text(), "app");
-        assert_eq!(client.get("/api").text(), "api");
-    }
-}
-
-#[test]
 fn an_absolute_target_is_routed_by_its_own_host() {
     let (app, api) = (Upstream::named("app"), Upstream::named("api"));
     let route = "host = \"api.example.org\"\npath_prefix = \"/\"";

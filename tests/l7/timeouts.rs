@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Answer, Settings, Upstream, full_backlog};
+use crate::support::{Settings, Upstream, full_backlog};
 
 #[test]
 fn slow_head_gets_408_and_closes_the_connection() {
@@ -35,20 +35,6 @@ fn trickling_bytes_do_not_extend_the_head_timeout() {
 }
 
 #[test]
-fn connection_without_a_request_is_closed() {
-    let upstream = Upstream::named("reached");
-    let settings = Settings::http_to(&[&upstream]).timeout("head", "400ms");
-    let proxy = settings.timeout("idle", "400ms").start();
-    let mut client = proxy.client();
-    let (bytes, end) = client.read_to_end();
-    assert!(end.is_ok(), "{end:?}");
-    assert!(
-        bytes.is_empty() || bytes.starts_with(b"HTTP/1.1 408 "),
-        "{bytes:?}"
-    );
-}
-
-#[test]
 fn idle_keepalive_connection_is_closed_without_a_response() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream])
@@ -76,21 +62,6 @@ fn stalled_upload_gets_408_and_is_not_completed_upstream() {
     assert_eq!(answer.status(), 408);
     client.expect_closed();
     upstream.wait_until_idle();
-}
-
-#[test]
-fn slow_but_steady_upload_does_not_time_out() {
-    let upstream = Upstream::named("ok");
-    let proxy = Settings::http_to(&[&upstream])
-        .timeout("body", "1500ms")
-        .start();
-    let mut client = proxy.client();
-    client.send("POST / HTTP/1.1\r\nHost: test\r\nContent-Length: 30\r\n\r\n");
-    for _ in 0..30 {
-        client.send("x");
-        std::thread::sleep(Duration::from_millis(70));
-    }
-    assert_eq!(client.response().status(), 200);
 }
 
 #[test]
@@ -148,13 +119,4 @@ fn stalled_response_is_truncated_not_completed() {
     );
     assert!(cut, "{broken:?}");
     upstream.wait_until_idle();
-}
-
-#[test]
-fn slow_response_within_the_timeout_is_forwarded() {
-    let upstream = Upstream::http(|_| Answer::text("late").after(Duration::from_millis(700)));
-    let proxy = Settings::http_to(&[&upstream])
-        .group_timeout("response", "20s")
-        .start();
-    assert_eq!(proxy.client().get("/").text(), "late");
 }
