@@ -1,9 +1,6 @@
 //! A shard rule hands keys over: the new owner comes first, the previous one remains as a fallback
 //! for a while, progress is reported, and the handover can be aborted.
 
-use std::thread::sleep;
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::support::handover::World;
@@ -96,10 +93,10 @@ fn handover_ends_after_its_window_and_is_refused_if_no_key_moves() {
     );
     api.patch("/v1/shards/s?wait=node", change("1s"))
         .expect(200);
-    sleep(Duration::from_millis(1100));
-    let status = world.owner("x");
-    assert!(["502", "503"].contains(&&*status), "{status}");
-    assert_eq!(world.progress()["open"], false);
+    eventually("the window closes", || world.progress()["open"] == false);
+    eventually("the previous owner gets no more requests", || {
+        ["502", "503"].contains(&world.owner("x").as_str())
+    });
     assert_eq!(world.owner("z"), "old");
     // Replacing the rule removes the handover.
     let rule = json!({"key": {"header": "x-key"}, "map": [{"key": ["x"], "group": "old"}]});

@@ -1,5 +1,7 @@
 //! Closing connections: each side sees how the other one closed.
 
+use std::time::{Duration, Instant};
+
 use crate::support::wire::Broken;
 use crate::support::{Settings, Upstream, eventually};
 
@@ -183,16 +185,22 @@ fn silent_connections_are_probed_on_both_sides() {
         .with("timeouts.tcp_keepalive", "{ idle = \"100s\" }")
         .group_with("timeouts.tcp_keepalive", "{ idle = \"200s\" }")
         .start();
+    let start = Instant::now();
     let mut client = proxy.connect();
     client.send("x");
     assert_eq!(client.read_exactly(1), b"x");
-    // The timers are already running, so the remaining time is rounded up to the next 5 seconds.
-    let is_set =
-        |timers: &[u64], idle: u64| matches!(timers, [one] if one.div_ceil(500) * 5 == idle);
-    let (clients, backends) = (
-        keepalive_of(proxy.address().port(), 1),
-        keepalive_of(upstream.address().port(), 2),
-    );
-    assert!(is_set(&clients, 100), "{clients:?}");
-    assert!(is_set(&backends, 200), "{backends:?}");
+    // The timers count down, but not for longer than the connections have existed. A socket shows
+    // another timer until its last bytes are acknowledged.
+    let is_set = |timers: &[u64], idle: Duration| {
+        let earliest = idle.saturating_sub(start.elapsed() + Duration::from_secs(1));
+        matches!(timers, [left] if (earliest..=idle).contains(&Duration::from_millis(left * 10)))
+    };
+    eventually("the client is probed after 100 s", || {
+        let timers = keepalive_of(proxy.address().port(), 1);
+        is_set(&timers, Duration::from_secs(100))
+    });
+    eventually("the backend is probed after 200 s", || {
+        let timers = keepalive_of(upstream.address().port(), 2);
+        is_set(&timers, Duration::from_secs(200))
+    });
 }

@@ -1,12 +1,9 @@
 //! Hedged requests: the first response wins, and the other attempt leaves no trace.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::bulk::Dice;
 use crate::support::{Answer, Message, Proxy, Settings, Upstream};
-
-/// Longer than any test takes.
-const NEVER: Duration = Duration::from_secs(20);
 
 /// Long enough to send and answer a second attempt, on a busy machine too.
 const SLOW: Duration = Duration::from_millis(1500);
@@ -54,12 +51,7 @@ fn hedges_answer_requests_that_are_stuck_at_one_backend() {
     let (hole, fast) = (black_hole(), Upstream::named("fast"));
     let proxy = hedged(&[&hole, &fast]).access_log("json").start();
     let mut client = proxy.client();
-    let begun = Instant::now();
     assert!((0..10).all(|_| client.get("/").text() == "fast"));
-    assert!(
-        begun.elapsed() < NEVER,
-        "no request waited for the slow backend"
-    );
     let (hedges, won) = counts(&proxy);
     assert!(
         won >= 5.0 && hedges >= won,

@@ -52,10 +52,10 @@ fn connection_that_was_closed_while_idle_fails_no_request() {
     let mut client = proxy.client();
     for _ in 0..5 {
         assert_eq!(client.post("/", b"body").status(), 200);
+        proxy.wait_for_metric("weir_backend_connections", &[], 1.0);
         upstream.close_connections();
         upstream.wait_until_idle();
-        // The proxy notices the close when it next reads the connection.
-        std::thread::sleep(std::time::Duration::from_millis(50));
+        proxy.wait_for_metric("weir_backend_connections", &[], 0.0);
     }
 }
 

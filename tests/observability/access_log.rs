@@ -187,11 +187,10 @@ fn refused_and_failed_requests_are_logged_with_their_fault() {
 
 #[test]
 fn time_of_a_backend_that_does_not_respond_is_logged() {
-    let slow = Upstream::http(|_| {
-        std::thread::sleep(Duration::from_secs(1));
-        Answer::new(200, "", b"late")
+    let silent = Upstream::scripted(|mut connection| {
+        let _ = connection.read_to_end();
     });
-    let proxy = Settings::http_to(&[&slow])
+    let proxy = Settings::http_to(&[&silent])
         .group_timeout("response", "300ms")
         .access_log("json")
         .start();

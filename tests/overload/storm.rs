@@ -50,7 +50,7 @@ fn a_storm_of_connections_is_admitted_while_others_are_served() {
     let (_upstream, proxy) = started();
     let before = observe::descriptors(proxy.pid());
     let others = others(proxy.address(), 4);
-    std::thread::sleep(Duration::from_millis(500));
+    proxy.wait_for_metric("weir_listener_accepts_total", &[], 8.0);
     let (url, count_text) = (format!("http://{}/", proxy.address()), count.to_string());
     let told = tool::run(
         WEIR,

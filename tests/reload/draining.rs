@@ -1,5 +1,6 @@
 //! Shutdown: SIGTERM lets running requests finish until a deadline; SIGINT does not.
 
+use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -18,17 +19,30 @@ fn under_way(upstream: &Upstream, settings: &Settings) -> (Proxy, Client) {
 /// A backend that never responds.
 fn silent() -> Upstream {
     Upstream::scripted(|mut connection| {
+        connection.patient_for(Duration::from_secs(900));
         connection.request();
         let _ = connection.read_to_end();
     })
 }
 
+/// A backend that responds only after a message on the returned channel.
+fn held() -> (Upstream, mpsc::Sender<()>) {
+    let (release, released) = mpsc::channel();
+    let released = Mutex::new(released);
+    let upstream = Upstream::http(move |_| {
+        let _ = released.lock().unwrap().recv();
+        Answer::text("done")
+    });
+    (upstream, release)
+}
+
 #[test]
 fn drain_finishes_requests_in_flight_and_exits_with_0() {
-    let upstream = Upstream::http(|_| Answer::text("done").after(Duration::from_millis(1500)));
+    let (upstream, release) = held();
     let (mut proxy, mut client) = under_way(&upstream, &Settings::http_to(&[&upstream]));
     proxy.signal(Signal::TERM);
     eventually("the listener is closed", || !port::listens(proxy.address()));
+    release.send(()).unwrap();
     let answer = client.response();
     assert_eq!(answer.text(), "done");
     client.expect_closed();
@@ -54,10 +68,7 @@ fn drain_closes_idle_connections_after_drain_idle_timeout() {
         }
         assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
         let took = start.elapsed();
-        assert!(
-            took >= expected && took < Duration::from_secs(20),
-            "{took:?}"
-        );
+        assert!(took >= expected, "{took:?}");
     }
 }
 
@@ -65,8 +76,8 @@ fn drain_closes_idle_connections_after_drain_idle_timeout() {
 fn idle_client_may_send_one_more_request_during_a_drain() {
     let upstream = Upstream::named("ok");
     let mut proxy = Settings::http_to(&[&upstream])
-        .drain_timeout("60s")
-        .drain_idle_timeout("30s")
+        .drain_timeout("10m")
+        .drain_idle_timeout("5m")
         .start();
     let (mut used, mut fresh) = (proxy.client(), proxy.client());
     used.get("/");
@@ -78,9 +89,7 @@ fn idle_client_may_send_one_more_request_during_a_drain() {
         client.expect_closed();
     }
     // No connection is left, so the drain ends before its timeout.
-    let start = Instant::now();
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
-    assert!(start.elapsed() < Duration::from_secs(20));
 }
 
 /// Sends requests on one connection until a response has `Connection: close`; returns their number.
@@ -208,15 +217,9 @@ fn sigint_stops_the_process_at_once() {
         &upstream,
         &Settings::http_to(&[&upstream]).drain_timeout("60s"),
     );
-    let start = Instant::now();
     proxy.signal(Signal::INT);
     let status = proxy.wait_for_exit(PATIENCE);
     assert!(status.code().is_some(), "{status:?}");
-    assert!(
-        start.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        start.elapsed()
-    );
 }
 
 #[test]
@@ -228,24 +231,19 @@ fn sigint_ends_a_drain_at_once() {
     );
     proxy.signal(Signal::TERM);
     eventually("the listener is closed", || !port::listens(proxy.address()));
-    let start = Instant::now();
     proxy.signal(Signal::INT);
     proxy.wait_for_exit(PATIENCE);
-    assert!(
-        start.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        start.elapsed()
-    );
 }
 
 #[test]
 fn ready_returns_503_during_a_drain() {
-    let upstream = Upstream::http(|_| Answer::text("done").after(Duration::from_secs(2)));
+    let (upstream, release) = held();
     let (mut proxy, mut client) = under_way(&upstream, &Settings::http_to(&[&upstream]));
     proxy.signal(Signal::TERM);
     eventually("/ready returns 503", || {
         proxy.admin("/ready").status() == 503
     });
+    release.send(()).unwrap();
     assert_eq!(client.response().text(), "done");
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
 }
