@@ -19,6 +19,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use weir_balance::backends::limit::Permit;
 use weir_balance::backends::queue::{Call, Calls, Ticket, Waiter};
+use weir_balance::route::site::Site;
 use weir_balance::table::{Listener, ListenerTimeouts, Protocol, Table};
 use weir_base::address::Address;
 use weir_base::cold::unlikely;
@@ -155,6 +156,19 @@ impl Listeners {
             let state = state.as_ref().filter(|state| !state.removed)?;
             Some(&**state.table.listener(slot)?)
         })
+    }
+
+    /// Reports whether a site of an earlier table is still served, but is not `found`, the site to
+    /// which its client's host leads now. Then `found` must not admit anybody on its behalf.
+    #[cold]
+    pub(super) fn has_moved(&self, previous: &Site, found: Option<&Site>) -> bool {
+        if found.is_some_and(|site| site.name() == previous.name() || site.succeeds(previous)) {
+            return false;
+        }
+        let has_hosts = !previous.config.hosts.is_empty();
+        self.all_current()
+            .flat_map(|listener| listener.sites.iter())
+            .any(|site| site.name() == previous.name() || has_hosts && site.succeeds(previous))
     }
 
     /// Returns the last table that contained this listener; `None` if this worker has never had

@@ -466,6 +466,10 @@ impl Relay {
                 })
             }
             RelayTarget::Group(_) | RelayTarget::Unread => {
+                if previous_site.is_some_and(|previous| parts.listeners.has_moved(previous, site)) {
+                    self.replace_name(name);
+                    return Err(Fault::NoRoute);
+                }
                 self.replace_name(previous_name);
                 self.listener = previous_listener;
                 self.placement = previous;

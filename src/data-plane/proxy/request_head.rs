@@ -410,10 +410,10 @@ const MISDIRECTED: Reply = Reply {
     close: false,
 };
 
-/// The response to a request that no backend has got, at an address that no longer serves HTTP.
-pub(super) const LISTENER_REMOVED: Reply = Reply {
+/// The response to a request that no backend has got, after its listener or its site has left.
+pub(super) const NO_LONGER_SERVED: Reply = Reply {
     status: 503,
-    detail: Cow::Borrowed("this address is no longer served"),
+    detail: Cow::Borrowed("this site is no longer served here"),
     fault: Fault::NoRoute,
     refusal: None,
     retry_after: None,

@@ -42,7 +42,7 @@ use crate::parts::Parts;
 use crate::proxy_header::with_proxy_header;
 use crate::read_buffer::Input;
 use crate::request_head::{
-    LISTENER_REMOVED, MatchedBy, Reply, RouteDecision, Routed, TOO_LARGE, assign, head_limits,
+    MatchedBy, NO_LONGER_SERVED, Reply, RouteDecision, Routed, TOO_LARGE, assign, head_limits,
     parse_head, route_request, write_head,
 };
 use crate::trace::Trace;
@@ -236,7 +236,7 @@ impl Http {
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
         let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
             carrier::leave(&mut parts.conns, key);
-            self.refuse(parts, key, bytes, LISTENER_REMOVED);
+            self.refuse(parts, key, bytes, NO_LONGER_SERVED);
             return HeadOutcome::Answered(bytes.len());
         };
         let slot = listener.slot;

@@ -12,18 +12,20 @@
 //!
 //! In two cases it keeps its previous table as a whole, if the latest one admits its client:
 //!
-//! - its host has passed to another site, such as a wildcard after its own was removed;
+//! - its site was removed, and its host has passed to another one, such as a wildcard;
 //! - the shard key is in a part of the body that is not at hand.
 //!
 //! It also keeps that table if it goes on after its HTTP/2 connection has ended
 //! (`ignore_client_abort`), because nothing is left by which its client could be judged.
 //!
-//! If the address at which it arrived no longer serves HTTP, the request gets 503.
+//! The request gets 503 if the address at which it arrived no longer serves HTTP, or if its site
+//! has moved to another host or listener and left its host to another site.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_balance::route::shard::key::RequestView;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
@@ -34,14 +36,14 @@ use crate::buffering;
 use crate::connections::streams;
 use crate::detached::outlives_client;
 use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, QueuedRequest, request_limits};
-use crate::incoming_request::{IncomingRequest, RequestSource};
+use crate::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::listeners::PinnedTable;
 use crate::mirror::NO_LISTENER;
 use crate::parts::Parts;
 use crate::placement::{Placement, WaitEnd};
 use crate::proxy_header::with_proxy_header;
 use crate::request_head::{
-    LISTENER_REMOVED, Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request,
+    NO_LONGER_SERVED, Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request,
     write_head,
 };
 use crate::requests::{Http, apply_route, refusal_of};
@@ -51,6 +53,8 @@ enum Rerouted {
     To(Routed),
     /// The client may pass, and the request keeps its previous table.
     AsBefore,
+    /// Its site can no longer be reached in this way.
+    SiteMoved,
     /// The request waits for its authentication, for at most this time.
     Waits(Duration),
 }
@@ -132,7 +136,7 @@ fn apply_latest_table<D: Driver>(
     let accepted_by = parts.conns.client(client).map(|client| client.listener);
     let Some((table, listener)) = accepted_by.and_then(|slot| parts.listeners.current_http(slot))
     else {
-        http.respond(parts, id, LISTENER_REMOVED);
+        http.respond(parts, id, NO_LONGER_SERVED);
         return Break(());
     };
     let slot = listener.slot;
@@ -184,6 +188,7 @@ fn apply_latest_table<D: Driver>(
             }
         }
         Rerouted::AsBefore => return Continue(()),
+        Rerouted::SiteMoved => http.respond(parts, id, NO_LONGER_SERVED),
         Rerouted::To(routed) => {
             switch_table(parts, exchange, &request, routed);
             let body_bytes_max = listener.body_bytes_max(exchange.route);
@@ -224,16 +229,33 @@ fn decide<D: Driver>(
         wait = client.waits_for_authentication();
     }
     let Some(routed) = routed else {
-        return wait.map_or(Rerouted::AsBefore, Rerouted::Waits);
+        return wait.map_or_else(|| keep_table(parts, exchange, request), Rerouted::Waits);
     };
     let site = routed.matched.route.map(|at| request.listener.site(at));
     let is_other_site = site
         .zip(exchange.site())
         .is_some_and(|(site, previous)| !site.succeeds(previous));
     if is_other_site && matches!(routed.decision, RouteDecision::Group(_)) {
-        Rerouted::AsBefore
+        keep_table(parts, exchange, request)
     } else {
         Rerouted::To(routed)
+    }
+}
+
+/// Lets a request keep its previous table, unless that would evade the current rules of its site.
+fn keep_table<D: Driver>(
+    parts: &Parts<D>,
+    exchange: &Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+) -> Rerouted {
+    let view = HeadView::new(request, &parts.conns);
+    let position = request.listener.site_of_connection(view.host());
+    let found = position.map(|at| request.listener.site(at));
+    let previous = exchange.site();
+    if previous.is_some_and(|previous| parts.listeners.has_moved(previous, found)) {
+        Rerouted::SiteMoved
+    } else {
+        Rerouted::AsBefore
     }
 }
 

@@ -173,6 +173,22 @@ fn waiting_request_does_not_fall_to_another_site() {
 }
 
 #[test]
+fn other_site_does_not_admit_a_waiting_request_to_one_that_has_moved() {
+    let rest = "[[site]]\nname = 'rest'\ngroup = 'two'\n";
+    let before = config("", &(site("a", "name = 'n'\ngroup = 'one'") + rest), GROUPS);
+    let moved = site("b", "name = 'n'\ngroup = 'one'\ndeny = '0.0.0.0/0'");
+    for wait in WAITS {
+        let (response, seen) =
+            wait_through(wait, &before, &config("", &(moved.clone() + rest), GROUPS));
+        assert_eq!(
+            (response.status(), seen.is_some()),
+            (503, false),
+            "{wait:?}"
+        );
+    }
+}
+
+#[test]
 fn waiting_request_meets_the_current_rules_of_its_site() {
     let with = |keys| config("", &site("a", &format!("group = 'one'\n{keys}")), GROUPS);
     let bob = "basic_auth = { users = 'bob:$5$x', user_header = 'X-User' }";
