@@ -78,8 +78,7 @@ pub(super) fn may_have_changed(before: &Table, after: &Table) -> bool {
     is_anybody_verified
         && listeners.any(|listener| {
             before.listener(listener.slot).is_none_or(|former| {
-                !Arc::ptr_eq(former, listener)
-                    && !listener.verifications().eq(former.verifications())
+                !Arc::ptr_eq(former, listener) && !listener.verifies_like(former)
             })
         })
 }
@@ -145,15 +144,20 @@ impl<'r> RelayedClient<'r> {
         let mut by_name = Vec::new();
         let mut by_hosts = Vec::new();
         for listener in listeners {
-            let position = listener.position_of_site(previous.name());
+            let position = listener.find_site(|site| site.name() == previous.name());
             if position.is_some() {
                 by_name.push(Entrance { listener, position });
             }
-            let entrance = self.entrance_of(listener);
             // Any listener may have a site without hosts.
-            let is_telling = !previous.config.hosts.is_empty() || self.is_own(listener);
-            if is_telling && entrance.site().is_some_and(|site| site.succeeds(previous)) {
-                by_hosts.push(entrance);
+            if previous.config.hosts.is_empty() && !self.is_own(listener) {
+                continue;
+            }
+            let position = listener
+                .site_of_connection(self.name_bytes())
+                .filter(|at| listener.site(*at).succeeds(previous))
+                .or_else(|| listener.find_site(|site| site.succeeds(previous)));
+            if position.is_some() {
+                by_hosts.push(Entrance { listener, position });
             }
         }
         for found in [&mut by_name, &mut by_hosts] {

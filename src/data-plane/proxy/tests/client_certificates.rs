@@ -98,16 +98,10 @@ fn tunnel_is_verified_again_by_the_settings_of_its_own_site() {
         (sites(&other, &issuer), None),
     ] {
         let mut world = World::new(1, Rule::FAIR);
-        let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-        world.backend(1, move |_, _| vec![send(switch)]);
         publish(&mut world, "tls = {}", &sites(&issuer, &issuer));
         // Its handshake is for a.test.
         let client = connect(&mut world, clients_of(&issuer));
-        let upgrade =
-            "GET / HTTP/1.1\r\nHost: b.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-        world.go_on(&client, vec![send(upgrade)]);
-        world.run_for(millis(20));
-        assert_eq!(client.borrow().talk.reader.messages[0].status(), 101);
+        open_tunnel(&mut world, &client, "b.test");
         publish(&mut world, "tls = {}", &after);
         world.run_for(millis(20));
         assert_eq!(ending(&client), expected);
@@ -229,14 +223,10 @@ fn tunnel_ends_when_its_site_needs_a_certificate_wherever_it_has_moved() {
         (&required, "", &old_listener),
     ] {
         let mut world = World::new(1, Rule::FAIR);
-        let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-        world.backend(1, move |_, _| vec![send(switch)]);
         let site = "[[site]]\nhosts = 'a.test'\ngroup = 'app'";
         publish(&mut world, "", site);
-        let upgrade =
-            "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-        let client = world.client(WEB, vec![send(upgrade)]);
-        world.run_for(millis(20));
+        let client = world.connect();
+        open_tunnel(&mut world, &client, "a.test");
         for (of_listener, of_site, expected) in [
             ("tls = {}", "", None),
             (of_listener, of_site, Some(Ending::Reset)),
@@ -270,16 +260,43 @@ fn tunnel_is_verified_by_its_site_after_its_host_has_passed_to_another() {
         (site("b", "b.test", ""), Some(Ending::Reset)),
     ] {
         let mut world = World::new(1, Rule::FAIR);
-        let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-        world.backend(1, move |_, _| vec![send(switch)]);
         publish(&mut world, "tls = {}", &site("a", "a.test", &own));
         let client = connect(&mut world, clients_of(&issuer));
-        let upgrade =
-            "GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-        world.go_on(&client, vec![send(upgrade)]);
-        world.run_for(millis(20));
+        open_tunnel(&mut world, &client, "a.test");
         publish(&mut world, "tls = {}", &after);
         world.run_for(millis(20));
         assert_eq!(ending(&client), expected, "{after}");
     }
+}
+
+#[test]
+fn tunnel_ends_when_two_sites_without_hosts_exchange_their_listeners() {
+    let required = client_auth("required", &Authority::new());
+    let sites = |of_a: &str, of_b: &str| {
+        format!(
+            "[[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\n{required}\n\
+             [[site]]\nname = 'a'\nlisteners = '{of_a}'\ngroup = 'app'\n\
+             [[site]]\nname = 'b'\nlisteners = '{of_b}'\ngroup = 'app'\n"
+        )
+    };
+    let mut world = World::new(1, Rule::FAIR);
+    publish(&mut world, "", &sites("web", "secure"));
+    world.network().secure_clients = None;
+    let client = world.connect();
+    open_tunnel(&mut world, &client, "a.test");
+    publish(&mut world, "", &sites("secure", "web"));
+    world.run_for(millis(20));
+    assert_eq!(ending(&client), Some(Ending::Reset));
+}
+
+/// Upgrades the connection of a client to a WebSocket.
+fn open_tunnel(world: &mut World, client: &Caller, host: &str) {
+    let switch = "HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    world.backend(1, move |_, _| vec![send(switch)]);
+    let upgrade = format!(
+        "GET / HTTP/1.1\r\nHost: {host}\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+    );
+    world.go_on(client, vec![send(&upgrade)]);
+    world.run_for(millis(20));
+    assert_eq!(client.borrow().talk.reader.messages[0].status(), 101);
 }

@@ -1,7 +1,6 @@
 //! The name in a TLS handshake decides how the handshake goes on: with which settings, or that the
 //! connection is relayed undecrypted. A tcp listener chooses the site of a connection by it.
 
-use std::iter;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use weir_tls::{ClientHandshake, ServerTls, Verification};
 
 use crate::admission::access::Denial;
 use crate::route::hosts::HostMap;
-use crate::route::site::RoutePosition;
+use crate::route::site::{RoutePosition, Site};
 use crate::table::{Listener, Protocol};
 
 /// Default idle timeout of connections that an http listener relays undecrypted. It is the one of a
@@ -86,12 +85,10 @@ impl Listener {
         Some(RoutePosition { site, route })
     }
 
-    /// Finds a site by its own name, like [`Self::site_of_connection`] by a host. This goes through
-    /// all sites.
-    #[must_use]
-    pub fn position_of_site(&self, name: &str) -> Option<RoutePosition> {
+    /// Returns the first site that has a property. This goes through all sites.
+    pub fn find_site(&self, is_wanted: impl Fn(&Site) -> bool) -> Option<RoutePosition> {
         let mut sites = (0..).zip(self.sites.iter());
-        let (site, found) = sites.find(|(_, site)| **site.name() == *name)?;
+        let (site, found) = sites.find(|(_, site)| is_wanted(site))?;
         let route = found.rest;
         Some(RoutePosition { site, route })
     }
@@ -159,15 +156,26 @@ impl Listener {
         })
     }
 
-    /// Returns the settings by which clients are verified, each with the names to which they apply;
-    /// `None` where weir asks for no certificate.
-    pub fn verifications(&self) -> impl Iterator<Item = (&[HostPattern], Option<Verification>)> {
-        let by_site = (0..).zip(self.sites.iter()).map(|(at, site)| {
+    /// Reports whether this listener has the same sites for the same hosts as `other`, and verifies
+    /// their clients by the same settings.
+    #[must_use]
+    pub fn verifies_like(&self, other: &Listener) -> bool {
+        let of_listener = SiteHandshake::OfListener;
+        self.verification_of(of_listener) == other.verification_of(of_listener)
+            && self.verifications().eq(other.verifications())
+    }
+
+    /// Returns the name and the hosts of each site, with the settings that verify its clients.
+    fn verifications(&self) -> impl Iterator<Item = (&str, &[HostPattern], Option<Verification>)> {
+        (0..).zip(self.sites.iter()).map(|(at, site)| {
             let tls = self.tls_by_site.as_ref();
             let handshake = tls.map_or(SiteHandshake::OfListener, |tls| tls.handshake(Some(at)));
-            (&site.config.hosts[..], self.verification_of(handshake))
-        });
-        iter::once((&[][..], self.verification_of(SiteHandshake::OfListener))).chain(by_site)
+            (
+                &**site.name(),
+                &site.config.hosts[..],
+                self.verification_of(handshake),
+            )
+        })
     }
 
     /// Reports whether the listener or one of its sites asks clients for a certificate.
