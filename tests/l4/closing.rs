@@ -166,8 +166,7 @@ fn clients_that_disconnect_at_once_leave_no_backend_connection() {
 
 /// Returns the time until the kernel next probes the proxy's connections with this port at one end,
 /// in hundredths of a second.
-fn keepalive_of(port: u16, column: usize) -> Vec<u64> {
-    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+fn keepalive_of(sockets: &str, port: u16, column: usize) -> Vec<u64> {
     let end = format!(":{port:04X}");
     let rows = sockets
         .lines()
@@ -193,14 +192,15 @@ fn silent_connections_are_probed_on_both_sides() {
     // another timer until its last bytes are acknowledged.
     let is_set = |timers: &[u64], idle: Duration| {
         let earliest = idle.saturating_sub(start.elapsed() + Duration::from_secs(1));
-        matches!(timers, [left] if (earliest..=idle).contains(&Duration::from_millis(left * 10)))
+        let mut timers = timers.iter().map(|left| Duration::from_millis(left * 10));
+        timers.any(|left| (earliest..=idle).contains(&left))
     };
-    eventually("the client is probed after 100 s", || {
-        let timers = keepalive_of(proxy.address().port(), 1);
-        is_set(&timers, Duration::from_secs(100))
-    });
-    eventually("the backend is probed after 200 s", || {
-        let timers = keepalive_of(upstream.address().port(), 2);
-        is_set(&timers, Duration::from_secs(200))
+    eventually("both sides are probed after their idle time", || {
+        // Other tests add thousands of sockets, so reading the list can take seconds, and a socket
+        // may appear in it twice.
+        let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        let clients = keepalive_of(&sockets, proxy.address().port(), 1);
+        let backends = keepalive_of(&sockets, upstream.address().port(), 2);
+        is_set(&clients, Duration::from_secs(100)) && is_set(&backends, Duration::from_secs(200))
     });
 }

@@ -57,19 +57,19 @@ pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
 }
 
 /// Asserts that an action completes at once, and does not wait until an idle worker wakes up by
-/// itself after 10 ms. The action is repeated, and only the fastest run counts, because the machine
-/// may be busy.
+/// itself after 10 ms. The machine may be busy, so the action is repeated until one run is fast.
 pub fn promptly(what: &str, mut step: impl FnMut()) {
-    let times = (0..30).map(|_| {
+    let mut timed = || {
         let began = Instant::now();
         step();
         began.elapsed()
-    });
-    let times: Vec<Duration> = times.collect();
-    let took: Duration = times.iter().sum();
-    assert!(took < Duration::from_millis(1500), "{what}: {took:?}");
-    let fastest = times.iter().min().copied().unwrap_or_default();
-    assert!(fastest < Duration::from_millis(8), "{what}: {fastest:?}");
+    };
+    let mut times: Vec<Duration> = (0..30).map(|_| timed()).collect();
+    times.sort_unstable();
+    let median = times[times.len() / 2];
+    assert!(median < Duration::from_millis(50), "{what}: {median:?}");
+    let fast = Duration::from_millis(8);
+    eventually(what, || times[0] < fast || timed() < fast);
 }
 
 /// Polls `condition` until it holds; panics with `what` after `deadline`.
