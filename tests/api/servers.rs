@@ -159,8 +159,13 @@ fn next_server_needs_no_body_and_no_arguments_with_one_group() {
 
 /// The README of `control` has the time on an idle machine, which is a hundredth of this bound.
 #[test]
-fn next_server_is_chosen_at_once_among_ten_thousand_checked_backends() {
-    const BACKENDS: u32 = 10_000;
+fn next_server_is_chosen_at_once_among_thousands_of_checked_backends() {
+    // Without optimisation, checking all of them takes more CPU than a busy machine has left.
+    const BACKENDS: u32 = if cfg!(debug_assertions) {
+        2_000
+    } else {
+        10_000
+    };
     // All addresses below 127/8 lead to this listener.
     let listener = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = listener.local_addr().unwrap().port();
