@@ -1,8 +1,8 @@
 //! The data plane: what one worker does with connections.
 //!
-//! A [`worker`] consists of parts that own their state. [`connections`] moves bytes, [`requests`]
-//! and [`responses`] serve HTTP, [`relay`] serves TCP. What happens to a request is decided by its
-//! [`exchange`], which does no I/O. README.md has the parts and the decisions.
+//! A [`worker`] consists of parts that own their state. [`transport`] moves bytes, [`http`]
+//! serves HTTP, and [`tcp`] relays connections. What happens to a request is decided by its
+//! [`exchange`]. README.md has the parts and the decisions.
 //!
 //! The code that serves a request is larger than the L1 instruction cache, and fetching it takes
 //! longer than running it. Therefore code that an ordinary request does not run is marked `#[cold]`
@@ -10,56 +10,15 @@
 //! runs is `#[inline(always)]` where it has few callers; and a connection is looked up only once
 //! where possible.
 
-mod arrivals;
-mod authentication;
-mod body_key;
-mod buffering;
-mod changed_body;
-mod client;
-mod client_access;
-mod clock;
-mod compression;
-mod connection_age;
-mod connection_dump;
-mod connections;
-mod data_plane;
-mod detached;
-mod dispatch;
-mod eviction;
 mod exchange;
-mod exchange_events;
-mod failures;
-mod grpc;
-mod http3;
-mod incoming_request;
-mod inspection;
+mod http;
 mod journal;
 mod listeners;
-mod message_rules;
-mod mirror;
-mod named_handshake;
-mod old_tables;
 mod parts;
-mod pause;
-mod placement;
-mod pressure;
-mod proxy_header;
-mod read_buffer;
-mod refusals;
-mod relay;
-mod relay_route;
-mod removed;
-mod request_head;
-mod requests;
-mod reroute;
-mod resource_usage;
-mod response_head;
-mod responses;
-pub mod shared_pool;
+mod tcp;
 #[cfg(test)]
 mod tests;
-mod trace;
-mod trials;
+mod transport;
 mod upstreams;
 mod worker;
 
@@ -81,8 +40,9 @@ use weir_runtime::ring::RingDriver;
 use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::stats::WorkerStats;
 
-pub use crate::buffering::space::BufferSpace;
-use crate::shared_pool::SharedPool;
+pub use crate::transport::spool::space::BufferSpace;
+pub use crate::upstreams::shared_pool;
+use crate::upstreams::shared_pool::SharedPool;
 
 /// The parameters of a worker.
 pub struct WorkerSetup {

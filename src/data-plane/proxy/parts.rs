@@ -11,17 +11,17 @@ use weir_base::slab::Key;
 use weir_http::{MaskedHead, RefusalReason, masked_target};
 use weir_runtime::driver::Driver;
 
-use crate::authentication::Authentications;
-use crate::compression::Compressor;
-use crate::connections::carrier::{self, CarrierStep};
-use crate::connections::{Connections, Role, quic, tls};
 use crate::exchange::Exchange;
-use crate::failures::{handshake_failed, is_of_backend};
+use crate::http::compressor::Compressor;
+use crate::http::response::legacy::RefusalCause;
+use crate::http::route::authentication::Authentications;
 use crate::journal::Journal;
 use crate::listeners::Listeners;
-use crate::pressure::Pressure;
-use crate::refusals::RefusalCause;
-use crate::relay::{Origin, Relay};
+use crate::listeners::pressure::Pressure;
+use crate::tcp::{Origin, Relay};
+use crate::transport::carrier::{self, CarrierStep};
+use crate::transport::{Connections, Role, quic, tls};
+use crate::upstreams::failures::{handshake_failed, is_of_backend};
 use crate::upstreams::{Upstreams, private};
 
 /// The parts of a worker that HTTP and TCP both use.

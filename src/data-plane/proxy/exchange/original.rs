@@ -3,8 +3,8 @@
 
 use weir_base::epoch::Epoch;
 
-use crate::body_key::BodyKeyScan;
-use crate::incoming_request::IncomingRequest;
+use super::body_key::BodyKeyScan;
+use crate::http::route::incoming_request::IncomingRequest;
 
 /// Maximum size in bytes of a buffer that is kept for the next exchange.
 const SPARE_BYTES_MAX: usize = 2048;

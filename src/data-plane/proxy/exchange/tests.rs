@@ -16,7 +16,7 @@ use weir_planner::registry::Registry;
 use weir_runtime::buffers::BufPool;
 
 use super::*;
-use crate::placement::PreviousOwner;
+use crate::upstreams::placement::PreviousOwner;
 
 const WORKER: WorkerId = WorkerId(0);
 

@@ -15,9 +15,9 @@ use weir_config::TcpKeepalive;
 use weir_runtime::driver::SystemCalls;
 
 use super::PoolGeneration;
-use crate::connections::streams::REFUSED;
 use crate::exchange::ExchangeId;
-use crate::read_buffer::ReadBuffer;
+use crate::transport::read_buffer::ReadBuffer;
+use crate::transport::streams::REFUSED;
 
 /// An HTTP connection to a backend.
 pub(crate) struct Upstream {

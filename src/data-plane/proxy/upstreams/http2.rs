@@ -2,7 +2,7 @@
 //!
 //! The pool of a backend holds the connections that can take another request. Each request gets a
 //! stream, which the rest of the proxy treats as a connection of its own
-//! (`connections/streams.rs`). Connection limits count the shared connections, not the streams.
+//! (`transport/streams.rs`). Connection limits count the shared connections, not the streams.
 
 use std::os::fd::OwnedFd;
 
@@ -18,10 +18,10 @@ use weir_http::h2::Http2Settings;
 use weir_runtime::driver::Driver;
 
 use super::{AttemptConnection, HeldPermits, Upstream, Upstreams};
-use crate::connections::carrier::{
+use crate::transport::carrier::{
     self, Carrier, CarrierBackend, CarrierOptions, CarrierPeer, carrier_of,
 };
-use crate::connections::{Connections, Role, streams, tls};
+use crate::transport::{Connections, Role, streams, tls};
 
 /// Number of streams that a backend is assumed to permit before it has sent its limit.
 const STREAMS_ASSUMED: u32 = 100;

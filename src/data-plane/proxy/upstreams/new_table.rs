@@ -9,7 +9,7 @@ use weir_runtime::driver::Driver;
 
 use super::pool::Pool;
 use super::{Upstreams, private};
-use crate::connections::Connections;
+use crate::transport::Connections;
 
 /// Prepares for the groups and backends of `table`, and closes idle connections to backends
 /// that are gone, in maintenance, or need connections with other settings.

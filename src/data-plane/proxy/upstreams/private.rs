@@ -14,9 +14,9 @@ use weir_base::ticks::ticks;
 use weir_http::ResponseHead;
 use weir_runtime::driver::Driver;
 
+use super::placement::Placement;
 use super::{AttemptConnection, Upstreams};
-use crate::connections::Connections;
-use crate::placement::Placement;
+use crate::transport::Connections;
 
 /// Longest time for which a connection stays idle, if connections to its backend are limited.
 const IDLE_MAX_IF_LIMITED: Duration = Duration::from_secs(1);

@@ -7,10 +7,10 @@ use weir_http::h3::client::{data_frame, last_go_away};
 
 use super::raw_client::{HANDSHAKE, INITIAL, RawClient, SHORT, crypto_frame, varint};
 use super::*;
-use crate::connections::quic_sockets::with_endpoint;
 use crate::tests::operations::Text;
 use crate::tests::peers::{Act, Service};
 use crate::tests::udp::UdpStep;
+use crate::transport::quic_sockets::with_endpoint;
 
 /// The beginning of a first message of TLS, which keeps a handshake unfinished at no cost.
 const UNFINISHED: [u8; 4] = [1, 0, 1, 0];

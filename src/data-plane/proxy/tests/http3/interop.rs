@@ -10,8 +10,8 @@ use weir_tls::{Certificate, CertificateOrigin, CertificateSet, CertificateSource
 
 use super::raw_client::RawClient;
 use super::*;
-use crate::connections::tls;
 use crate::tests::udp::UdpRule;
+use crate::transport::tls;
 
 fn world_under(seed: u64, rule: UdpRule) -> World {
     let world = world_with(1, seed, HTTP3);

@@ -4,8 +4,8 @@ use weir_http::h3::client::last_go_away;
 use weir_http::h3::{Http3Code, Http3Session};
 
 use super::*;
-use crate::connections::{Role, streams, tls};
 use crate::tests::peers::Act;
+use crate::transport::{Role, streams, tls};
 
 const NO_ERROR: u64 = Http3Code::NoError as u64;
 

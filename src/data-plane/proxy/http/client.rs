@@ -1,0 +1,480 @@
+//! The state of a client's HTTP connection between its requests: which bytes are buffered, and when
+//! the connection is read, kept open or closed.
+//!
+//! Pipelined requests wait in `stash`, which is bounded by pausing reads.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use weir_balance::table::{Listener, ListenerTimeouts};
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+use weir_base::id::ListenerSlot;
+use weir_base::limits::BUFFER_BYTES;
+use weir_base::slab::Key;
+use weir_base::ticks::{Timeout, ticks};
+use weir_config::Bytes;
+use weir_http::h2::{Http2Settings, head_end};
+use weir_http::{Body, BodyFraming, Framing};
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
+use weir_telemetry::overload::Shed;
+
+use super::buffering;
+use super::dispatch::drop_copy;
+use super::route::authentication::PendingAuthentication;
+use super::route::incoming_request::IncomingRequest;
+use crate::exchange::body_key::BodyKeyScan;
+use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, response_limits};
+use crate::parts::Parts;
+use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
+use crate::transport::read_buffer::{Input, ReadBuffer};
+use crate::transport::tls;
+
+/// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
+const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
+
+/// Time for which a connection is read after its last response, so that a reset does not destroy
+/// that response (RFC 9112 section 9.6).
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
+
+/// The first line of a client that speaks HTTP/2 without having negotiated it.
+pub(crate) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";
+
+/// An HTTP client's connection.
+pub(crate) struct Client {
+    pub(crate) listener: ListenerSlot,
+    pub(crate) requests: u32,
+    /// True if it was accepted during overload: its first request is answered with 503.
+    pub(crate) refused: bool,
+    /// True if its connection is a stream of HTTP/2 or HTTP/3, which carries only one request.
+    pub(crate) is_stream: bool,
+    /// True if the last response was sent, and the worker only waits for the client to close.
+    pub(crate) lingering: bool,
+    /// When the first bytes of the head in `stash` arrived; `None` if the head arrived in one
+    /// piece. During a TLS handshake, when the client connected.
+    pub(crate) began_micros: Option<NonZeroU64>,
+    /// Bytes received and not parsed yet.
+    pub(crate) stash: ReadBuffer,
+    /// The state of the search for a shard key in the body of the request in `stash`.
+    pub(crate) scan: Option<Box<BodyKeyScan>>,
+    /// The authentication of the current request, until that has been routed.
+    pub(crate) authentication: Option<Box<PendingAuthentication>>,
+    pub(crate) exchange: Option<ExchangeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientState {
+    Exchange,
+    /// A head, or a body that is needed for routing, is incomplete.
+    Head,
+    Idle,
+    Lingering,
+}
+
+impl Client {
+    pub(crate) fn new(listener: ListenerSlot, refused: bool) -> Client {
+        Client {
+            listener,
+            requests: 0,
+            refused,
+            is_stream: false,
+            lingering: false,
+            began_micros: None,
+            stash: ReadBuffer::default(),
+            scan: None,
+            authentication: None,
+            exchange: None,
+        }
+    }
+
+    /// Creates the client of a stream.
+    pub(crate) fn of_stream(listener: ListenerSlot, refused: bool) -> Client {
+        Client {
+            is_stream: true,
+            ..Client::new(listener, refused)
+        }
+    }
+
+    pub(crate) fn state(&self) -> ClientState {
+        match self.exchange {
+            Some(_) => ClientState::Exchange,
+            None if self.lingering => ClientState::Lingering,
+            None if self.stash.is_empty() => ClientState::Idle,
+            None => ClientState::Head,
+        }
+    }
+
+    /// Returns how long the client may be silent while it has no exchange.
+    pub(crate) fn silence_max(&self, timeouts: &ListenerTimeouts) -> Timeout {
+        if !self.stash.is_empty() {
+            timeouts.head
+        } else if self.requests == 0 {
+            timeouts.head.min(timeouts.idle)
+        } else {
+            timeouts.idle
+        }
+    }
+
+    /// Whether its connection may be closed under pressure.
+    pub(crate) fn is_evictable(&self) -> bool {
+        let is_waiting = self.scan.is_some() || self.authentication.is_some();
+        self.exchange.is_none() && !self.lingering && !is_waiting && !self.is_stream
+    }
+
+    /// Whether unread input may follow `exchange`, the last exchange on its connection. The client
+    /// may have sent another request before it received `Connection: close`. And if the request was
+    /// rejected, its end is unknown.
+    pub(crate) fn has_unread_input(&self, exchange: &Exchange) -> bool {
+        let is_refused = matches!(
+            exchange.fault,
+            Some(Fault::ClientBadRequest | Fault::ClientTimeout)
+        );
+        let is_unread = is_refused || !self.stash.is_empty() || !exchange.has_request();
+        match exchange.persistence {
+            Persistence::KeepAlive | Persistence::WeirCloses => true,
+            Persistence::ClientCloses => is_unread,
+            Persistence::UntilClose => false,
+        }
+    }
+
+    /// Whether reading from the client must pause, because many pipelined requests are buffered or
+    /// a request waits for its authentication.
+    fn must_pause(&self) -> bool {
+        self.exchange.is_some() && self.stash.len() > PIPELINED_BYTES_MAX
+            || self.waits_for_authentication().is_some()
+    }
+
+    /// Returns how long the request may wait for its authentication; `None` if it does not wait.
+    pub(crate) fn waits_for_authentication(&self) -> Option<Duration> {
+        unlikely(self.authentication.as_ref())?.timeout()
+    }
+
+    /// Reports whether its current request has been routed before, and has waited since.
+    pub(crate) fn has_routed_request(&self) -> bool {
+        self.exchange.is_some() || self.scan.is_some() || self.authentication.is_some()
+    }
+
+    /// Discards the authentication of the current request, so that it cannot count for the next.
+    #[inline]
+    pub(crate) fn forget_authentication(&mut self) {
+        if unlikely(self.authentication.is_some()) {
+            self.authentication = None;
+        }
+    }
+
+    /// Ends HTTP on its connection; returns the bytes behind the last request.
+    pub(crate) fn end_http(&mut self) -> ReadBuffer {
+        self.exchange = None;
+        self.stash.take()
+    }
+
+    /// Returns the time at which the head that is complete now began to arrive, and forgets it.
+    pub(crate) fn take_head_start(&mut self, now_micros: u64) -> u64 {
+        let began = self.began_micros.take();
+        began.map_or(now_micros, NonZeroU64::get)
+    }
+}
+
+/// Waits for the first request of a client whose TLS handshake is complete.
+pub(crate) fn await_request<D: Driver>(parts: &mut Parts<D>, key: Key) {
+    if let Some(client) = parts.conns.client(key) {
+        client.began_micros = None;
+        let slot = client.listener;
+        let timeouts = parts.listeners.timeouts(slot);
+        let wait = timeouts.map_or(0, |it| it.head.min(it.idle).ticks());
+        parts.conns.set_deadline(key, wait);
+    }
+}
+
+/// Keeps an incomplete head, or an incomplete body that is needed for routing.
+#[cold]
+pub(crate) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input) {
+    keep_rest(parts, key, input, 0);
+    let now = parts.conns.clock.now.micros;
+    let Some(client) = parts.conns.client(key) else {
+        return;
+    };
+    let is_new = client.began_micros.is_none();
+    client.began_micros = client.began_micros.or(NonZeroU64::new(now));
+    let timeout = client.waits_for_authentication();
+    let body_timeout = client.scan.as_ref().map(|scan| scan.body_timeout);
+    let Some(timeouts) = parts.listeners.timeouts(client.listener) else {
+        return;
+    };
+    if let Some(timeout) = timeout {
+        parts.conns.set_deadline(key, ticks(timeout));
+    } else if let Some(timeout) = body_timeout {
+        parts.conns.set_deadline(key, timeout.ticks());
+    } else if is_new {
+        parts.conns.set_deadline(key, timeouts.head.ticks());
+    }
+}
+
+/// Buffers `input` after its first `used` bytes; what was buffered before is kept without a copy.
+pub(crate) fn keep_rest<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input, used: usize) {
+    let rest = input.into_rest(used, &mut parts.conns);
+    if rest.is_empty() {
+        return;
+    }
+    if let Some(client) = parts.conns.client(key) {
+        client.stash = rest;
+        if client.must_pause() {
+            parts.conns.pause_reading(key);
+        }
+    }
+}
+
+/// Buffers `rest`, bytes that belong to a later request.
+pub(crate) fn buffer<D: Driver>(parts: &mut Parts<D>, key: Key, rest: &[u8]) {
+    if let Some(client) = parts.conns.client(key)
+        && !rest.is_empty()
+    {
+        client.stash.append(rest);
+        if client.must_pause() {
+            parts.conns.pause_reading(key);
+        }
+    }
+}
+
+/// Cuts `segment` to the bytes that belong to the body of the request, and buffers the rest.
+#[inline(always)]
+pub(crate) fn take_body<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    segment: &mut Segment,
+) {
+    let taken = exchange.take_request_body(segment.len());
+    if unlikely(taken < segment.len()) {
+        buffer(parts, exchange.client, &segment.bytes()[taken..]);
+        segment.truncate(taken);
+    }
+}
+
+/// Sets the deadline after a part of a request has arrived, and pauses reading from the client if
+/// necessary.
+#[inline(always)]
+pub(crate) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if unlikely(exchange.buffered.is_some()) {
+        buffering::send(parts, exchange);
+    }
+    let client = exchange.client;
+    match exchange.phase {
+        Phase::Buffering | Phase::Done => return,
+        // A queued request has the deadline of the queue.
+        Phase::Queued(_) if exchange.has_request() => return,
+        Phase::Queued(_) => return parts.conns.pause_reading(client),
+        Phase::Awaiting | Phase::Relaying => {}
+    }
+    parts.conns.set_deadline(client, exchange.request_timeout());
+    let upstream = exchange.placement.upstream();
+    if exchange.has_request() {
+        parts.conns.cancel_transfer(client);
+    } else if unlikely(exchange.should_splice_request())
+        && upstream.is_none_or(|upstream| parts.conns.can_splice(client, upstream))
+    {
+        return parts.conns.start_transfer(client);
+    }
+    if upstream.is_some_and(|upstream| parts.conns.is_congested(upstream)) {
+        parts.conns.pause_reading(client);
+    }
+}
+
+/// Queues a complete response of weir's own.
+pub(crate) fn send_local_reply<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    response: &[u8],
+) {
+    let head = head_end(response).unwrap_or(response.len());
+    let body = response.len() - head;
+    exchange.response = Body::new(
+        Framing::Length(body as u64),
+        BodyFraming::Raw,
+        response_limits(),
+    );
+    exchange.response.take_verbatim(body);
+    exchange.count_sent(response.len() as u64, parts.worker);
+    parts.conns.send_bytes(exchange.client, response);
+    let timeout = exchange.client_timeout();
+    parts.conns.set_deadline(exchange.client, timeout);
+}
+
+/// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
+pub(crate) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
+    drop_copy(&mut parts.conns, exchange);
+    buffering::release(parts, exchange);
+    if let Some(backend) = exchange.placement.backend()
+        && exchange.blames_backend()
+    {
+        backend.stats.of(parts.worker).faults[fault as usize].inc();
+    }
+    let other = exchange.end_other_attempt(parts.worker);
+    let selected = exchange.placement.end_attempt(parts.worker);
+    for upstream in other.into_iter().chain(selected) {
+        parts.upstreams.close(&mut parts.conns, upstream);
+    }
+}
+
+/// If the connection of this client ends soon, because of a drain or of overload, asks an HTTP/2
+/// client to start no further streams, and counts a keep-alive that overload ends. Returns whether
+/// the connection ends soon.
+#[inline(always)]
+pub(crate) fn announce_end_if_due<D: Driver>(
+    parts: &mut Parts<D>,
+    listener: ListenerSlot,
+    key: Key,
+    is_kept_alive: bool,
+) -> bool {
+    let closes = parts.closes_soon(listener);
+    if unlikely(closes) {
+        leave(&mut parts.conns, key);
+        if is_kept_alive && parts.pressure.ends_keep_alive() {
+            parts.pressure.count_shed(Shed::KeepAlive);
+        }
+    }
+    closes
+}
+
+/// Has the client of a request verified by the current TLS settings for its server name, unless
+/// these have done so before. Returns whether they accept it. Routes may depend on the result.
+#[inline(never)]
+pub(crate) fn verify_client<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+) -> bool {
+    let now = parts.conns.clock.now.unix_time();
+    tls::handshake_mut(&mut parts.conns, request.client).is_some_and(|handshake| {
+        let settings = request.listener.tls_for(handshake.server_name());
+        settings.is_some_and(|settings| {
+            handshake.verify(settings, now);
+            handshake.is_accepted_by(settings)
+        })
+    })
+}
+
+/// Records the certificate of the client that sends a request. The connection ends with this
+/// request if the client needs a new handshake, because the TLS settings have changed.
+#[inline(never)]
+pub(crate) fn note_handshake<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    listener: &Listener,
+) {
+    let handshake = tls::handshake(&parts.conns, exchange.client);
+    exchange.certificate = handshake.and_then(|handshake| handshake.certificate().cloned());
+    let is_current = handshake.is_some_and(|handshake| {
+        let settings = listener.tls_for(handshake.server_name());
+        settings.is_some_and(|tls| handshake.is_accepted_by(tls) && !handshake.is_outdated_by(tls))
+    });
+    if !is_current {
+        exchange.persistence.end();
+        leave(&mut parts.conns, exchange.client);
+    }
+}
+
+/// Whether the present request is the last one of a client's connection.
+pub(crate) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
+    let Some(client) = parts.conns.client(key) else {
+        return true;
+    };
+    let (slot, requests) = (client.listener, client.requests.saturating_add(1));
+    let listener = parts.listeners.listener(slot);
+    let requests_max = listener.map_or(u32::MAX, |listener| listener.config.limits.requests_max());
+    parts.closes_soon(slot) || requests >= requests_max
+}
+
+/// Whether an exchange can end before its response has been sent. It can if the kernel gets the
+/// whole response in this iteration and the connection then only waits for the next request.
+#[inline]
+pub(crate) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
+    let key = exchange.client;
+    let has_queue = parts.conns.has_queue(key);
+    let Some(client) = parts.conns.client(key) else {
+        return false;
+    };
+    let slot = client.listener;
+    !exchange.persistence.is_over()
+        && !has_queue
+        && client.stash.is_empty()
+        && !parts.closes_when_idle(key, slot)
+}
+
+/// Resumes reading from a client, unless enough pipelined requests are buffered or one waits for
+/// its authentication.
+pub(crate) fn resume_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
+    let client = parts.conns.client(key);
+    if !client.is_some_and(|client| client.must_pause()) {
+        parts.conns.resume_reading(key);
+    }
+}
+
+/// Closes the connection of an idle client. If its last response may not have arrived, the
+/// connection lingers: the client may have sent another request, and a reset would destroy that
+/// response.
+pub(crate) fn close_idle_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
+    if parts.conns.has_unacknowledged_bytes(key) && !parts.conns.has_ended(key) {
+        linger(parts, key)
+    } else {
+        parts.close_client(key, None)
+    }
+}
+
+/// Stops sending and keeps reading for a moment, so that the data sent arrives.
+pub(crate) fn linger<D: Driver>(parts: &mut Parts<D>, key: Key) {
+    parts.conns.finish(key);
+    if let Some(client) = parts.conns.client(key) {
+        client.lingering = true;
+        client.stash = ReadBuffer::default();
+        client.scan = None;
+        client.authentication = None;
+    }
+    parts.conns.set_deadline(key, ticks(LINGER));
+    parts.conns.resume_reading(key);
+}
+
+/// Turns the connection of a client that speaks HTTP/2 into one that carries streams, if its
+/// listener permits that. `bytes` is all that the client has sent.
+#[cold]
+pub(crate) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8]) -> bool {
+    let Some(client) = parts.conns.client(key) else {
+        return false;
+    };
+    let is_first = client.requests == 0 && !client.is_stream;
+    let (slot, refused) = (client.listener, client.refused);
+    let Some(listener) = parts.listeners.listener(slot) else {
+        return false;
+    };
+    let has_preface = bytes.starts_with(HTTP2_START);
+    let is_http2 = is_first && (has_preface || tls::is_http2(&parts.conns, key));
+    let config = &listener.config;
+    let Some(http2) = config.http2_limits().filter(|_| is_http2) else {
+        return false;
+    };
+    let options = CarrierOptions {
+        peer: CarrierPeer::Client(CarrierClient {
+            listener: slot,
+            refused,
+            requests_max: config.limits.requests_max(),
+        }),
+        head: config.timeouts.head,
+        idle: config.timeouts.idle,
+    };
+    let settings = Http2Settings {
+        concurrent_streams: http2.concurrent_streams_max,
+        stream_window: window_size(http2.initial_window),
+        connection_window: window_size(http2.connection_window),
+        head_bytes: config.limits.head_bytes.size(),
+    };
+    carrier::carry(&mut parts.conns, key, settings, options);
+    let step = carrier::received(&mut parts.conns, key, bytes);
+    parts.carrier_step(key, step);
+    if refused {
+        leave(&mut parts.conns, key);
+    }
+    true
+}
+
+fn window_size(bytes: Bytes) -> u32 {
+    u32::try_from(bytes.0).unwrap_or(u32::MAX)
+}

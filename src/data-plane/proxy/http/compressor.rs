@@ -1,0 +1,282 @@
+//! Compresses the bodies of responses, after all other events of an iteration.
+//!
+//! Content waits in its exchange, and exchanges take turns. A turn compresses what has arrived and
+//! sends all of it, so nothing is held back and no timer is needed. An iteration has a budget of
+//! bytes, which bounds the delay of all other requests. If a worker falls behind, new responses go
+//! out plain.
+
+use std::collections::VecDeque;
+
+use weir_balance::rules::compression::DIGESTS;
+use weir_balance::rules::head::add_field;
+use weir_base::fault::Fault;
+use weir_base::limits::{COMPRESSION_BACKLOG_BYTES, COMPRESSION_TURN_BYTES};
+use weir_config::ContentCoding;
+use weir_http::{Body, Refusal, write_chunk};
+use weir_runtime::driver::Driver;
+use weir_telemetry::stats::CompressionStats;
+
+use super::Http;
+use super::response::filter::{ChangedBody, compressed};
+use super::response::response_queued;
+use crate::exchange::encoders::{Encoder, Encoders};
+use crate::exchange::{Exchange, ExchangeId};
+use crate::parts::Parts;
+use crate::transport::HELD_MAX;
+
+/// The least that a turn counts as, in bytes: it takes time however little it compresses.
+const TURN_BYTES_MIN: usize = 2048;
+
+/// Compresses the responses of a worker.
+#[derive(Default)]
+pub(crate) struct Compressor {
+    /// The exchanges that wait for a turn, each with its share of `backlog`. Some may have ended.
+    queue: VecDeque<(ExchangeId, usize)>,
+    /// The number of the first turn in `queue`.
+    first_turn: u64,
+    /// The work of the waiting turns, in bytes.
+    backlog: usize,
+    encoders: Encoders,
+    /// The bytes of the present turn, as the client gets them.
+    out: Vec<u8>,
+}
+
+/// The body of a response that is being compressed.
+pub(crate) struct CompressedBody {
+    stage: CompressionStage,
+    /// Content that waits for a turn.
+    content: Vec<u8>,
+    /// The number of the turn for which it waits.
+    turn: Option<u64>,
+    bytes_sent: u64,
+}
+
+enum CompressionStage {
+    /// The head waits for the first turn, so that a short response takes one send. The algorithm is
+    /// chosen then, from those that the client accepts.
+    Head {
+        head: Vec<u8>,
+        codings: Vec<ContentCoding>,
+    },
+    Body(Encoder),
+    Complete,
+}
+
+impl Compressor {
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Whether so much content waits that new responses are not compressed.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.backlog >= COMPRESSION_BACKLOG_BYTES
+    }
+
+    /// Gives a body a turn, unless it waits for one already, and counts its present content.
+    pub(crate) fn enqueue(&mut self, id: ExchangeId, body: &mut CompressedBody) {
+        let turn = *body.turn.get_or_insert_with(|| {
+            self.queue.push_back((id, 0));
+            self.first_turn + self.queue.len() as u64 - 1
+        });
+        let (_, work) = &mut self.queue[(turn - self.first_turn) as usize];
+        self.backlog = self.backlog - *work + body.work();
+        *work = body.work();
+    }
+
+    fn next(&mut self) -> Option<ExchangeId> {
+        let (id, work) = self.queue.pop_front()?;
+        self.first_turn += 1;
+        self.backlog -= work;
+        Some(id)
+    }
+
+    /// Writes the next part of a response to `out`, and its end if `source` is complete and no
+    /// content is left. Returns `None` if an encoder has no memory.
+    fn write_turn(
+        &mut self,
+        id: ExchangeId,
+        body: &mut CompressedBody,
+        source: &mut Body,
+        stats: &CompressionStats,
+    ) -> Option<()> {
+        self.out.clear();
+        let length = body.content.len().min(COMPRESSION_TURN_BYTES);
+        let is_last = source.is_done() && length == body.content.len();
+        if let CompressionStage::Head { head, codings } = &body.stage {
+            let encoder = self.encoders.choose(codings, is_last);
+            self.out.extend_from_slice(head);
+            match encoder.coding() {
+                Some(ContentCoding::Gzip) => stats.gzip.inc(),
+                Some(ContentCoding::Zstd) => stats.zstd.inc(),
+                None => stats.skipped.inc(),
+            }
+            if let Some(coding) = encoder.coding() {
+                CompressedBody::name_coding(&mut self.out, coding);
+            }
+            body.stage = CompressionStage::Body(encoder);
+        }
+        if let CompressionStage::Body(encoder) = &mut body.stage
+            && (length > 0 || is_last)
+        {
+            let content = &body.content[..length];
+            let data = self.encoders.encode(id, encoder, content, is_last)?;
+            if !data.is_empty() {
+                write_chunk(&mut self.out, data);
+            }
+            body.bytes_sent += data.len() as u64;
+            stats.bytes_in.add(length as u64);
+            stats.bytes_out.add(data.len() as u64);
+        }
+        // This frees the memory of a stream that pauses.
+        body.content = body.content[length..].to_vec();
+        if is_last {
+            body.stage = CompressionStage::Complete;
+            write_end(&mut self.out, &source.take_trailers().unwrap_or_default());
+        }
+        Some(())
+    }
+}
+
+impl CompressedBody {
+    /// Creates a body for a client that accepts these algorithms, the best first.
+    pub(crate) fn new(codings: Vec<ContentCoding>) -> CompressedBody {
+        let head = Vec::new();
+        CompressedBody {
+            stage: CompressionStage::Head { head, codings },
+            content: Vec::new(),
+            turn: None,
+            bytes_sent: 0,
+        }
+    }
+
+    /// Adds Content-Encoding to a head.
+    pub(crate) fn name_coding(head: &mut Vec<u8>, coding: ContentCoding) {
+        add_field(head, "Content-Encoding", coding.name().as_bytes());
+    }
+
+    /// Keeps the content in `input`, and the `head` if that is not empty. Returns how many bytes of
+    /// `input` belong to the body.
+    pub(crate) fn receive(
+        &mut self,
+        head: Vec<u8>,
+        source: &mut Body,
+        input: &[u8],
+    ) -> Result<usize, Refusal> {
+        if let CompressionStage::Head { head: kept, .. } = &mut self.stage
+            && kept.is_empty()
+        {
+            *kept = head;
+        }
+        source.transcode(input, &mut self.content)
+    }
+
+    /// Whether so much content waits that reading from the backend must pause.
+    pub(crate) fn is_full(&self) -> bool {
+        self.content.len() > HELD_MAX
+    }
+
+    pub(crate) fn bytes_sent(&self) -> u64 {
+        self.bytes_sent
+    }
+
+    /// Returns what its next turn counts as, in bytes.
+    fn work(&self) -> usize {
+        let length = self.content.len();
+        length.clamp(TURN_BYTES_MIN, COMPRESSION_TURN_BYTES)
+    }
+}
+
+/// Gives turns to the bodies that have waited longest, until the budget of an iteration is used up.
+#[inline(never)]
+pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
+    let mut spent = 0;
+    while spent < COMPRESSION_TURN_BYTES
+        && let Some(id) = parts.compressor.next()
+    {
+        let Some(exchange) = http.exchanges.find(id) else {
+            continue;
+        };
+        let Some(ChangedBody::Compressed(body)) = exchange.changed_body.as_deref_mut() else {
+            continue;
+        };
+        spent += body.work();
+        body.turn = None;
+        let is_first = matches!(body.stage, CompressionStage::Head { .. });
+        let (compressor, stats) = (&mut parts.compressor, &parts.conns.stats.compression);
+        let written = compressor.write_turn(id, body, &mut exchange.response, stats);
+        if written.is_none() {
+            http.abort(parts, id, Fault::Overload);
+            continue;
+        }
+        if !body.content.is_empty() {
+            compressor.enqueue(id, body);
+        }
+        let is_complete = matches!(body.stage, CompressionStage::Complete);
+        let is_full = body.is_full();
+        send_turn(parts, exchange, is_first);
+        if is_complete {
+            if response_queued(parts, exchange) {
+                http.finish(parts, id);
+            }
+        } else if let Some(upstream) = exchange.placement.upstream() {
+            if http.slow_clients.must_pause(&mut parts.conns, exchange) {
+                parts.conns.pause_reading(upstream);
+            } else if !is_full {
+                parts.conns.resume_reading(upstream);
+            }
+        }
+    }
+}
+
+/// Queues the bytes of a turn for the client.
+fn send_turn<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, is_first: bool) {
+    let mut out = &parts.compressor.out[..];
+    exchange.count_sent(out.len() as u64, parts.worker);
+    if is_first {
+        let mut segment = parts.conns.driver.buffers().empty();
+        out = &out[segment.append(out)..];
+        parts.conns.send_deferred(exchange.client, segment);
+    }
+    parts.conns.send_bytes(exchange.client, out);
+}
+
+/// Handles the end of a backend's response. Returns true if a turn has yet to send the end of it.
+#[inline(never)]
+pub(crate) fn content_ended<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+    let id = exchange.id;
+    let Some(body) = compressed(exchange) else {
+        return false;
+    };
+    parts.compressor.enqueue(id, body);
+    exchange.discards_request = true;
+    let timeout = exchange.client_timeout();
+    parts.conns.set_deadline(exchange.client, timeout);
+    true
+}
+
+/// Sends the head of a response that has broken off before its first turn. A client that gets no
+/// byte at all may send its request again.
+#[cold]
+pub(crate) fn send_waiting_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if let Some(body) = compressed(exchange)
+        && let CompressionStage::Head { head, .. } = &mut body.stage
+    {
+        let head = std::mem::take(head);
+        exchange.count_sent(head.len() as u64, parts.worker);
+        parts.conns.send_bytes(exchange.client, &head);
+    }
+}
+
+/// Appends the last chunk with the trailers, except for checksums of the plain body.
+fn write_end(out: &mut Vec<u8>, trailers: &[u8]) {
+    out.extend_from_slice(b"0\r\n");
+    for line in trailers.split_inclusive(|byte| *byte == b'\n') {
+        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+        let mut digests = DIGESTS.iter();
+        if !digests.any(|digest| name.eq_ignore_ascii_case(digest.as_bytes())) {
+            out.extend_from_slice(line);
+        }
+    }
+    out.extend_from_slice(b"\r\n");
+}

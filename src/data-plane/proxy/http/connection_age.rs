@@ -1,0 +1,36 @@
+//! The maximum age of the connections of clients.
+//!
+//! The age is checked only when a request begins, so it needs no timer, and a client is never
+//! disconnected just as it sends a request. Idle connections end by their own timeout.
+
+use std::time::Duration;
+
+use weir_balance::route::shard::key::chance;
+use weir_base::slab::Key;
+use weir_runtime::driver::Driver;
+
+use crate::transport::{Connections, carrier, peer, streams};
+
+/// The age of a connection is shortened by up to its maximum divided by this.
+const JITTER_DIVISOR: u64 = 10;
+
+/// Returns whether the connection of a client that begins a request is too old. If so, an HTTP/2
+/// client is asked to start no further streams.
+#[cold]
+pub(crate) fn retire_if_old<D: Driver>(
+    conns: &mut Connections<D>,
+    client: Key,
+    age_max: Duration,
+) -> bool {
+    let key = streams::carrier_key(conns, client).unwrap_or(client);
+    let Some(since) = peer::first_request_micros(conns, key) else {
+        return false;
+    };
+    let age_max = u64::try_from(age_max.as_micros()).unwrap_or(u64::MAX);
+    let jitter = chance(since, key.index()) % (age_max / JITTER_DIVISOR + 1);
+    let is_old = conns.clock.now.micros.saturating_sub(since) >= age_max - jitter;
+    if is_old {
+        carrier::leave(conns, key);
+    }
+    is_old
+}

@@ -1,0 +1,578 @@
+//! How a request gets its backend, and another one after a failure.
+//!
+//! [`Dispatcher::dispatch`] starts an attempt: the policy of the group chooses a backend, which
+//! gets the request over an idle connection or a new one. If no backend can take it, the request
+//! waits in a queue, or goes to the previous owner of its shard key.
+//!
+//! [`Exchange::on_event`] decides whether a request is sent again, and one of these does it:
+//!
+//! | function | when |
+//! |---|---|
+//! | `retry` | the attempt has failed |
+//! | `replace` | the backend has failed or is late, and is kept if there is no other |
+//! | `hedge` | the backend is slow, so another one gets a copy; the first response counts |
+//!
+//! **Requests wait in a bounded queue while every backend available to them is at a hard limit.**
+//! All workers share the queue (`balance/backends/queue.rs`). When capacity becomes free, the
+//! worker of the first waiting request looks for a backend again. If no backend has capacity after
+//! all, the request keeps waiting.
+//!
+//! The request is kept in the form in which it will be sent. Reading from a client whose request is
+//! incomplete pauses meanwhile, so a waiting request needs at most the memory of one receive.
+
+pub(crate) mod events;
+pub(crate) mod mirror;
+pub(crate) mod restart;
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::table::{Group, Reuse};
+use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
+
+use super::buffering;
+use super::client::{request_progress, resume_client};
+use super::route::reroute;
+use crate::exchange::detached::is_mirrored;
+use crate::exchange::{
+    DispatchReason, Event, Exchange, ExchangeId, Exchanges, Fallback, NextAttempt, Phase,
+    QueuedRequest,
+};
+use crate::parts::Parts;
+use crate::transport::{Connections, SendQueue};
+use crate::upstreams::placement::{Placement, SentAttempt, WaitEnd};
+use crate::upstreams::{AttemptConnection, private};
+
+/// Maximum number of hedges that one worker has planned at one time; further requests are not
+/// hedged.
+const PLANNED_MAX: usize = 64 * 1024;
+
+/// Maximum number of bytes that are kept of a request to an HTTP/2 backend, after its first block.
+/// A backend gets no more than its first window of a request that it refuses, usually 64 KiB.
+const COPY_REST_MAX: usize = 64 * 1024;
+
+/// Chooses backends for exchanges, and holds the planned hedges.
+#[derive(Default)]
+pub(crate) struct Dispatcher {
+    /// The planned hedges by the time they are due, in microseconds. Exchanges that have been
+    /// answered meanwhile may still be included.
+    hedges: BinaryHeap<Reverse<(u64, ExchangeId)>>,
+}
+
+impl Dispatcher {
+    /// Starts an attempt at a backend, or queues the request if every backend is full.
+    ///
+    /// # Errors
+    /// The fault to answer with if the request can neither be sent nor wait.
+    #[inline(always)]
+    pub(crate) fn dispatch<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        reason: DispatchReason,
+    ) -> Result<(), Fault> {
+        let must_wait = reason == DispatchReason::NewRequest
+            && exchange.placement.must_wait(true, parts.worker)
+            && !restart::is_outage(&exchange.placement, parts.conns.clock.now);
+        let started = if unlikely(must_wait) {
+            Err(Fault::GroupFull)
+        } else {
+            self.start_attempt(parts, exchange, None)
+        };
+        match started {
+            Ok(()) => Ok(()),
+            Err(refusal) => self.fall_back(parts, exchange, reason, refusal),
+        }
+    }
+
+    /// Queues a request for which no attempt could be started because of `refusal`, or sends it to
+    /// the previous owner of its shard key.
+    #[cold]
+    fn fall_back<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        reason: DispatchReason,
+        refusal: Fault,
+    ) -> Result<(), Fault> {
+        let mut queue_full = false;
+        loop {
+            match exchange.choose_fallback(reason, refusal, queue_full, parts.worker) {
+                Fallback::Wait => match enqueue(parts, exchange) {
+                    Ok(()) => return Ok(()),
+                    Err(LimitReached) => queue_full = true,
+                },
+                Fallback::PreviousOwner => {
+                    if self.start_attempt(parts, exchange, None).is_ok() {
+                        return Ok(());
+                    }
+                }
+                Fallback::None(fault) => {
+                    return restart::begin(parts, exchange, reason, refusal, fault);
+                }
+            }
+        }
+    }
+
+    /// Starts the next attempt of an exchange: `admitted` if there is one, else an attempt at the
+    /// backend that the policy chooses.
+    #[inline(always)]
+    fn start_attempt<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        admitted: Option<Attempt>,
+    ) -> Result<(), Fault> {
+        let mut pooled = may_reuse(parts, exchange);
+        let (client, placement) = (exchange.client, &mut exchange.placement);
+        let is_first = admitted.is_none() && !placement.attempts.has_failed();
+        let mut private = None;
+        if unlikely(private::is_in_use(&parts.upstreams)) && is_first {
+            private = private::lend(&mut parts.upstreams, &mut parts.conns, client, placement);
+            pooled |= private.is_some();
+        }
+        let chosen = parts
+            .upstreams
+            .choose_backend(&parts.conns, placement, pooled, admitted);
+        if let Some(lent) = unlikely(private) {
+            private::end_loan(
+                &mut parts.upstreams,
+                &mut parts.conns,
+                client,
+                lent,
+                &chosen,
+            );
+        }
+        let (attempt, connection) = chosen?;
+        placement.attempt = assign_connection(parts, exchange.id, placement, attempt, connection);
+        if let (Some(call), Some(upstream)) = (unlikely(exchange.grpc), placement.upstream()) {
+            call.limit(parts, upstream);
+        }
+        if is_first
+            && let Some(delay) = exchange.hedge_delay()
+            && self.hedges.len() < PLANNED_MAX
+        {
+            let delay = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
+            exchange.hedge_due = parts.conns.clock.now.micros.saturating_add(delay);
+            self.hedges.push(Reverse((exchange.hedge_due, exchange.id)));
+        }
+        Ok(())
+    }
+
+    /// Handles a notification of free capacity for a waiting request: sends the request if a
+    /// backend can take it now; otherwise the request keeps waiting. A probe has no `call`.
+    ///
+    /// # Errors
+    /// The fault to answer with if waiting does not help any more.
+    pub(crate) fn capacity_freed<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        call: Option<&Call>,
+    ) -> Result<(), Fault> {
+        let started = if restart::may_try(parts, exchange) {
+            self.start_attempt(parts, exchange, None)
+        } else {
+            Err(Fault::GroupFull)
+        };
+        match started {
+            Err(fault) if restart::keeps_waiting(parts, exchange, fault) => {
+                exchange.placement.attempts.wait();
+                if let (Some(ticket), Some(call)) = (exchange.ticket(), call) {
+                    ticket.wait_again(call);
+                }
+            }
+            Err(fault) => return Err(fault),
+            Ok(()) => {
+                let waited = exchange.end_wait(parts.conns.clock.now.micros);
+                if let (Some(waited), Some(upstream)) = (waited, exchange.placement.upstream()) {
+                    waited.ticket.into_iter().for_each(Ticket::served);
+                    parts.conns.send_bytes(upstream, &waited.bytes);
+                }
+                continue_after_wait(parts, exchange);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds a backend for a request that was routed again, and has no place in a queue.
+    ///
+    /// # Errors
+    /// The fault to answer with if the request can neither be sent nor wait.
+    pub(crate) fn resume<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+    ) -> Result<(), Fault> {
+        let Some(waited) = exchange.end_wait(parts.conns.clock.now.micros) else {
+            return Ok(());
+        };
+        match exchange.placement.attempts.failure() {
+            Some((_, fault)) => {
+                let reason = DispatchReason::AttemptFailed(fault);
+                self.start_retry(parts, exchange, fault)
+                    .or_else(|refusal| self.fall_back(parts, exchange, reason, refusal))?;
+            }
+            None => self.dispatch(parts, exchange, DispatchReason::NewRequest)?,
+        }
+        if let Phase::Queued(waiting) = &mut exchange.phase {
+            waiting.bytes = waited.bytes;
+            // A move to another queue does not prolong the wait.
+            waiting.end = waiting.end.min(waited.end);
+            request_progress(parts, exchange);
+        } else if let Some(upstream) = exchange.placement.upstream() {
+            parts.conns.send_bytes(upstream, &waited.bytes);
+            continue_after_wait(parts, exchange);
+        }
+        Ok(())
+    }
+
+    /// Returns the next planned hedge and the time it is due.
+    #[inline]
+    pub(crate) fn next_hedge(&self) -> Option<(u64, ExchangeId)> {
+        self.hedges.peek().map(|Reverse(next)| *next)
+    }
+
+    pub(crate) fn remove_hedge(&mut self) {
+        self.hedges.pop();
+    }
+
+    /// Sends a second copy of the request, if another healthy backend is available and the retry
+    /// budget permits it.
+    pub(crate) fn hedge<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+        // A buffered body is sent to one backend at a time.
+        if exchange.buffered.as_ref().is_some_and(|it| !it.is_sent()) {
+            return;
+        }
+        let pooled = may_reuse(parts, exchange);
+        let placement = &mut exchange.placement;
+        let Some((attempt, connection)) = parts.upstreams.hedge(&parts.conns, placement, pooled)
+        else {
+            return;
+        };
+        let hedge = assign_connection(parts, exchange.id, placement, attempt, connection);
+        exchange.other = hedge.map(Box::new);
+        if let Some(upstream) = exchange.other.as_ref().and_then(|other| other.upstream) {
+            match &exchange.copy {
+                Some(copy) => parts.conns.send_bytes(upstream, copy.bytes()),
+                None => buffering::rewind(parts, exchange, Some(upstream)),
+            }
+        }
+    }
+
+    /// Sends the request of a failed attempt again. `unsent` is the part of the request that was
+    /// not sent.
+    ///
+    /// # Errors
+    /// The fault to answer with if no backend takes the request.
+    pub(crate) fn retry<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        next: NextAttempt,
+        fault: Fault,
+        mut unsent: SendQueue,
+    ) -> Result<(), Fault> {
+        if let Some(copy) = exchange.copy.take() {
+            unsent.prepend(std::mem::take(&mut exchange.copy_rest));
+            unsent.push_front(copy);
+        }
+        let placement = &mut exchange.placement;
+        let attempt = placement.attempt.as_mut();
+        let kept = attempt.map(|it| (it.reason, std::mem::take(&mut it.permits)));
+        if let Some(upstream) = placement.end_attempt(parts.worker) {
+            // Closed before the next attempt, because it may hold the last permit for a connection.
+            parts.upstreams.close(&mut parts.conns, upstream);
+        }
+        let started = match (next, placement.group(), kept) {
+            // A new connection to the same backend keeps the permits for the request.
+            (NextAttempt::Reconnect(backend), Some(group), Some((reason, permits))) => {
+                let is_open = parts.upstreams.has_place(group, backend);
+                Attempt::reconnect(group, backend, reason, permits, is_open)
+                    .and_then(|attempt| self.start_attempt(parts, exchange, Some(attempt)))
+            }
+            (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
+                placement.attempts.failed(backend, fault);
+                let is_unsent = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
+                if is_unsent && exchange.other.is_none() && reroute::is_outdated(parts, exchange) {
+                    reroute::suspend(parts, exchange);
+                    Ok(())
+                } else {
+                    self.start_retry(parts, exchange, fault)
+                }
+            }
+        };
+        let reason = DispatchReason::AttemptFailed(fault);
+        match started.or_else(|refusal| self.fall_back(parts, exchange, reason, refusal)) {
+            Ok(()) => {
+                let upstream = exchange.placement.upstream();
+                if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
+                    // If this attempt fails too, that counts against the backend, even if the
+                    // connection has served other requests.
+                    upstream.reused = false;
+                }
+                send_again(parts, exchange, unsent);
+                Ok(())
+            }
+            Err(fault) => {
+                parts.conns.give_back_all(unsent);
+                Err(fault)
+            }
+        }
+    }
+
+    /// Starts the attempt after one that has failed with `fault`. A paused request whose probe was
+    /// refused waits again instead.
+    fn start_retry<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        fault: Fault,
+    ) -> Result<(), Fault> {
+        if exchange.pause.is_some() && restart::was_refused(&exchange.placement) {
+            return Err(fault);
+        }
+        self.start_attempt(parts, exchange, None)
+    }
+
+    /// Sends the request to another backend instead of the present one, for which it records
+    /// `result`. If there is no other backend and no queue, returns false and keeps the present
+    /// one.
+    pub(crate) fn replace<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+        event: Event,
+        result: ExchangeResult,
+    ) -> bool {
+        let (worker, now) = (parts.worker, parts.conns.clock.now);
+        let Some(mut replaced) = exchange.placement.attempt.take() else {
+            return false;
+        };
+        let attempts = &mut exchange.placement.attempts;
+        attempts.failed(replaced.backend, event.fault());
+        if self
+            .dispatch(parts, exchange, DispatchReason::BetterBackend)
+            .is_err()
+        {
+            exchange.placement.attempt = Some(replaced);
+            return false;
+        }
+        if let Some(group) = exchange.placement.group() {
+            event.count(group, &replaced, worker, now.micros);
+            replaced.end(group, worker);
+            let probe = &mut replaced.permits.probe;
+            let (named, conns, key) = (&exchange.named_client, &parts.conns, exchange.client);
+            parts.upstreams.record_at(
+                group,
+                replaced.backend,
+                result,
+                || ClientMark::from(named.or_else(|| conns.address(key))),
+                probe,
+                now,
+            );
+            if let Event::TimedOut(_) = event {
+                parts.upstreams.failures.add_silent(group, replaced.backend);
+            }
+        }
+        if let Some(upstream) = replaced.upstream {
+            parts.upstreams.close(&mut parts.conns, upstream);
+        }
+        let mut request = SendQueue::default();
+        if let Some(copy) = exchange.copy.take() {
+            request.push(copy);
+        }
+        send_again(parts, exchange, request);
+        true
+    }
+}
+
+/// Queues an exchange until a backend has capacity. A copy for a mirror never waits, because it
+/// would take the place of a client's request.
+pub(crate) fn enqueue<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+) -> Result<(), LimitReached> {
+    if is_mirrored(exchange) {
+        return Err(LimitReached);
+    }
+    let placement = &mut exchange.placement;
+    let ticket = parts
+        .upstreams
+        .enter_queue(placement, exchange.client, true)?;
+    let now = parts.conns.clock.now.micros;
+    let end = WaitEnd::after(placement.queue_timeout(), now);
+    exchange.phase = Phase::Queued(Box::new(QueuedRequest {
+        ticket: Some(ticket),
+        bytes: Vec::new(),
+        since_micros: now,
+        end,
+    }));
+    parts
+        .conns
+        .set_deadline(exchange.client, end.first_check(now));
+    parts.conns.cancel_transfer(exchange.client);
+    placement.attempt = None;
+    restart::watch(parts, exchange);
+    Ok(())
+}
+
+/// Continues with a request whose backend has got the bytes that waited.
+fn continue_after_wait<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if exchange.pause.is_none() || exchange.has_request() {
+        request_progress(parts, exchange);
+        resume_client(parts, exchange.client);
+    } else {
+        // The attempt may be refused again. Reading resumes when the backend has taken what waits,
+        // or else that would grow with each probe.
+        let timeout = exchange.request_timeout();
+        parts.conns.set_deadline(exchange.client, timeout);
+        buffering::send(parts, exchange);
+    }
+}
+
+/// Sends a request to the backend that was found for it, or keeps it while it waits.
+fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut request: SendQueue) {
+    if exchange.buffered.is_some() {
+        parts.conns.give_back_all(std::mem::take(&mut request));
+        buffering::rewind(parts, exchange, None);
+    }
+    let upstream = exchange.placement.upstream();
+    while let Some(segment) = request.pop() {
+        match (&mut exchange.phase, upstream) {
+            (Phase::Queued(waiting), _) => {
+                waiting.bytes.extend_from_slice(segment.bytes());
+                parts.conns.give_back(segment);
+            }
+            (_, Some(upstream)) => parts.conns.send(upstream, segment),
+            (_, None) => parts.conns.give_back(segment),
+        }
+    }
+    request_progress(parts, exchange);
+}
+
+/// Keeps a segment of a request that was sent, if the request may have to be sent again. With
+/// HTTP/1.1, only a segment that contains the whole request is kept. An HTTP/2 backend can refuse a
+/// request after any part of it, so there all segments are kept, up to [`COPY_REST_MAX`].
+pub(crate) fn keep_copy<D: Driver>(
+    exchanges: &mut Exchanges,
+    parts: &mut Parts<D>,
+    key: Key,
+    segment: Segment,
+    is_first: bool,
+) {
+    let is_alone = parts.conns.is_flushed(key);
+    if let Some(upstream) = parts.conns.upstream(key)
+        && let Some(exchange) = upstream.exchange.and_then(|id| exchanges.at(id))
+        && exchange.buffered.is_none()
+    {
+        let is_stream = upstream.is_stream;
+        let is_whole = is_first && is_alone && exchange.keeps_copy(upstream.reused, is_stream);
+        let has_copy = exchange.copy.is_some();
+        if is_whole || is_first && is_stream && !has_copy && exchange.is_awaiting() {
+            exchange.is_copy_partial = !is_whole;
+            exchange.copy = Some(segment);
+            return;
+        }
+        if !is_first
+            && exchange.is_copy_partial
+            && let Some(copy) = &mut exchange.copy
+        {
+            let rest = &mut exchange.copy_rest;
+            if rest.bytes() + segment.len() > COPY_REST_MAX {
+                drop_copy(&mut parts.conns, exchange);
+            } else if rest.is_empty() && copy.room() >= segment.len() {
+                copy.append(segment.bytes());
+            } else if !rest.merge(&segment) {
+                return rest.push(segment);
+            }
+        }
+    }
+    parts.conns.give_back(segment);
+}
+
+/// Frees the copy of a request that will not be sent again.
+#[inline(always)]
+pub(crate) fn drop_copy<D: Driver>(conns: &mut Connections<D>, exchange: &mut Exchange) {
+    if let Some(copy) = exchange.copy.take() {
+        conns.give_back(copy);
+        if unlikely(exchange.is_copy_partial) {
+            conns.give_back_all(std::mem::take(&mut exchange.copy_rest));
+        }
+    }
+}
+
+/// Returns whether a request may use a connection on which another client was served.
+#[inline(always)]
+fn may_reuse<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
+    if unlikely(exchange.pause.is_some_and(|pause| pause.is_probe)) {
+        return false;
+    }
+    let group = exchange.placement.group();
+    // Requests always share HTTP/2 connections.
+    if !unlikely(group.is_some_and(|group| group.reuse == Reuse::Safe && group.http2.is_none())) {
+        return true;
+    }
+    let client = parts.conns.client(exchange.client);
+    client.is_some_and(|client| client.requests > 0)
+}
+
+/// Makes `connection` serve an exchange, and counts the request at the backend of the attempt.
+#[inline(always)]
+fn assign_connection<D: Driver>(
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    placement: &Placement,
+    attempt: Attempt,
+    connection: AttemptConnection,
+) -> Option<SentAttempt> {
+    let group: &Group = placement.group()?;
+    let (backend, now) = (attempt.backend, parts.conns.clock.now);
+    group.enter(backend, parts.worker);
+    let (upstream, connect_micros) = match connection {
+        AttemptConnection::Idle(upstream) => {
+            parts.conns.clear_deadline(upstream);
+            (upstream, Some(0))
+        }
+        AttemptConnection::Shared(shared) => {
+            let backend = &group.backends[backend.index()];
+            let conns = &mut parts.conns;
+            let upstream = parts.upstreams.open_shared(conns, group, backend, *shared);
+            (upstream, Some(0))
+        }
+        AttemptConnection::Stream(carrier) => {
+            let slot = group.backends[backend.index()].slot;
+            let upstream = parts.upstreams.open_stream(&mut parts.conns, slot, carrier);
+            (upstream, parts.conns.is_established(upstream).then_some(0))
+        }
+        AttemptConnection::New(socket) => {
+            let permits = attempt.connection;
+            let conns = &mut parts.conns;
+            let upstream = parts.upstreams.open(conns, group, backend, socket, permits);
+            (upstream, None)
+        }
+    };
+    let state = parts.conns.upstream(upstream)?;
+    state.exchange = Some(id);
+    state.untouched = true;
+    state.keeps_alive = false;
+    Some(SentAttempt {
+        backend,
+        upstream: Some(upstream),
+        permits: attempt.permits,
+        reason: attempt.reason,
+        is_hedge: attempt.reason == SelectionReason::Hedge,
+        bucket: group.concurrency_bucket(backend, now.unix_micros()),
+        sent_micros: now.micros,
+        connect_micros,
+    })
+}

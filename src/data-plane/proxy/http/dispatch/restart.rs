@@ -1,0 +1,206 @@
+//! Requests that wait while all backends of their group refuse connections, so that a restart of
+//! the application is a pause for its clients.
+//!
+//! Such a request waits in the queue of its group, like one that waits for capacity. Nothing
+//! announces that a backend is back, so its deadline passes every [`PROBE_INTERVAL`], and in each
+//! interval one request of the node *probes*: it tries a new connection. If that is accepted, the
+//! whole queue is called (`balance/backends/restart.rs`); if not, the request waits again. Refused
+//! attempts of a paused request are no retries, so the retry budget is intact when the backends
+//! return.
+
+use std::time::Duration;
+
+use rustix::io::Errno;
+use weir_balance::backends::restart::{PROBE_INTERVAL, RestartPhase};
+use weir_base::fault::Fault;
+use weir_base::ticks::ticks;
+use weir_runtime::driver::Driver;
+
+use super::enqueue;
+use crate::exchange::detached::outlives_client;
+use crate::exchange::{DispatchReason, Exchange, ExchangeId, Phase};
+use crate::http::Http;
+use crate::http::route::Reply;
+use crate::parts::Parts;
+use crate::transport::clock::LoopTime;
+use crate::upstreams::placement::Placement;
+
+/// Maximum number of times that a request is refused although some backends seem to accept
+/// connections. Such attempts follow each other without a delay.
+const REFUSALS_MAX: u8 = 16;
+
+/// The state of a request that has waited for a backend to accept connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pause {
+    refusals: u8,
+    /// True while an attempt is started that must open a connection: an idle one would not show
+    /// that the backend accepts new ones.
+    pub(crate) is_probe: bool,
+}
+
+/// Returns whether the error of a connection that was never established shows that nothing listens.
+/// A process that ends removes its unix socket, and resets the connections in its backlog.
+pub(crate) fn is_refusal(error: Errno) -> bool {
+    matches!(error, Errno::CONNREFUSED | Errno::NOENT | Errno::CONNRESET)
+}
+
+fn phase_of(placement: &Placement, now: LoopTime) -> RestartPhase {
+    placement.group().map_or(RestartPhase::Normal, |group| {
+        RestartPhase::of(group, now.unix_micros())
+    })
+}
+
+/// Returns whether the group has refused connections for so long that new requests do not wait.
+#[cold]
+pub(crate) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
+    phase_of(placement, now) == RestartPhase::Outage
+}
+
+/// Returns whether the last attempt of a request was refused.
+pub(crate) fn was_refused(placement: &Placement) -> bool {
+    let group = placement.group();
+    group.is_some_and(|group| placement.attempts.was_refused(group))
+}
+
+/// Queues a request that no backend takes because of `refusal`, if its application may be
+/// restarting.
+///
+/// # Errors
+/// The fault to answer with if it does not wait: `fault`, unless all backends refuse connections.
+#[cold]
+pub(crate) fn begin<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    reason: DispatchReason,
+    refusal: Fault,
+    fault: Fault,
+) -> Result<(), Fault> {
+    let placement = &exchange.placement;
+    if reason == DispatchReason::BetterBackend
+        || !matches!(refusal, Fault::ConnectFailed | Fault::NoBackend)
+        || placement
+            .group()
+            .is_none_or(|group| group.queue.limits.requests_max == 0)
+    {
+        return Err(fault);
+    }
+    let pause = exchange.pause;
+    let (pause, fault) = match phase_of(placement, parts.conns.clock.now) {
+        RestartPhase::Restarting => (pause.unwrap_or_default(), Fault::NoBackend),
+        RestartPhase::Outage => (pause.ok_or(Fault::NoBackend)?, Fault::NoBackend),
+        // A group can have more backends than a request has retries. Whether all of them refuse
+        // shows only if the request goes on to the others.
+        RestartPhase::Normal => {
+            let has_retried = pause.is_some() || placement.attempts.retries() > 0;
+            let mut pause = pause.unwrap_or_default();
+            if !has_retried || !was_refused(placement) || pause.refusals == REFUSALS_MAX {
+                return Err(fault);
+            }
+            pause.refusals += 1;
+            (pause, fault)
+        }
+    };
+    exchange.pause = Some(pause);
+    exchange.placement.attempts.start_over();
+    enqueue(parts, exchange).map_err(|_| fault)
+}
+
+/// Pauses a waiting request if its group refuses connections, and sets the deadline of a paused
+/// one. Returns whether the group refuses connections.
+pub(crate) fn watch<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+    let now = parts.conns.clock.now;
+    let is_refusing = phase_of(&exchange.placement, now) != RestartPhase::Normal;
+    if is_refusing {
+        exchange.pause.get_or_insert_default();
+    }
+    if exchange.pause.is_some() {
+        let wait = time_left(exchange, now).min(PROBE_INTERVAL);
+        parts.conns.set_deadline(exchange.client, ticks(wait));
+    }
+    is_refusing
+}
+
+/// Returns how much longer a request may wait. Its earlier waits count.
+fn time_left(exchange: &Exchange, now: LoopTime) -> Duration {
+    let (Phase::Queued(waiting), Some(group)) = (&exchange.phase, exchange.placement.group())
+    else {
+        return Duration::ZERO;
+    };
+    let waited = exchange.times.queue + now.micros.saturating_sub(waiting.since_micros);
+    let timeout = group.queue.limits.timeout;
+    timeout.saturating_sub(Duration::from_micros(waited))
+}
+
+/// Prepares the next attempt of a waiting request; returns false if it must keep waiting.
+pub(crate) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+    let is_probe = exchange.pause.is_some_and(|pause| pause.is_probe);
+    if !is_probe && watch(parts, exchange) {
+        return false;
+    }
+    let placement = &mut exchange.placement;
+    if let Some(index) = placement.group
+        && exchange.pause.is_some()
+        && !placement.attempts.has_failed()
+    {
+        let group = placement.table.group(index);
+        placement.attempts.avoid_refusing(group);
+    }
+    true
+}
+
+/// Returns whether a waiting request keeps waiting after no attempt could be started because of
+/// `fault`.
+pub(crate) fn keeps_waiting<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    fault: Fault,
+) -> bool {
+    let is_refused = match fault {
+        Fault::NoBackend => watch(parts, exchange),
+        Fault::ConnectFailed => {
+            watch(parts, exchange) || exchange.pause.is_some() && was_refused(&exchange.placement)
+        }
+        _ => false,
+    };
+    let attempts = &mut exchange.placement.attempts;
+    if is_refused || exchange.pause.is_some() && !attempts.has_failed() {
+        attempts.start_over();
+    }
+    is_refused || fault == Fault::GroupFull && exchange.placement.keeps_place()
+}
+
+/// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.
+#[cold]
+pub(crate) fn due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    let now = parts.conns.clock.now;
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    let left = time_left(exchange, now);
+    if left.is_zero() {
+        let fault = match phase_of(&exchange.placement, now) {
+            RestartPhase::Normal => Fault::GroupFull,
+            RestartPhase::Restarting | RestartPhase::Outage => Fault::NoBackend,
+        };
+        return http.respond(parts, id, Reply::from(fault));
+    }
+    let wait = ticks(left.min(PROBE_INTERVAL));
+    parts.conns.set_deadline(exchange.client, wait);
+    let group = exchange.placement.group();
+    if !group.is_some_and(|group| group.standing.take_probe(now.unix_micros())) {
+        return;
+    }
+    if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
+        return http.abort(parts, id, Fault::ClientAborted);
+    }
+    let pause = exchange.pause;
+    exchange.pause = pause.map(|pause| Pause {
+        is_probe: true,
+        ..pause
+    });
+    let resumed = http.dispatcher.capacity_freed(parts, exchange, None);
+    exchange.pause = pause;
+    if let Err(fault) = resumed {
+        http.respond(parts, id, Reply::from(fault));
+    }
+}

@@ -1,0 +1,668 @@
+//! Requests on their way from a client to a backend.
+//!
+//! `read_head` has the head parsed and routed. Then `begin` starts the exchange of the request, and
+//! the [`Dispatcher`] chooses a backend, which gets the request in `forward`.
+//!
+//! A connection has one exchange at a time. The next request is parsed only after the response
+//! before it has been sent, so responses stay in order and a client gets at most one request served
+//! in each iteration of the worker's loop, however many it has pipelined.
+
+pub(crate) mod buffering;
+pub(crate) mod client;
+pub(crate) mod compressor;
+mod connection_age;
+pub(crate) mod dispatch;
+pub(crate) mod response;
+pub(crate) mod route;
+pub(crate) mod rules;
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use weir_balance::admission::overload::Admission;
+use weir_balance::backends::queue::Call;
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::Listener;
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_http::{FieldStorage, MaskedHead, NoHead, Refusal};
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
+use weir_telemetry::overload::Shed;
+
+use self::client::{
+    Client, announce_end_if_due, begin_http2, buffer, close_idle_client, keep_partial, keep_rest,
+    note_handshake, request_progress, resume_client, take_body,
+};
+use self::connection_age::retire_if_old;
+use self::dispatch::events::{exchange_due, on_event};
+use self::dispatch::{Dispatcher, mirror};
+use self::response::filter::compressed;
+use self::response::slow_clients::SlowClientChecks;
+use self::route::incoming_request::{IncomingRequest, RequestSource};
+use self::route::{
+    MatchedBy, NO_LONGER_SERVED, Reply, RouteDecision, Routed, TOO_LARGE, assign, authentication,
+    head_limits, parse_head, reroute, route_request, write_head,
+};
+use self::rules::{RequestFacts, keeps_facts};
+use crate::exchange::detached::{DetachedCounts, abandon, outlives_client};
+use crate::exchange::{DispatchReason, Event, Exchange, ExchangeId, Exchanges, Persistence, Phase};
+use crate::journal::trace::Trace;
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::transport::peer::{Arrival, admit};
+use crate::transport::read_buffer::Input;
+use crate::transport::{Role, carrier, streams};
+use crate::worker::proxy_header::with_proxy_header;
+
+/// Time for the request of a client that will get 503 because of overload.
+const REFUSED_WAIT: Duration = Duration::from_secs(1);
+
+enum HeadOutcome {
+    /// The request goes to a backend, or waits for one.
+    Dispatched {
+        id: ExchangeId,
+        /// The head as its backend gets it.
+        head: Vec<u8>,
+        /// The length of the head as received.
+        received: usize,
+    },
+    /// The body of the request is buffered. It begins after this many bytes.
+    Buffering(ExchangeId, usize),
+    /// A local response is being sent. This many bytes were used; what follows them is a pipelined
+    /// request, if the connection stays open.
+    Answered(usize),
+    /// More bytes are needed.
+    Partial,
+    /// The head is invalid.
+    Refused(Refusal),
+}
+
+/// Serves HTTP: the exchanges in progress, and what finds backends for them.
+pub(super) struct Http {
+    pub(super) exchanges: Exchanges,
+    pub(super) dispatcher: Dispatcher,
+    pub(super) detached: DetachedCounts,
+    pub(super) slow_clients: SlowClientChecks,
+}
+
+impl Http {
+    pub(super) fn new() -> Http {
+        Http {
+            exchanges: Exchanges::new(),
+            dispatcher: Dispatcher::default(),
+            detached: DetachedCounts::default(),
+            slow_clients: SlowClientChecks::default(),
+        }
+    }
+
+    /// Serves a client that was just accepted.
+    pub(super) fn accepted<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        listener: &Listener,
+        arrival: Arrival,
+        admission: Admission,
+    ) {
+        let refused = admission != Admission::Admitted;
+        let mut client = Client::new(listener.slot, refused);
+        let tls = listener.tls.as_ref();
+        client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
+        let key = admit(&mut parts.conns, arrival, tls.is_some(), |_| {
+            Role::Client(client)
+        });
+        // Every request is counted for its client.
+        parts.conns.remember_address(key);
+        let timeouts = listener.config.timeouts;
+        let mut timeout = timeouts.head.min(timeouts.idle);
+        if let Some(tls) = tls {
+            timeout = tls.handshake_timeout;
+        } else if refused {
+            timeout = timeout.min(REFUSED_WAIT.into());
+        }
+        parts.conns.set_deadline(key, timeout.ticks());
+    }
+
+    #[inline(always)]
+    pub(super) fn client_bytes<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        segment: Segment,
+    ) {
+        let Some(client) = parts.conns.client(key) else {
+            return parts.conns.give_back(segment);
+        };
+        match client.exchange {
+            Some(id) => self.further_bytes(parts, id, segment),
+            None if unlikely(client.lingering) => parts.conns.give_back(segment),
+            None if client.stash.is_empty() => {
+                self.read_head(parts, key, Input::Received(segment));
+            }
+            None => self.further_head(parts, key, segment),
+        }
+    }
+
+    /// Handles a further part of a head, or of a body that contains the shard key.
+    #[cold]
+    fn further_head<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, segment: Segment) {
+        if let Some(client) = parts.conns.client(key) {
+            let listener = parts.listeners.listener(client.listener);
+            let head_max = listener.map_or(0, |listener| listener.config.limits.head_bytes.size());
+            if client.stash.append_to_head(segment.bytes(), head_max) || client.scan.is_some() {
+                let stash = client.stash.take();
+                self.read_head(parts, key, Input::Gathered(stash));
+            }
+        }
+        parts.conns.give_back(segment);
+    }
+
+    /// Parses a request head from `input` and starts its exchange.
+    pub(super) fn read_head<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, input: Input) {
+        let client = parts.conns.client(key);
+        if let Some(scan) = unlikely(client.and_then(|client| client.scan.as_mut()))
+            && scan.advance(input.bytes())
+        {
+            return keep_partial(parts, key, input);
+        }
+        match self.start_request(parts, key, input.bytes()) {
+            HeadOutcome::Dispatched { id, head, received } => {
+                self.forward(parts, id, head, input, received);
+            }
+            HeadOutcome::Buffering(id, used) => {
+                buffering::receive(self, parts, id, input, used);
+            }
+            HeadOutcome::Answered(used) => keep_rest(parts, key, input, used),
+            HeadOutcome::Partial => keep_partial(parts, key, input),
+            HeadOutcome::Refused(refusal) => self.refuse_head(parts, key, input, refusal),
+        }
+    }
+
+    /// Responds to an invalid head. A later minor version alone is no error: the request is
+    /// processed as HTTP/1.1 (RFC 9110 section 2.5).
+    #[cold]
+    fn refuse_head<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        mut input: Input,
+        refusal: Refusal,
+    ) {
+        if input.lower_version(0) {
+            return self.read_head(parts, key, input);
+        }
+        if begin_http2(parts, key, input.bytes()) {
+            return input.give_back(&mut parts.conns);
+        }
+        let reply = Reply::to_unreadable(refusal, input.bytes());
+        self.refuse(parts, key, input.bytes(), reply);
+        input.give_back(&mut parts.conns);
+    }
+
+    /// Responds to a request that is rejected before its head was parsed; `bytes` is the part
+    /// received.
+    #[cold]
+    fn refuse<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, bytes: &[u8], reply: Reply) {
+        let now = parts.conns.clock.now.micros;
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        let slot = client.listener;
+        let Some(table) = parts.listeners.table(slot).map(PinnedTable::clone) else {
+            return;
+        };
+        let began = client.take_head_start(now);
+        let id = self.exchanges.begin(key, table, slot, began, now);
+        client.exchange = Some(id);
+        if let Some(exchange) = self.exchanges.at(id) {
+            parts.journal.begin_unreadable(exchange, bytes);
+            exchange.label.client = parts.conns.address(key);
+            let (refused, now) = (&mut parts.journal.refused, parts.conns.clock.now);
+            if let Some((cause, listener)) = reply.refusal.zip(exchange.listener())
+                && !refused.is_flooded(&listener.config.name, now)
+            {
+                let head = MaskedHead::of_request(bytes, &head_limits(&listener.config.limits));
+                refused.add(exchange, cause, head, now);
+            }
+        }
+        self.respond(parts, id, reply);
+    }
+
+    /// Parses and routes a request, and begins its exchange.
+    #[inline(always)]
+    fn start_request<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        bytes: &[u8],
+    ) -> HeadOutcome {
+        let Some(client) = parts.conns.client(key) else {
+            return HeadOutcome::Answered(bytes.len());
+        };
+        let accepted_by = client.listener;
+        let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
+        let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
+            carrier::leave(&mut parts.conns, key);
+            self.refuse(parts, key, bytes, NO_LONGER_SERVED);
+            return HeadOutcome::Answered(bytes.len());
+        };
+        let slot = listener.slot;
+        let table = PinnedTable::clone(table);
+        let Some(listener) = table.listener(slot) else {
+            return HeadOutcome::Answered(bytes.len());
+        };
+        let stream = unlikely(client.is_stream).then(|| streams::version(&parts.conns, key));
+        let mut storage = FieldStorage::new();
+        match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
+            Err(NoHead::Partial) => HeadOutcome::Partial,
+            Err(NoHead::Refused(refusal)) => HeadOutcome::Refused(*refusal),
+            Ok(head) => {
+                let request = IncomingRequest {
+                    client: key,
+                    source: RequestSource::of(&mut parts.conns, key, listener, head),
+                    table: &table,
+                    listener,
+                    head,
+                    routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
+                    authenticated_by: None,
+                };
+                match route_request(parts, &request, bytes) {
+                    Some(routed) => self.begin(parts, &request, routed, bytes),
+                    None => HeadOutcome::Partial,
+                }
+            }
+        }
+    }
+
+    /// Begins the exchange of a request that was routed, has a backend chosen, and writes the head
+    /// that the backend gets. `bytes` is the request as far as it has arrived.
+    #[inline(always)]
+    fn begin<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        request: &IncomingRequest<'_, '_, '_>,
+        routed: Routed,
+        bytes: &[u8],
+    ) -> HeadOutcome {
+        let Routed { decision, matched } = routed;
+        let client = request.client;
+        let received = request.head.head_len();
+        let scan = parts
+            .conns
+            .client(client)
+            .and_then(|client| client.scan.take());
+        let continued = unlikely(scan.as_ref()).filter(|scan| scan.continued);
+        let without_expectation = continued.map(|_| request.head.without_expectation());
+        let request = &IncomingRequest {
+            head: without_expectation.as_ref().unwrap_or(request.head),
+            ..*request
+        };
+        let Some(exchange) = begin_exchange(&mut self.exchanges, parts, request, matched.route)
+        else {
+            return HeadOutcome::Answered(received);
+        };
+        let id = exchange.id;
+        exchange.original.keep(request, &bytes[..received], scan);
+        let trace = apply_route(parts, exchange, request, routed);
+        if parts.journal.is_reportable(exchange.readers) {
+            // The address is looked up now, because the kernel may have forgotten it when the
+            // request ends.
+            parts.conns.remember_address(client);
+        }
+        if unlikely(decision == RouteDecision::Local) {
+            self.respond_locally(parts, id, request);
+            return HeadOutcome::Answered(received);
+        }
+        if !exchange.has_request()
+            && let Some(limit) = buffering::limit_of(exchange, bytes.len())
+        {
+            buffering::begin(parts, exchange, request, trace, limit);
+            mirror::offer(self, parts, id, request, matched.route, trace, bytes);
+            return HeadOutcome::Buffering(id, received);
+        }
+        let dispatched = match decision {
+            RouteDecision::Group(_) if !exchange.request.is_oversized() => self
+                .dispatcher
+                .dispatch(parts, exchange, DispatchReason::NewRequest)
+                .map_err(Reply::from),
+            _ => Err(refusal_of(parts, exchange, request.table, decision)),
+        };
+        if let Err(reply) = dispatched {
+            self.respond(parts, id, reply);
+            return HeadOutcome::Answered(received);
+        }
+        let head = write_head(request, exchange, trace, || {
+            parts.conns.remember_address(client)
+        });
+        let head = with_proxy_header(parts, exchange, head);
+        exchange.original.set_written(head.len());
+        mirror::offer(self, parts, id, request, matched.route, trace, bytes);
+        HeadOutcome::Dispatched { id, head, received }
+    }
+
+    /// Sends the head for the backend with the body bytes that follow the received head in `input`,
+    /// or keeps them while the request waits.
+    #[inline(always)]
+    fn forward<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        head: Vec<u8>,
+        input: Input,
+        received: usize,
+    ) {
+        let Some(exchange) = self.exchanges.at(id) else {
+            return input.give_back(&mut parts.conns);
+        };
+        parts.journal.forwarded.requests += 1;
+        let client = exchange.client;
+        match (input, exchange.placement.upstream()) {
+            (Input::Received(mut segment), Some(upstream))
+                if exchange.request.is_verbatim() && !exchange.is_queued() =>
+            {
+                segment.advance(received);
+                take_body(parts, exchange, &mut segment);
+                parts.conns.send_message(upstream, &head, segment);
+            }
+            (input, _) => {
+                let body = &input.bytes()[received..];
+                match self.encode_body(parts, id, head, body) {
+                    Some(taken) => keep_rest(parts, client, input, received + taken),
+                    None => return input.give_back(&mut parts.conns),
+                }
+            }
+        }
+        if let Some(exchange) = self.exchanges.at(id) {
+            request_progress(parts, exchange);
+        }
+    }
+
+    /// Handles further bytes during an exchange: the body of its request, or pipelined requests.
+    fn further_bytes<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        mut segment: Segment,
+    ) {
+        if unlikely(self.exchanges.at(id).is_some_and(|it| it.mirror.is_some())) {
+            mirror::copy_body(self, parts, id, segment.bytes());
+        }
+        let Some(exchange) = self.exchanges.at(id) else {
+            return parts.conns.give_back(segment);
+        };
+        let client = exchange.client;
+        if exchange.has_request() {
+            buffer(parts, client, segment.bytes());
+            return parts.conns.give_back(segment);
+        }
+        if unlikely(exchange.buffered.is_some()) {
+            return buffering::receive(self, parts, id, Input::Received(segment), 0);
+        }
+        if exchange.request.is_verbatim() && !exchange.is_queued() {
+            let upstream = exchange
+                .placement
+                .upstream()
+                .filter(|_| !exchange.discards_request);
+            take_body(parts, exchange, &mut segment);
+            match upstream {
+                Some(upstream) => parts.conns.send(upstream, segment),
+                None => parts.conns.give_back(segment),
+            }
+        } else {
+            match self.encode_body(parts, id, Vec::new(), segment.bytes()) {
+                Some(taken) => keep_rest(parts, client, Input::Received(segment), taken),
+                None => return parts.conns.give_back(segment),
+            }
+        }
+        if let Some(exchange) = self.exchanges.at(id) {
+            request_progress(parts, exchange);
+        }
+    }
+
+    /// Encodes the body bytes in `input` for the backend and sends them behind `out`, or keeps both
+    /// while the request waits. Returns how many bytes belong to the body, or `None` if it is
+    /// invalid, which ends the exchange.
+    fn encode_body<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        mut out: Vec<u8>,
+        input: &[u8],
+    ) -> Option<usize> {
+        let exchange = self.exchanges.at(id)?;
+        match exchange.request.transcode(input, &mut out) {
+            Ok(taken) => {
+                exchange.bytes_received += taken as u64;
+                let upstream = exchange
+                    .placement
+                    .upstream()
+                    .filter(|_| !exchange.discards_request);
+                if let Phase::Queued(waiting) = &mut exchange.phase {
+                    waiting.bytes.append(&mut out);
+                } else if let Some(upstream) = upstream {
+                    parts.conns.send_bytes(upstream, &out);
+                }
+                Some(taken)
+            }
+            // The response has been sent. The rest of the request is read only so that the client
+            // can receive the response.
+            Err(_) if matches!(exchange.phase, Phase::Done) => Some(input.len()),
+            Err(refusal) => {
+                self.respond(parts, id, Reply::from(refusal));
+                None
+            }
+        }
+    }
+
+    /// Handles the end of a client's input.
+    pub(super) fn client_ended<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        let pipelined = !client.stash.is_empty();
+        match client.exchange {
+            Some(id) => on_event(self, parts, id, Event::ClientEnded { pipelined }),
+            None => {
+                let fault = client.scan.is_some().then_some(Fault::ClientAborted);
+                parts.close_client(key, fault);
+            }
+        }
+    }
+
+    /// Handles a failed receive from or send to a client.
+    #[cold]
+    pub(super) fn client_failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        match parts.conns.client(key).and_then(|client| client.exchange) {
+            Some(id) if abandon(self, parts, id) => {}
+            Some(id) => on_event(self, parts, id, Event::ClientFailed),
+            None => parts.close_client(key, None),
+        }
+    }
+
+    /// Continues after everything queued for a client has been sent.
+    #[inline(always)]
+    pub(super) fn client_flushed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(id) = parts.conns.client(key).and_then(|client| client.exchange) else {
+            return;
+        };
+        let Some(exchange) = self.exchanges.at(id) else {
+            return;
+        };
+        if matches!(exchange.phase, Phase::Done) {
+            self.finish(parts, id);
+        } else if let Some(upstream) = exchange.placement.upstream()
+            && !compressed(exchange).is_some_and(|body| body.is_full())
+        {
+            parts.conns.resume_reading(upstream);
+        }
+    }
+
+    /// Handles the deadline of a client's connection.
+    pub(super) fn client_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        match client.exchange {
+            Some(id) => exchange_due(self, parts, id),
+            None if client.lingering => parts.close_client(key, None),
+            None if client.waits_for_authentication().is_some() => {
+                authentication::give_up(self, parts, key);
+            }
+            None if client.stash.is_empty() => close_idle_client(parts, key),
+            None => {
+                client.scan = None;
+                let stash = client.stash.take();
+                self.refuse(parts, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
+            }
+        }
+    }
+
+    pub(super) fn next_request<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        let (slot, stash) = (client.listener, client.stash.take());
+        let timeouts = parts.listeners.timeouts(slot);
+        let idle = timeouts.map_or(0, |timeouts| timeouts.idle.ticks());
+        parts.conns.set_deadline(key, idle);
+        if !stash.is_empty() {
+            self.read_head(parts, key, Input::Gathered(stash));
+            // The client may have half-closed after its pipelined requests, or inside the last one.
+            if parts.conns.has_ended(key) {
+                return self.client_ended(parts, key);
+            }
+        } else if unlikely(parts.closes_when_idle(key, slot)) {
+            return close_idle_client(parts, key);
+        }
+        resume_client(parts, key);
+    }
+
+    /// Handles a notification of free capacity for a waiting request. If its client has left, the
+    /// request is not sent to a backend.
+    #[cold]
+    pub(super) fn capacity_freed<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        call: &Call,
+    ) {
+        reroute::follow_table(self, parts, id);
+        let exchange = self.exchanges.find(id);
+        let Some(exchange) = exchange.filter(|exchange| exchange.is_called(call)) else {
+            return;
+        };
+        if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
+            return self.abort(parts, id, Fault::ClientAborted);
+        }
+        if let Err(fault) = self.dispatcher.capacity_freed(parts, exchange, Some(call)) {
+            self.respond(parts, id, Reply::from(fault));
+        }
+    }
+}
+
+/// Begins the exchange of a request, and stores what the exchange needs to know of the request.
+#[inline(always)]
+fn begin_exchange<'e, D: Driver>(
+    exchanges: &'e mut Exchanges,
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+) -> Option<&'e mut Exchange> {
+    let IncomingRequest { listener, head, .. } = *request;
+    let limits = &listener.config.limits;
+    let now = parts.conns.clock.now.micros;
+    let client = parts.conns.client(request.client)?;
+    let is_last = client.requests.saturating_add(1) >= limits.requests_max();
+    let began = client.take_head_start(now);
+    let accepted_by = client.listener;
+    let table = PinnedTable::clone(request.table);
+    let id = exchanges.begin(request.client, table, listener.slot, began, now);
+    client.exchange = Some(id);
+    let exchange = exchanges.at(id)?;
+    exchange.describe(head, listener.body_bytes_max(route));
+    let closes = announce_end_if_due(parts, accepted_by, request.client, head.keeps_alive());
+    let is_old = unlikely(limits.age_max)
+        .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
+    if !head.keeps_alive() {
+        exchange.persistence = Persistence::ClientCloses;
+    } else if is_last || closes || is_old {
+        exchange.persistence = Persistence::WeirCloses;
+    }
+    exchange.label.copy_from(head);
+    Some(exchange)
+}
+
+/// Stores all that follows from the route of a request in its exchange, which has the table of the
+/// request. Returns its trace.
+#[inline(always)]
+pub(super) fn apply_route<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    routed: Routed,
+) -> Option<Trace> {
+    let Routed { decision, matched } = routed;
+    let listener = request.listener;
+    exchange.route = matched.route;
+    exchange.named_client = request.source.client;
+    let named = request.source.client;
+    exchange.label.client = named.or_else(|| parts.conns.address(request.client));
+    let limits = matched.route.and_then(|at| listener.route(at).limits);
+    exchange.placement.limits = limits.map(Box::new);
+    if unlikely(listener.tls.is_some()) {
+        note_handshake(parts, exchange, listener);
+    }
+    if let RouteDecision::Group(group) = decision {
+        assign(parts, exchange, request, group, matched.former);
+    }
+    keep_facts(parts, exchange, request, matched);
+    parts.journal.begin(exchange, request, matched)
+}
+
+/// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.
+#[inline(always)]
+fn keep_facts<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    matched: MatchedBy,
+) {
+    if unlikely(keeps_facts(request, exchange)) {
+        let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
+        exchange.facts = Some(RequestFacts::of(parts, request, exchange, shard));
+    }
+    if let Some(client) = parts.conns.client(request.client) {
+        // The route may have lost its authentication while the request waited for the result.
+        client.forget_authentication();
+    }
+    if unlikely(exchange.facts.is_some() || !request.listener.trusted_proxies.is_empty()) {
+        exchange.request.drop_trailers();
+    }
+}
+
+/// Returns the response to a request that is not sent to a backend because of this decision, or
+/// because its body is too long.
+#[cold]
+pub(super) fn refusal_of<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &Exchange,
+    table: &PinnedTable,
+    decision: RouteDecision,
+) -> Reply {
+    let reply = Reply::to_unrouted(decision, table);
+    match decision {
+        RouteDecision::Shed => parts.pressure.count_shed(Shed::Answered),
+        RouteDecision::Denied(_) => {}
+        RouteDecision::Unauthenticated(_) => {
+            let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
+            return Reply {
+                status: refusal.map_or(reply.status, |refusal| refusal.status),
+                ..reply
+            };
+        }
+        _ if exchange.request.is_oversized() => return TOO_LARGE,
+        _ => {}
+    }
+    reply
+}

@@ -1,0 +1,452 @@
+//! The heads of responses as clients get them: written anew from those of the backends, or weir's
+//! own.
+//!
+//! A response can have headers that name the epoch and the backend that served it. With these, a
+//! test can check from outside that each request was served by a backend that its epoch permits,
+//! even while tables change. They are off by default. The cookie that makes a client stick to its
+//! backend is set if the client did not send it.
+
+use std::borrow::Cow;
+
+use weir_balance::backends::availability::{ExchangeResult, Return};
+use weir_balance::backends::policy::response_observer::ResponseSample;
+use weir_balance::backends::retry_after::retry_after;
+use weir_balance::route::shard::key::RequestView;
+use weir_balance::rules::{Variables, cors, page};
+use weir_balance::table::{Listener, RouteAction};
+use weir_base::cold::unlikely;
+use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
+use weir_base::fault::Fault;
+use weir_config::Template;
+use weir_http::{
+    self as http, Body, Framing, LocalReply, Method, OwnField, RefusalReason, ResponseEdits,
+    ResponseHead, Version,
+};
+use weir_runtime::driver::Driver;
+
+use super::filter::finish_head;
+use crate::exchange::{Exchange, Persistence, Phase, grpc, response_limits};
+use crate::http::buffering;
+use crate::http::dispatch::drop_copy;
+use crate::http::route::{NO_URL, Reply};
+use crate::http::rules::{edit_response, id_of, with_variables};
+use crate::parts::Parts;
+use crate::upstreams::private;
+
+/// Maximum number of interim responses in an exchange: one a second for a day. A backend that sends
+/// more is not going to send a final one.
+const INTERIMS_MAX: u32 = 100_000;
+
+const EPOCH: &[u8] = b"X-Weir-Epoch";
+const BACKEND: &[u8] = b"X-Weir-Backend";
+const SET_COOKIE: &[u8] = b"Set-Cookie";
+const ALT_SVC: &[u8] = b"Alt-Svc";
+
+/// Number of bytes reserved for the fields that weir adds to a head.
+const ADDED_BYTES: usize = 256;
+
+pub(crate) enum ResponseOutcome {
+    /// The request was sent to another backend; this connection is closed.
+    Again,
+    /// The response is malformed, or was not asked for.
+    Bad(RefusalReason),
+    /// The final head, as the client gets it, and its length as received.
+    Final(Vec<u8>, usize),
+    /// An interim head of this length was forwarded or dropped.
+    Interim(usize),
+    /// More bytes are needed.
+    Partial,
+    /// The connection is a tunnel from here on; otherwise like `Final`.
+    Switched(Vec<u8>, usize),
+}
+
+/// Forwards an interim response, or a response that opens a tunnel. WebDAV servers send 102 every
+/// few seconds for as long as an operation takes, so the next response has the full time again.
+#[cold]
+pub(crate) fn interim_response<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    head: &ResponseHead<'_, '_>,
+) -> ResponseOutcome {
+    let (length, date) = (head.head_len(), parts.conns.clock.date());
+    if head.status() == 101 {
+        if !exchange.wants_upgrade || head.upgrade().is_none() {
+            return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
+        }
+        exchange.status = 101;
+        parts.journal.capture(&mut exchange.record, head);
+        parts.record_result(exchange, ExchangeResult::Answered);
+        let mut written = write_head(exchange, head, true, &date);
+        if let Some(facts) = exchange.facts.as_deref() {
+            written = edit_response(exchange, facts, written);
+        }
+        return ResponseOutcome::Switched(written, length);
+    }
+    exchange.interims += 1;
+    if exchange.interims > INTERIMS_MAX {
+        return ResponseOutcome::Bad(RefusalReason::TooManyInterims);
+    }
+    parts
+        .conns
+        .set_deadline(exchange.client, exchange.request_timeout());
+    let is_wanted = head.status() != 100 || exchange.wants_continue;
+    // Clients of HTTP/1.0 do not understand interim responses (RFC 9110 section 15.2).
+    if exchange.version != Version::Http10 && is_wanted {
+        settle(parts, exchange);
+        let written = write_head(exchange, head, false, &date);
+        exchange.count_sent(written.len() as u64, parts.worker);
+        parts.conns.send_bytes(exchange.client, &written);
+    }
+    ResponseOutcome::Interim(length)
+}
+
+/// Drops the other attempt of a hedged request, because the response to the selected one has begun.
+#[inline(always)]
+fn settle<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    if let Some(other) = unlikely(exchange.settle(parts.worker, parts.conns.clock.now)) {
+        parts.upstreams.close(&mut parts.conns, other);
+    }
+}
+
+/// Begins the final response; returns its head as the client gets it.
+#[inline(always)]
+pub(crate) fn begin_response<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    head: &ResponseHead<'_, '_>,
+) -> Vec<u8> {
+    settle(parts, exchange);
+    parts.journal.forwarded.responses += 1;
+    parts.journal.capture(&mut exchange.record, head);
+    let (worker, now, status) = (parts.worker, parts.conns.clock.now, head.status());
+    // The limit on requests per connection was checked when this request began.
+    let closes = parts.closes_soon(exchange.listener);
+    let delivery = head.delivery(exchange.method, exchange.version);
+    let framing = head.framing(exchange.method);
+    exchange.response = Body::new(framing, delivery.output, response_limits());
+    exchange.phase = Phase::Relaying;
+    exchange.times.answered = now.micros;
+    exchange.status = status;
+    if delivery.until_close {
+        exchange.persistence = Persistence::UntilClose;
+    } else if closes || !exchange.has_request() {
+        // A response that overtakes its request leaves the rest of the request unread.
+        exchange.persistence.end();
+    }
+    let judged = match unlikely(exchange.grpc.as_mut()) {
+        None => Some(status),
+        Some(call) => {
+            let attempt = exchange.placement.attempt.as_ref();
+            let is_probe = attempt.is_some_and(|attempt| attempt.permits.probe.is_some());
+            call.status_in_head(head, framing, is_probe)
+        }
+    };
+    if let Some(group) = exchange.placement.group()
+        && let Some(attempt) = &exchange.placement.attempt
+    {
+        let latency = now.micros.saturating_sub(attempt.sent_micros);
+        let stats = group.backends[attempt.backend.index()].stats.of(worker);
+        stats.requests.inc(status);
+        stats.latency.record_micros(latency);
+        let sample = ResponseSample {
+            micros: latency,
+            bucket: attempt.bucket,
+            status: judged.unwrap_or(status),
+        };
+        group.answered(attempt.backend, worker, sample, now.unix_micros());
+        if unlikely(group.legacy_responses) {
+            exchange.response.accept_legacy();
+        }
+    }
+    if let Some(status) = judged {
+        parts.record_result(exchange, ExchangeResult::of_status(status));
+    }
+    let upstream = exchange.placement.upstream();
+    drop_copy(&mut parts.conns, exchange);
+    if unlikely(exchange.buffered.is_some()) {
+        buffering::send(parts, exchange);
+    }
+    if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
+        upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;
+        let asks = unlikely(status == 401) && private::asks_for_login(head);
+        if unlikely(asks || exchange.authenticates) {
+            upstream.owner = Some(exchange.client);
+        }
+    }
+    let date = parts.conns.clock.date();
+    let written = write_head(exchange, head, false, &date);
+    if unlikely(exchange.facts.is_some()) && exchange.detached.is_none() {
+        finish_head(parts, exchange, written)
+    } else {
+        written
+    }
+}
+
+/// Returns the head of a backend's response before rules change it; `upgrade` if the connection is
+/// a tunnel from here on.
+#[inline(always)]
+fn write_head(
+    exchange: &Exchange,
+    head: &ResponseHead<'_, '_>,
+    upgrade: bool,
+    date: &[u8; 29],
+) -> Vec<u8> {
+    let delivery = head.delivery(exchange.method, exchange.version);
+    let config = exchange.listener().map(|listener| &listener.config);
+    let wants_id = config.is_some_and(|config| config.request_id);
+    let mut digits = [0; 16];
+    let id = wants_id.then(|| id_of(exchange, &mut digits));
+    let mut marks = DecisionHeaders::for_response(exchange, !head.is_interim());
+    if let Some(marks) = &mut marks {
+        marks
+            .alt_svc
+            .take_if(|_| head.is_interim() || head.field("alt-svc").is_some());
+    }
+    let mut room = None;
+    let edits = ResponseEdits {
+        method: exchange.method,
+        client: exchange.version,
+        close: exchange.persistence.is_over(),
+        output: delivery.output,
+        via: config.and_then(|config| config.via.as_deref()),
+        request_id: id,
+        own: marks.as_mut().map_or(&[], |marks| marks.fields(&mut room)),
+        date: Some(&date[..]),
+        upgrade,
+    };
+    let mut written = Vec::with_capacity(head.head_len() + ADDED_BYTES);
+    http::write_response(&mut written, head, &edits);
+    written
+}
+
+/// The response that the configuration gives to a request.
+pub(crate) struct ConfiguredReply<'l> {
+    pub(crate) status: u16,
+    /// Media type and text of its body.
+    pub(crate) page: Option<(&'l str, Cow<'l, str>)>,
+    location: Option<Vec<u8>>,
+}
+
+impl ConfiguredReply<'_> {
+    /// Returns the response to the request of `exchange`. Without a route, the request is from a
+    /// monitor or an ACME authority.
+    ///
+    /// # Errors
+    /// If the request has no URL that could be redirected.
+    #[cold]
+    pub(crate) fn of<'l>(
+        listener: &'l Listener,
+        exchange: &Exchange,
+        request: &impl RequestView,
+    ) -> Result<ConfiguredReply<'l>, Reply> {
+        let route = exchange.route.map(|at| listener.route(at));
+        if route.is_some_and(|route| route.answers_preflight(request)) {
+            return Ok(ConfiguredReply {
+                status: cors::PREFLIGHT_STATUS,
+                page: None,
+                location: None,
+            });
+        }
+        let (status, page) = match route.and_then(|route| route.action.as_ref()) {
+            Some(RouteAction::Redirect(redirect)) => (redirect.status, None),
+            Some(RouteAction::Return(fixed)) => {
+                let page = fixed
+                    .page()
+                    .map(|(kind, text)| (kind, render(exchange, fixed.status, kind, text)));
+                (fixed.status, page)
+            }
+            _ => {
+                let own = listener.own_paths.as_ref();
+                let response = own.and_then(|own| own.response(request.path()));
+                (200, response.map(|text| ("text/plain", text.into())))
+            }
+        };
+        let redirect = route.and_then(|route| route.redirect.as_ref());
+        let location = redirect.map(|redirect| redirect.location(request).ok_or(NO_URL));
+        Ok(ConfiguredReply {
+            status,
+            page,
+            location: location.transpose()?,
+        })
+    }
+
+    /// Returns the response as it is sent.
+    #[cold]
+    pub(crate) fn write(&self, exchange: &Exchange, date: &[u8; 29]) -> Vec<u8> {
+        let reply = LocalReply {
+            page: self.page.as_ref().map(|(kind, text)| (*kind, &**text)),
+            location: self.location.as_deref(),
+            ..LocalReply::new(self.status, "")
+        };
+        write_local(exchange, reply, date)
+    }
+}
+
+/// Returns the response to a request that failed, which ends `exchange`.
+#[cold]
+pub(crate) fn write_reply(
+    exchange: &Exchange,
+    reply: &Reply,
+    unix_micros: u64,
+    chance: u64,
+    date: &[u8; 29],
+) -> Vec<u8> {
+    let page = exchange.listener().and_then(|listener| {
+        let mut pages = listener.error_pages(exchange.route).iter();
+        pages.find(|page| page.status.contains(&reply.status))
+    });
+    let page = page.map(|page| {
+        let (kind, text) = page.page();
+        (kind, render(exchange, reply.status, kind, text))
+    });
+    let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
+    let page_of_refusal = refusal.and_then(|refusal| refusal.page.as_ref());
+    let reply = LocalReply {
+        page: page_of_refusal
+            .map(|(kind, text)| (&**kind, &**text))
+            .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
+        grpc_status: exchange.grpc.map(|_| grpc::status_of(reply)),
+        retry_after: reply.retry_after.or_else(|| {
+            (reply.status == 503)
+                .then(|| retry_after_of(exchange, reply.fault, unix_micros / 1000, chance))
+        }),
+        ..LocalReply::new(reply.status, &reply.detail)
+    };
+    write_local(exchange, reply, date)
+}
+
+/// Returns the text of a page of this media type, with the values of its variables.
+fn render<'p>(exchange: &Exchange, status: u16, kind: &str, text: &'p Template) -> Cow<'p, str> {
+    with_variables(exchange, |variables| {
+        page::render(
+            kind,
+            text,
+            &Variables {
+                status,
+                ..*variables
+            },
+        )
+    })
+}
+
+/// Returns a local response with the fields that all responses of its exchange have.
+fn write_local(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
+    let wants_id = exchange.listener().is_some_and(|l| l.config.request_id);
+    let mut digits = [0; 16];
+    let id = (wants_id && exchange.number != 0).then(|| id_of(exchange, &mut digits));
+    let mut marks = DecisionHeaders::for_response(exchange, false);
+    let mut room = None;
+    let answer = LocalReply {
+        close: exchange.persistence.is_over(),
+        head_only: exchange.method == Method::Head,
+        request_id: id,
+        own: marks.as_mut().map_or(&[], |marks| marks.fields(&mut room)),
+        version: exchange.version,
+        ..reply
+    };
+    let mut written = Vec::new();
+    http::write_local_reply(&mut written, &answer, date);
+    match exchange.facts.as_deref() {
+        Some(facts) => edit_response(exchange, facts, written),
+        None => written,
+    }
+}
+
+/// Returns the value of `Retry-After` in seconds. It is 1 if a retry may succeed at any moment, as
+/// with a full group.
+fn retry_after_of(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u64) -> u32 {
+    let awaited = match fault {
+        Fault::BreakerOpen => Some(Return::Breaker),
+        Fault::NoBackend => Some(Return::Backend),
+        _ => None,
+    };
+    let (Some(awaited), Some(group)) = (awaited, exchange.placement.group()) else {
+        return 1;
+    };
+    retry_after(group.standing.returns(awaited), unix_millis, chance >> 32)
+}
+
+/// The values of the headers that weir adds to a response, with room for the epoch as text.
+struct DecisionHeaders<'a> {
+    epoch: [u8; TEXT_BYTES_MAX],
+    /// Epoch and backend, if they are shown.
+    shown: Option<(Epoch, Option<&'a str>)>,
+    cookie: Option<&'a [u8]>,
+    alt_svc: Option<&'a str>,
+}
+
+/// Maximum number of headers in [`DecisionHeaders`].
+const FIELDS: usize = 4;
+
+/// The space in which [`DecisionHeaders::fields`] builds the headers.
+type HeaderSpace<'a> = [OwnField<'a>; FIELDS];
+
+impl<'a> DecisionHeaders<'a> {
+    /// Returns the headers for the response to `exchange`, if it has any. Only the final response
+    /// of a backend (`is_final`) sets the cookie that makes the client stick to that backend.
+    #[inline(always)]
+    fn for_response(exchange: &'a Exchange, is_final: bool) -> Option<DecisionHeaders<'a>> {
+        let listener = exchange.listener();
+        let is_wanted = listener.is_some_and(|listener| listener.config.decision_headers);
+        let shown = is_wanted.then(|| {
+            let backend = exchange.placement.backend();
+            (
+                exchange.placement.epoch,
+                backend.map(|backend| &*backend.id),
+            )
+        });
+        let cookie = is_final.then(|| cookie_of(exchange)).flatten();
+        let alt_svc = listener.and_then(|listener| listener.alt_svc.as_deref());
+        (is_wanted || cookie.is_some() || alt_svc.is_some()).then_some(DecisionHeaders {
+            epoch: [0; TEXT_BYTES_MAX],
+            shown,
+            cookie,
+            alt_svc,
+        })
+    }
+
+    /// Builds the headers in `room`.
+    fn fields<'r>(&'r mut self, room: &'r mut Option<HeaderSpace<'r>>) -> &'r [OwnField<'r>] {
+        let room = room.insert([own(b"", b""); FIELDS]);
+        let mut count = 0;
+        let mut put = |field| {
+            room[count] = field;
+            count += 1;
+        };
+        if let Some(value) = self.cookie {
+            put(OwnField {
+                replaces: false,
+                ..own(SET_COOKIE, value)
+            });
+        }
+        if let Some(value) = self.alt_svc {
+            put(OwnField {
+                replaces: false,
+                ..own(ALT_SVC, value.as_bytes())
+            });
+        }
+        if let Some((epoch, backend)) = self.shown {
+            put(own(EPOCH, epoch.text(&mut self.epoch)));
+            if let Some(backend) = backend {
+                put(own(BACKEND, backend.as_bytes()));
+            }
+        }
+        &room[..count]
+    }
+}
+
+/// Returns the stickiness cookie to set, if the client does not have it already.
+fn cookie_of(exchange: &Exchange) -> Option<&[u8]> {
+    let sticky = exchange.placement.group()?.sticky.as_ref()?;
+    let backend = exchange.placement.attempt.as_ref()?.backend;
+    let preferred = exchange.placement.affinity.preferred;
+    sticky.set_cookie(Some(backend).filter(|_| preferred != Some(backend))?)
+}
+
+fn own<'a>(name: &'a [u8], value: &'a [u8]) -> OwnField<'a> {
+    OwnField {
+        name,
+        value,
+        replaces: true,
+    }
+}

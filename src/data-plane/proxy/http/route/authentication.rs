@@ -1,0 +1,360 @@
+//! Authentication in a worker: keeps a request waiting until there is a result, and writes the
+//! request to the service of `forward_auth`.
+//!
+//! While a request waits, its head stays in the buffer of its client, and nothing more is read from
+//! that client. Once there is a result, the head is parsed and routed again. The result counts only
+//! if the route still has the authentication that was asked.
+
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use weir_balance::admission::access::Denial;
+use weir_balance::admission::authentication::{
+    AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId,
+};
+use weir_balance::route::shard::key::RequestView as _;
+use weir_balance::route::site::RoutePosition;
+use weir_balance::rules::is_same;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_config::{Authentication, ForwardAuth};
+use weir_http::{self as http, Forwarding, RequestEdits};
+use weir_link::authentication::{AuthId, AuthQuestion, AuthReplies, Authenticator, Evidence};
+use weir_runtime::driver::Driver;
+use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
+
+use super::client_access::Passage;
+use super::incoming_request::{HeadView, IncomingRequest};
+use super::{RouteDecision, address_text, reroute};
+use crate::http::Http;
+use crate::http::client::resume_client;
+use crate::parts::Parts;
+use crate::transport::Role;
+use crate::transport::read_buffer::Input;
+
+/// Longest wait for a result. The `timeout` of `forward_auth` is usually shorter.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The pending questions of a worker, and the passwords that it has found to be correct.
+pub(crate) struct Authentications {
+    service: Arc<dyn Authenticator>,
+    replies: AuthReplies,
+    /// The number of questions without a result.
+    pending: u32,
+    last_number: u64,
+    passwords: PasswordCache,
+}
+
+/// The authentication of a request that has not begun.
+pub(crate) struct PendingAuthentication {
+    /// The rules that were asked.
+    rules: Arc<AuthRules>,
+    number: u64,
+    /// What to remember if the password is right.
+    password: Option<(Arc<AuthRules>, PasswordId)>,
+    /// `None` while the request waits.
+    result: Option<AuthResult>,
+}
+
+impl Authentications {
+    pub(crate) fn new(service: Arc<dyn Authenticator>, waker: Waker, seed: u64) -> Self {
+        Authentications {
+            service,
+            replies: AuthReplies::new(waker),
+            pending: 0,
+            last_number: 0,
+            passwords: PasswordCache::new(seed),
+        }
+    }
+
+    /// Whether requests wait for results.
+    #[inline]
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.pending > 0
+    }
+
+    /// Whether there are results.
+    #[inline]
+    pub(crate) fn has_results(&self) -> bool {
+        self.pending > 0 && !self.replies.is_empty()
+    }
+
+    fn next_result(&mut self) -> Option<(AuthId, AuthResult)> {
+        let result = self.replies.pop()?;
+        self.pending = self.pending.saturating_sub(1);
+        Some(result)
+    }
+
+    /// Asks for a result. Returns `Failed` at once if there are too many questions.
+    fn ask(&mut self, rules: &Arc<AuthRules>, key: Key, evidence: Evidence) -> Option<AuthResult> {
+        let question = AuthQuestion {
+            rules: Arc::clone(rules),
+            evidence,
+            replies: self.replies.clone(),
+            id: (key, self.last_number),
+        };
+        if self.service.ask(question) {
+            self.pending += 1;
+            None
+        } else {
+            Some(AuthResult::Failed)
+        }
+    }
+}
+
+impl PendingAuthentication {
+    /// Returns the longest time that the request may wait; `None` if it has a result.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        self.result.is_none().then_some(PATIENCE)
+    }
+
+    /// Stores the result of question `number`; returns false if the request does not wait for it.
+    fn finish(
+        &mut self,
+        number: u64,
+        result: AuthResult,
+        passwords: &mut PasswordCache,
+        now_micros: u64,
+    ) -> bool {
+        if self.number != number || self.result.is_some() {
+            return false;
+        }
+        if let (AuthResult::Admitted(_), Some((rules, id))) = (&result, self.password.take()) {
+            passwords.insert(&rules, id, now_micros);
+        }
+        self.result = Some(result);
+        true
+    }
+
+    /// Returns the result, if it is that of these rules.
+    pub(crate) fn into_result_of(self, rules: &AuthRules) -> Option<AuthResult> {
+        self.result.filter(|_| self.rules.method == rules.method)
+    }
+
+    fn passage(&self) -> Passage {
+        match &self.result {
+            None => Passage::Waits,
+            Some(AuthResult::Admitted(_)) => Passage::Passes,
+            Some(AuthResult::Refused(_)) => refused(Fault::Unauthorized),
+            Some(AuthResult::Denied(denial)) => Passage::Refused(RouteDecision::Denied(*denial)),
+            Some(AuthResult::Failed) => refused(Fault::AuthUnavailable),
+        }
+    }
+}
+
+fn refused(fault: Fault) -> Passage {
+    Passage::Refused(RouteDecision::Unauthenticated(fault))
+}
+
+/// Checks whether a request may pass the authentication of its route. The first call for a request
+/// asks for the result; the next call, after the result has arrived, returns it.
+#[cold]
+pub(crate) fn check<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+) -> Passage {
+    let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
+    let rules = rules.filter(|rules| request.authenticated_by != Some(&rules.method));
+    let Some(client) = parts.conns.client(request.client) else {
+        return refused(Fault::AuthUnavailable);
+    };
+    client
+        .authentication
+        .take_if(|begun| rules.is_none_or(|rules| rules.method != begun.rules.method));
+    let Some(rules) = rules else {
+        return Passage::Passes;
+    };
+    if let Some(begun) = &client.authentication {
+        return begun.passage();
+    }
+    parts.authentications.last_number += 1;
+    let mut password = None;
+    let result = match &rules.method {
+        Authentication::Basic(_) => check_password(parts, request, rules, &mut password),
+        Authentication::Forward(forward) => {
+            let evidence = Evidence::Request(write_question(parts, request, forward));
+            parts.authentications.ask(rules, request.client, evidence)
+        }
+    };
+    let authentication = PendingAuthentication {
+        rules: Arc::clone(rules),
+        number: parts.authentications.last_number,
+        password,
+        result,
+    };
+    let passage = authentication.passage();
+    if let Some(client) = parts.conns.client(request.client) {
+        client.authentication = Some(Box::new(authentication));
+    }
+    passage
+}
+
+/// Takes the results that have arrived, and continues with their requests.
+#[cold]
+pub(crate) fn take_results<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
+    while let Some(((key, number), result)) = parts.authentications.next_result() {
+        let now = parts.conns.clock.now.unix_micros();
+        if !matches!(parts.conns.find_role(key), Some(Role::Client(_))) {
+            continue;
+        }
+        let client = parts.conns.client(key);
+        let authentication = client.and_then(|client| client.authentication.as_mut());
+        let passwords = &mut parts.authentications.passwords;
+        if !authentication.is_some_and(|it| it.finish(number, result, passwords, now)) {
+            continue;
+        }
+        resume(http, parts, key);
+    }
+}
+
+/// Refuses a request that has waited too long.
+#[cold]
+pub(crate) fn give_up<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
+    let client = parts.conns.client(key);
+    if let Some(waiting) = client.and_then(|client| client.authentication.as_mut()) {
+        waiting.result.get_or_insert(AuthResult::Failed);
+    }
+    resume(http, parts, key);
+}
+
+/// Continues with a request whose authentication has a result.
+fn resume<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
+    let Some(client) = parts.conns.client(key) else {
+        return;
+    };
+    if let Some(id) = client.exchange {
+        return reroute::route_again(http, parts, id);
+    }
+    let stash = client.stash.take();
+    if parts.conns.has_left(key) {
+        return parts.close_client(key, Some(Fault::ClientAborted));
+    }
+    http.read_head(parts, key, Input::Gathered(stash));
+    if parts.conns.find_role(key).is_some() {
+        resume_client(parts, key);
+    }
+}
+
+/// Returns the result for a name and a password, if it is known; otherwise asks for it.
+fn check_password<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    rules: &Arc<AuthRules>,
+    password: &mut Option<(Arc<AuthRules>, PasswordId)>,
+) -> Option<AuthResult> {
+    let mut values = request.head.fields_named("authorization");
+    let credentials = match (values.next(), values.next()) {
+        (Some(value), None) => Credentials::of(value),
+        _ => None,
+    };
+    let Some(credentials) = credentials else {
+        return Some(rules.ask_for_password());
+    };
+    let Some(client) = HeadView::new(request, &parts.conns).client() else {
+        // The connection has already ended.
+        return Some(AuthResult::Denied(Denial::Address));
+    };
+    let attempt = PasswordAttempt {
+        credentials,
+        client,
+        unix_micros: parts.conns.clock.now.unix_micros(),
+    };
+    let passwords = &mut parts.authentications.passwords;
+    if let Some(result) = passwords.decide(rules, &attempt) {
+        return Some(result);
+    }
+    *password = Some((Arc::clone(rules), passwords.id_at_address(rules, &attempt)));
+    parts
+        .authentications
+        .ask(rules, request.client, Evidence::Password(attempt))
+}
+
+/// Fields that are not sent to the service that decides: they frame the request, make the response
+/// conditional or compressed, or could contradict the fields that weir adds. Some services prefer
+/// the `X-Original-*` fields, which nginx sets, to weir's.
+const LEFT_OUT: [&str; 23] = [
+    "accept-encoding",
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "if-match",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "if-unmodified-since",
+    "max-forwards",
+    "range",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "x-forwarded-host",
+    "x-forwarded-method",
+    "x-forwarded-uri",
+    "x-original-host",
+    "x-original-method",
+    "x-original-uri",
+    "x-original-url",
+    "x-rewrite-url",
+];
+
+/// Returns the request that asks the service of `forward_auth` whether `request` may pass.
+fn write_question<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    forward: &ForwardAuth,
+) -> Vec<u8> {
+    let IncomingRequest {
+        source,
+        listener,
+        head,
+        ..
+    } = *request;
+    let client = source
+        .client
+        .or_else(|| parts.conns.remember_address(request.client));
+    let has_proxies = !listener.trusted_proxies.is_empty();
+    let mut text = [0; IP_BYTES_MAX];
+    let edits = RequestEdits {
+        host: "",
+        forwarding: Forwarding::XForwarded,
+        // The service gets only the address that weir has found, without what the client itself
+        // wrote in `X-Forwarded-For`.
+        trust_forwarded: false,
+        client_header: has_proxies.then_some(&listener.config.client_address_header),
+        client: address_text(client, &mut text),
+        named_client: "",
+        proto: source.scheme(head),
+        client_certificate: None,
+        via: None,
+        request_id: None,
+        trace: None,
+    };
+    let mut canonical = Vec::with_capacity(head.head_len());
+    http::write_request(&mut canonical, head, &edits);
+    let mut lines = canonical.split_inclusive(|byte| *byte == b'\n');
+    let start = lines.next().unwrap_or_default();
+    let target = start.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
+    let url = &forward.url;
+    let begin = format!("GET {} HTTP/1.1\r\nHost: {}\r\n", url.path, url.authority);
+    let mut question = begin.into_bytes();
+    for (name, value) in [
+        ("X-Forwarded-Method", head.method_text()),
+        ("X-Forwarded-Host", head.authority()),
+        ("X-Forwarded-Uri", target),
+    ] {
+        question.extend_from_slice(name.as_bytes());
+        question.extend_from_slice(b": ");
+        question.extend_from_slice(value);
+        question.extend_from_slice(b"\r\n");
+    }
+    for line in lines {
+        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+        if !LEFT_OUT.iter().any(|known| is_same(name, known.as_bytes())) {
+            question.extend_from_slice(line);
+        }
+    }
+    question
+}

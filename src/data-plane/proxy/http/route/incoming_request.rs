@@ -1,0 +1,189 @@
+//! A request whose head was parsed, with what is known of its client.
+
+use std::net::{IpAddr, SocketAddr};
+
+use weir_balance::route::shard::body::BodyKey;
+use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, chance};
+use weir_balance::table::Listener;
+use weir_base::cold::unlikely;
+use weir_base::slab::Key;
+use weir_config::Authentication;
+use weir_http::{self as http, RequestHead};
+use weir_runtime::driver::Driver;
+use weir_tls::{ClientCertificate, ClientHandshake};
+
+use crate::exchange::body_key::BodyKeyScan;
+use crate::listeners::PinnedTable;
+use crate::transport::{Connections, tls};
+
+/// A request on its way to a group.
+#[derive(Clone, Copy)]
+pub(crate) struct IncomingRequest<'r, 's, 'b> {
+    /// The connection of its client.
+    pub(crate) client: Key,
+    pub(crate) source: RequestSource,
+    /// The table by which it is routed.
+    pub(crate) table: &'r PinnedTable,
+    pub(crate) listener: &'r Listener,
+    pub(crate) head: &'r RequestHead<'s, 'b>,
+    /// When it was first routed, in microseconds since 1970. Its random number is drawn from this,
+    /// and so stays the same when it is routed again.
+    pub(crate) routed_micros: u64,
+    /// The authentication that it has passed, if it is routed again.
+    pub(crate) authenticated_by: Option<&'r Authentication>,
+}
+
+/// The origin of a request, as shown by its connection or by a trusted proxy in front of the
+/// listener.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestSource {
+    /// True if the request comes from a trusted proxy.
+    pub(crate) is_trusted: bool,
+    /// True if it comes over TLS, to weir or to the first trusted proxy.
+    pub(crate) is_tls: bool,
+    /// The client's address, if a trusted proxy names it; `None` for the address of the connection.
+    pub(crate) client: Option<SocketAddr>,
+}
+
+impl RequestSource {
+    #[inline(always)]
+    pub(crate) fn of<D: Driver>(
+        conns: &mut Connections<D>,
+        key: Key,
+        listener: &Listener,
+        head: &RequestHead<'_, '_>,
+    ) -> RequestSource {
+        let direct = RequestSource {
+            is_trusted: false,
+            is_tls: listener.tls.is_some(),
+            client: None,
+        };
+        if unlikely(!listener.trusted_proxies.is_empty()) {
+            direct.behind_proxies(conns, key, listener, head)
+        } else {
+            direct
+        }
+    }
+
+    /// Returns the scheme that the client used.
+    pub(crate) fn scheme(self, head: &RequestHead<'_, '_>) -> &'static str {
+        match head.field("x-forwarded-proto").filter(|_| self.is_trusted) {
+            Some(b"https") => "https",
+            None if self.is_tls => "https",
+            _ => "http",
+        }
+    }
+
+    #[inline(never)]
+    fn behind_proxies<D: Driver>(
+        self,
+        conns: &mut Connections<D>,
+        key: Key,
+        listener: &Listener,
+        head: &RequestHead<'_, '_>,
+    ) -> RequestSource {
+        let is_proxy = |address| listener.trusted_proxies.contains(address);
+        let peer = conns.remember_address(key);
+        if !peer.is_some_and(|peer| is_proxy(peer.ip())) {
+            return self;
+        }
+        let name = &listener.config.client_address_header;
+        let over_https = http::forwarded_over_https(head.fields_named("forwarded"), is_proxy);
+        RequestSource {
+            is_trusted: true,
+            is_tls: over_https.unwrap_or(self.is_tls),
+            client: http::forwarded_client(name, head.fields_named(name), is_proxy),
+        }
+    }
+}
+
+/// A request on a connection, as seen by routes, shard rules and policies.
+pub(crate) struct HeadView<'v, 's, 'b, D> {
+    request: &'v IncomingRequest<'v, 's, 'b>,
+    conns: &'v Connections<D>,
+    /// The search for keys in the body, with the request as far as it has arrived.
+    scan: Option<(&'v BodyKeyScan, &'v [u8])>,
+}
+
+impl<'v, 's, 'b, D> HeadView<'v, 's, 'b, D> {
+    pub(crate) fn new(
+        request: &'v IncomingRequest<'v, 's, 'b>,
+        conns: &'v Connections<D>,
+    ) -> HeadView<'v, 's, 'b, D> {
+        HeadView {
+            request,
+            conns,
+            scan: None,
+        }
+    }
+
+    /// Returns the handshake of the client; `None` without TLS. If the listener no longer has TLS,
+    /// no settings vouch for the client.
+    #[inline]
+    pub(crate) fn handshake(&self) -> Option<&'v ClientHandshake> {
+        self.request.listener.tls.as_ref()?;
+        tls::handshake(self.conns, self.request.client)
+    }
+
+    /// Adds the keys in the body; `received` is the request as far as it has arrived.
+    pub(crate) fn with_body(self, scan: &'v BodyKeyScan, received: &'v [u8]) -> Self {
+        let scan = Some((scan, received));
+        HeadView { scan, ..self }
+    }
+}
+
+impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
+    fn client(&self) -> Option<IpAddr> {
+        let named = self.request.source.client;
+        named
+            .or_else(|| self.conns.address(self.request.client))
+            .map(|it| it.ip())
+    }
+
+    fn client_certificate(&self) -> Option<&ClientCertificate> {
+        Some(self.handshake()?.certificate()?)
+    }
+
+    fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+        self.request.head.fields_named(name)
+    }
+
+    fn host(&self) -> &[u8] {
+        self.request.head.host()
+    }
+
+    fn authority(&self) -> &[u8] {
+        self.request.head.authority()
+    }
+
+    fn scheme(&self) -> &'static str {
+        self.request.source.scheme(self.request.head)
+    }
+
+    fn method(&self) -> &[u8] {
+        self.request.head.method_text()
+    }
+
+    fn path(&self) -> &[u8] {
+        self.request.head.path()
+    }
+
+    fn target(&self) -> &[u8] {
+        self.request.head.target()
+    }
+
+    fn server_name(&self) -> Option<&str> {
+        self.handshake()?.server_name()
+    }
+
+    fn in_body<'k>(&self, key: &BodyKey, bytes_max: usize, room: &'k mut KeyRoom) -> Extracted<'k> {
+        match self.scan {
+            Some((scan, received)) => scan.find(key, bytes_max, received, room),
+            None => Extracted::Unread,
+        }
+    }
+
+    fn chance(&self) -> u64 {
+        chance(self.request.routed_micros, self.request.client.index())
+    }
+}

@@ -1,0 +1,356 @@
+//! Routes a waiting request again after the table has changed.
+//!
+//! A request that no backend has seen belongs to its site, not to a group: the name of the group
+//! may mean other backends by now. So the latest table decides everything again, from the head that
+//! the client sent: the TLS settings, the route, the access rules, the authentication, the group,
+//! and the head for the backend. No part of an earlier decision is combined with a later one.
+//!
+//! A request is routed again before it leaves a queue, when its buffered body is complete, and when
+//! a backend has not accepted its connection. One that stays in a queue looks for a new table every
+//! 250 ms, which spreads the work of a change over time. If it stays with its group, it
+//! keeps its place.
+//!
+//! In two cases it keeps its previous table as a whole, if the latest one admits its client:
+//!
+//! - its site was removed, and its host has passed to another one, such as a wildcard;
+//! - the shard key is in a part of the body that is not at hand.
+//!
+//! It also keeps that table if it goes on after its HTTP/2 connection has ended
+//! (`ignore_client_abort`), because nothing is left by which its client could be judged.
+//!
+//! The request gets 503 if the address at which it arrived no longer serves HTTP, or if its site
+//! has moved to another host or listener and left its host to another site.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_balance::route::shard::key::RequestView;
+use weir_base::epoch::Epoch;
+use weir_base::fault::Fault;
+use weir_base::ticks::ticks;
+use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
+use weir_runtime::driver::Driver;
+
+use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
+use super::{
+    NO_LONGER_SERVED, Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request,
+    write_head,
+};
+use crate::exchange::detached::outlives_client;
+use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, QueuedRequest, request_limits};
+use crate::http::dispatch::mirror::NO_LISTENER;
+use crate::http::{Http, apply_route, buffering, refusal_of};
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::transport::streams;
+use crate::upstreams::placement::{Placement, WaitEnd};
+use crate::worker::proxy_header::with_proxy_header;
+
+/// What the latest table says about a waiting request.
+enum Rerouted {
+    To(Routed),
+    /// The client may pass, and the request keeps its previous table.
+    AsBefore,
+    /// Its site can no longer be reached in this way.
+    SiteMoved,
+    /// The request waits for its authentication, for at most this time.
+    Waits(Duration),
+}
+
+/// Reports whether there is a newer table than the one that has routed a request.
+pub(crate) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
+    exchange.listener != NO_LISTENER && exchange.original.epoch() < parts.listeners.epoch()
+}
+
+/// Reports whether a newer table than that of `epoch` has routed a request, or is going to.
+pub(crate) fn supersedes<D>(parts: &Parts<D>, exchange: &Exchange, epoch: Epoch) -> bool {
+    let waits = matches!(exchange.phase, Phase::Buffering | Phase::Queued(_));
+    epoch < exchange.original.epoch() || waits && is_outdated(parts, exchange)
+}
+
+/// Makes a request wait outside any queue, until [`follow_table`] has routed it again.
+pub(crate) fn suspend<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    let now = parts.conns.clock.now.micros;
+    exchange.phase = Phase::Queued(Box::new(QueuedRequest {
+        ticket: None,
+        bytes: Vec::new(),
+        since_micros: now,
+        end: WaitEnd::after(Duration::MAX, now),
+    }));
+    parts.conns.cancel_transfer(exchange.client);
+}
+
+/// Routes a request again if it waits and its table is outdated. This may end its wait.
+pub(crate) fn follow_table<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    let exchange = http.exchanges.find(id);
+    if exchange.is_some_and(|exchange| is_outdated(parts, exchange)) {
+        route_again(http, parts, id);
+    }
+}
+
+/// Routes a request by the latest table, unless it no longer waits.
+#[cold]
+pub(crate) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+    let Some(exchange) = http.exchanges.find(id) else {
+        return;
+    };
+    if !matches!(exchange.phase, Phase::Buffering | Phase::Queued(_)) {
+        return;
+    }
+    let client = exchange.client;
+    if !streams::has_lost_carrier(&parts.conns, client)
+        && apply_latest_table(http, parts, id).is_break()
+    {
+        return;
+    }
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    exchange.original.set_epoch(parts.listeners.epoch());
+    if let Some(client) = parts.conns.client(client) {
+        client.forget_authentication();
+    }
+    if !exchange.is_queued() || exchange.ticket().is_some() {
+        return;
+    }
+    if parts.conns.has_left(client) && !outlives_client(exchange) {
+        http.abort(parts, id, Fault::ClientAborted);
+    } else if let Err(fault) = http.dispatcher.resume(parts, exchange) {
+        http.respond(parts, id, Reply::from(fault));
+    }
+}
+
+/// Decides everything about a waiting request again. Breaks if the request has got a response or
+/// waits for its authentication.
+fn apply_latest_table<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+) -> ControlFlow<()> {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return Break(());
+    };
+    let client = exchange.client;
+    let accepted_by = parts.conns.client(client).map(|client| client.listener);
+    let Some((table, listener)) = accepted_by.and_then(|slot| parts.listeners.current_http(slot))
+    else {
+        http.respond(parts, id, NO_LONGER_SERVED);
+        return Break(());
+    };
+    let slot = listener.slot;
+    let table = PinnedTable::clone(table);
+    let Some(listener) = table.listener(slot) else {
+        return Break(());
+    };
+    let received = received_bytes(exchange);
+    let is_stream = parts
+        .conns
+        .client(client)
+        .is_some_and(|client| client.is_stream);
+    let stream = is_stream.then(|| streams::version(&parts.conns, client));
+    let mut storage = FieldStorage::new();
+    let head = match parse_head(&received, &listener.config.limits, stream, &mut storage) {
+        Ok(head) => head,
+        // The limits of the listener were lowered.
+        Err(error) => {
+            let reply = match error {
+                NoHead::Refused(refusal) => Reply::from(refusal),
+                NoHead::Partial => Fault::ClientBadRequest.into(),
+            };
+            http.respond(parts, id, reply);
+            return Break(());
+        }
+    };
+    // Only the backend may send 100 (Continue) now, and only if weir has not done so.
+    let without_expectation = head.without_expectation();
+    let route = exchange.matched_route();
+    let passed = route.and_then(|route| route.authentication.as_ref().map(Arc::clone));
+    let mut request = IncomingRequest {
+        client,
+        source: RequestSource::of(&mut parts.conns, client, listener, &head),
+        table: &table,
+        listener,
+        head: &without_expectation,
+        routed_micros: exchange.original.routed_micros(),
+        authenticated_by: passed.as_ref().map(|rules| &rules.method),
+    };
+    let rerouted = decide(parts, exchange, &request, &received);
+    if exchange.wants_continue {
+        request.head = &head;
+    }
+    match rerouted {
+        Rerouted::Waits(timeout) => {
+            if let Phase::Queued(waiting) = &mut exchange.phase {
+                waiting.ticket = None;
+                parts.conns.set_deadline(client, ticks(timeout));
+            }
+        }
+        Rerouted::AsBefore => return Continue(()),
+        Rerouted::SiteMoved => http.respond(parts, id, NO_LONGER_SERVED),
+        Rerouted::To(routed) => {
+            switch_table(parts, exchange, &request, routed);
+            let body_bytes_max = listener.body_bytes_max(exchange.route);
+            if !matches!(routed.decision, RouteDecision::Group(_)) {
+                respond(http, parts, id, &request, routed.decision);
+            } else if exchange.request.limit_to(body_bytes_max) {
+                return Continue(());
+            } else {
+                http.respond(parts, id, TOO_LARGE);
+            }
+        }
+    }
+    Break(())
+}
+
+/// Returns the head that the client sent, with the part of the body that waits in memory.
+fn received_bytes(exchange: &Exchange) -> Vec<u8> {
+    let body = match &exchange.phase {
+        Phase::Queued(waiting) => waiting.bytes.get(exchange.original.written()..),
+        _ => None,
+    };
+    [exchange.original.head(), body.unwrap_or_default()].concat()
+}
+
+fn decide<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    received: &[u8],
+) -> Rerouted {
+    if let Some(client) = parts.conns.client(request.client) {
+        client.scan = exchange.original.scan.take();
+    }
+    let routed = route_request(parts, request, received);
+    let mut wait = None;
+    if let Some(client) = parts.conns.client(request.client) {
+        exchange.original.scan = client.scan.take();
+        wait = client.waits_for_authentication();
+    }
+    let Some(routed) = routed else {
+        return wait.map_or_else(|| keep_table(parts, exchange, request), Rerouted::Waits);
+    };
+    let site = routed.matched.route.map(|at| request.listener.site(at));
+    let is_other_site = site
+        .zip(exchange.site())
+        .is_some_and(|(site, previous)| !site.succeeds(previous));
+    if is_other_site && matches!(routed.decision, RouteDecision::Group(_)) {
+        keep_table(parts, exchange, request)
+    } else {
+        Rerouted::To(routed)
+    }
+}
+
+/// Lets a request keep its previous table, unless that would evade the current rules of its site.
+fn keep_table<D: Driver>(
+    parts: &Parts<D>,
+    exchange: &Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+) -> Rerouted {
+    let view = HeadView::new(request, &parts.conns);
+    let position = request.listener.site_of_connection(view.host());
+    let found = position.map(|at| request.listener.site(at));
+    let previous = exchange.site();
+    if previous.is_some_and(|previous| parts.listeners.has_moved(previous, found)) {
+        Rerouted::SiteMoved
+    } else {
+        Rerouted::AsBefore
+    }
+}
+
+/// Replaces all that an exchange has from its previous table.
+fn switch_table<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    routed: Routed,
+) {
+    let placement = Placement::new(PinnedTable::clone(request.table));
+    let previous = std::mem::replace(&mut exchange.placement, placement);
+    if exchange.listener != request.listener.slot {
+        exchange.listener = request.listener.slot;
+        // The listener that accepted the connection is gone.
+        if exchange.persistence == Persistence::KeepAlive {
+            exchange.persistence = Persistence::WeirCloses;
+        }
+    }
+    let previous_facts = exchange.facts.take();
+    let number = exchange.number;
+    exchange.certificate = None;
+    exchange.record.clear();
+    let trace = apply_route(parts, exchange, request, routed);
+    if number != 0 {
+        // A mirror may have got the request with this id.
+        exchange.number = number;
+    }
+    if !exchange.placement.inherit(previous) {
+        exchange.pause = None;
+        if let Phase::Queued(waiting) = &mut exchange.phase {
+            waiting.ticket = None;
+        }
+    }
+    if exchange.placement.group.is_none() {
+        return;
+    }
+    let route = exchange.matched_route();
+    if route.is_some_and(|route| route.authentication.is_some())
+        && let (Some(facts), Some(previous)) = (&mut exchange.facts, previous_facts)
+    {
+        facts.inherit_authentication(*previous);
+    }
+    let head = write_head(request, exchange, trace, || {
+        parts.conns.remember_address(request.client)
+    });
+    if exchange.buffered.is_some() {
+        return buffering::set_head(parts, exchange, head);
+    }
+    let head = with_proxy_header(parts, exchange, head);
+    replace_head(exchange, head);
+}
+
+/// Replaces the head in the bytes that wait for a backend. Trailers behind it are dropped if the
+/// new route would have dropped them.
+fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
+    let replaced = exchange.original.written();
+    exchange.original.set_written(head.len());
+    let is_chunked = exchange.request.remaining().is_none();
+    let may_have_trailers = is_chunked && exchange.has_request();
+    let Phase::Queued(waiting) = &mut exchange.phase else {
+        return;
+    };
+    let body = waiting.bytes.get(replaced..).unwrap_or_default();
+    if may_have_trailers && exchange.request.drops_trailers() {
+        let mut chunks = Body::new(
+            Framing::Chunked,
+            BodyFraming::Chunked,
+            request_limits(u64::MAX),
+        );
+        chunks.drop_trailers();
+        let result = chunks.transcode(body, &mut head);
+        debug_assert!(result.is_ok(), "weir has written these chunks");
+    } else {
+        head.extend_from_slice(body);
+    }
+    waiting.bytes = head;
+}
+
+/// Responds to a request that no longer goes to a group.
+fn respond<D: Driver>(
+    http: &mut Http,
+    parts: &mut Parts<D>,
+    id: ExchangeId,
+    request: &IncomingRequest<'_, '_, '_>,
+    decision: RouteDecision,
+) {
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    if decision == RouteDecision::Local && exchange.detached.is_none() {
+        buffering::release(parts, exchange);
+        exchange.end_wait(parts.conns.clock.now.micros);
+        http.respond_locally(parts, id, request);
+    } else {
+        let reply = refusal_of(parts, exchange, request.table, decision);
+        http.respond(parts, id, reply);
+    }
+}

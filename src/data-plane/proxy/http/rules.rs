@@ -1,0 +1,286 @@
+//! Applies the configured rules to the heads of an exchange.
+//!
+//! Rules for the response can refer to the request. So if there are any rules, the exchange keeps
+//! the properties of the request that they may use. It also keeps them if a trusted proxy has given
+//! the request an id, which is then used everywhere instead of our own.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weir_balance::admission::authentication::{AuthGrant, AuthRefusal, AuthResult};
+use weir_balance::route::site::Route;
+use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
+use weir_balance::rules::head::{HeadText, copy_request};
+use weir_balance::rules::{self, MessageRules, Variables, compression, cors};
+use weir_base::cold::unlikely;
+use weir_base::hex;
+use weir_config::original_name;
+use weir_http::RequestHead;
+use weir_runtime::driver::Driver;
+
+use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
+use crate::exchange::Exchange;
+use crate::parts::Parts;
+
+/// Maximum length of an id from a trusted proxy.
+const ID_BYTES_MAX: usize = 100;
+
+/// The properties of a request that rules may refer to.
+pub(crate) struct RequestFacts {
+    client: Option<SocketAddr>,
+    host: Box<[u8]>,
+    scheme: &'static str,
+    /// A copy of its head; empty unless something needs it.
+    head: Vec<u8>,
+    /// True if it is a preflight of CORS to which weir responds.
+    is_preflight: bool,
+    /// The name and not the index, because the table may be replaced before the response begins.
+    shard: Option<Arc<str>>,
+    /// The result of its authentication, if its route has one.
+    authentication: Option<AuthResult>,
+    /// The id that a trusted proxy has given it.
+    pub(crate) request_id: Option<Box<[u8]>>,
+    /// True while the head of its response is incomplete: the rules for responses apply later.
+    pub(crate) defers_response_rules: bool,
+}
+
+impl RequestFacts {
+    /// Collects what is known of a request; takes the result of its authentication.
+    #[cold]
+    pub(crate) fn of<D: Driver>(
+        parts: &mut Parts<D>,
+        request: &IncomingRequest<'_, '_, '_>,
+        exchange: &Exchange,
+        shard: Option<&Arc<str>>,
+    ) -> Box<RequestFacts> {
+        let IncomingRequest { source, head, .. } = *request;
+        let peer = parts.conns.remember_address(request.client);
+        let client = parts.conns.client(request.client);
+        let authentication = client.and_then(|client| client.authentication.take());
+        let route = route_of(exchange);
+        // Without a site, the error pages of the defaults may need it.
+        let needs_head = route.is_none_or(|route| route.responses.needs_request)
+            || levels_of(exchange)
+                .iter()
+                .flatten()
+                .any(|it| it.needs_request);
+        let view = HeadView::new(request, &parts.conns);
+        Box::new(RequestFacts {
+            head: if needs_head {
+                copy_request(head.target(), head.authority(), head.fields())
+            } else {
+                Vec::new()
+            },
+            is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),
+            client: source.client.or(peer),
+            host: head.host().into(),
+            scheme: source.scheme(head),
+            shard: shard.cloned(),
+            authentication: authentication
+                .zip(route.and_then(|route| route.authentication.as_ref()))
+                .and_then(|(begun, rules)| begun.into_result_of(rules)),
+            request_id: trusted_id(source, head).map(Box::from),
+            defers_response_rules: false,
+        })
+    }
+
+    /// Takes over the result of the authentication from the facts that the request had before it
+    /// was routed again, unless it has a new result.
+    pub(crate) fn inherit_authentication(&mut self, previous: RequestFacts) {
+        self.authentication = self.authentication.take().or(previous.authentication);
+    }
+
+    /// Keeps the head of the request, because the rules of a further group refer to it.
+    pub(crate) fn keep_head(&mut self, head: &RequestHead<'_, '_>) {
+        if self.head.is_empty() {
+            self.head = copy_request(head.target(), head.authority(), head.fields());
+        }
+    }
+
+    /// Returns what the authentication has found out about a client that may pass.
+    pub(crate) fn grant(&self) -> Option<&AuthGrant> {
+        match &self.authentication {
+            Some(AuthResult::Admitted(grant)) => Some(grant),
+            _ => None,
+        }
+    }
+
+    /// Returns the response to a client that is not authenticated.
+    pub(crate) fn refusal(&self) -> Option<&AuthRefusal> {
+        match &self.authentication {
+            Some(AuthResult::Refused(refusal)) => Some(refusal),
+            _ => None,
+        }
+    }
+}
+
+/// Reports whether the exchange of a request keeps its properties.
+#[inline]
+pub(crate) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exchange) -> bool {
+    let IncomingRequest {
+        source,
+        listener,
+        head,
+        ..
+    } = *request;
+    let group = exchange.placement.group();
+    let has_rules = listener.has_rules && exchange.site().is_none_or(|site| site.has_rules)
+        || group.is_some_and(|group| group.rules.is_some());
+    has_rules || source.is_trusted && trusted_id(source, head).is_some()
+}
+
+/// Returns the id that a trusted proxy has given a request.
+fn trusted_id<'h>(source: RequestSource, head: &'h RequestHead<'_, '_>) -> Option<&'h [u8]> {
+    let mut ids = head.fields_named("x-request-id");
+    let id = ids.next().filter(|_| source.is_trusted)?;
+    let is_usable = (1..=ID_BYTES_MAX).contains(&id.len())
+        && id
+            .iter()
+            .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'));
+    (is_usable && ids.next().is_none()).then_some(id)
+}
+
+/// Returns the id of a request: that of a trusted proxy, or else our own, which is written to
+/// `digits`. It is empty if the request has none.
+#[inline]
+pub(crate) fn id_of<'e>(exchange: &'e Exchange, digits: &'e mut [u8; 16]) -> &'e [u8] {
+    let facts = unlikely(exchange.facts.as_ref());
+    match facts.and_then(|facts| facts.request_id.as_deref()) {
+        Some(id) => id,
+        None if exchange.number == 0 => b"",
+        None => {
+            *digits = hex::digits(exchange.number);
+            digits
+        }
+    }
+}
+
+/// Applies the request rules to a head; returns the new head.
+#[cold]
+pub(crate) fn edit_request(
+    exchange: &Exchange,
+    facts: &RequestFacts,
+    mut head: Vec<u8>,
+) -> Vec<u8> {
+    // A client may have the ETag from another route, such as one for GET only.
+    if exchange.site().is_some_and(|site| site.compresses) {
+        head = compression::restore_etags(head);
+    }
+    let levels = levels_of(exchange);
+    let of_authentication = facts.grant().map(|grant| &grant.request);
+    let levels: Vec<_> = exchange
+        .site()
+        .and_then(|site| site.identity_headers.as_ref())
+        .into_iter()
+        .chain(of_authentication)
+        .chain(levels.iter().flatten().map(|rules| &rules.request))
+        .collect();
+    if levels.is_empty() {
+        return head;
+    }
+    with_variables(exchange, |variables| {
+        rules::edit_request(&head, &levels, variables)
+    })
+}
+
+/// Changes the addresses in the head of a backend's response; returns the new head.
+pub(crate) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
+    let levels = levels_of(exchange).into_iter().flatten();
+    if !levels.clone().any(|rules| rules.needs_request) || !AddressChanges::concern(&head) {
+        return head;
+    }
+    let backend = exchange.placement.backend().map(|backend| BackendOrigin {
+        is_tls: backend.tls.is_some(),
+        port: backend.address.socket_addr().map(|address| address.port()),
+    });
+    let levels: Vec<_> = levels.collect();
+    with_variables(exchange, |variables| {
+        AddressChanges::new(&levels, variables, backend.unwrap_or_default()).apply(&head)
+    })
+}
+
+/// Applies CORS and the response rules to a head; returns the new head.
+#[cold]
+pub(crate) fn edit_response(
+    exchange: &Exchange,
+    facts: &RequestFacts,
+    mut head: Vec<u8>,
+) -> Vec<u8> {
+    let settings = route_of(exchange).and_then(|route| route.responses.cors.as_ref());
+    if let Some(settings) = settings {
+        head = cors::apply(settings, request_of(exchange), facts.is_preflight, &head);
+    }
+    let [listener, route, group] = levels_of(exchange);
+    // If weir refuses a request, the response may also be a redirect to a login.
+    let is_refused = exchange.fault.is_some();
+    let is_error = is_refused || exchange.status >= 400;
+    // The rules of a route are meant for its own `return`, whatever the status.
+    let is_return = !is_refused && exchange.placement.group().is_none();
+    let levels = [
+        (group, is_error),
+        (route, is_error && !is_return),
+        (listener, is_error),
+    ];
+    let of_authentication = facts.refusal().map(|refusal| &refusal.fields);
+    // Renewed cookies come last, so that no rule lets shared caches store them.
+    let cookies = facts.grant().and_then(|grant| grant.response.as_ref());
+    let levels = levels
+        .into_iter()
+        .filter_map(|(rules, is_error)| Some(rules?.response_changes(exchange.status, is_error)))
+        .flatten();
+    let of_rules = of_authentication.into_iter().chain(levels);
+    let levels: Vec<_> = of_rules.chain(cookies).collect();
+    if levels.is_empty() {
+        return head;
+    }
+    let mut head = with_variables(exchange, |variables| {
+        rules::edit_response(&head, &levels, variables)
+    });
+    if let Some(settings) = settings {
+        // A rule may have replaced Vary.
+        cors::vary_by_origin(settings, &mut head);
+    }
+    head
+}
+
+fn route_of(exchange: &Exchange) -> Option<&Route> {
+    Some(exchange.listener()?.route(exchange.route?))
+}
+
+/// Returns the head of the request as the client sent it; it is empty unless something needs it.
+pub(crate) fn request_of(exchange: &Exchange) -> HeadText<'_> {
+    HeadText(exchange.facts.as_ref().map_or(&[], |facts| &facts.head))
+}
+
+/// Returns the rules of site, route and group.
+fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
+    let route = route_of(exchange);
+    [
+        exchange.site().and_then(|site| site.rules.as_deref()),
+        route.and_then(|route| route.rules.as_deref()),
+        exchange
+            .placement
+            .group()
+            .and_then(|group| group.rules.as_deref()),
+    ]
+}
+
+/// Calls `edit` with the values of the variables. Of a request that could not be read, little is
+/// known.
+pub(crate) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variables<'_>) -> T) -> T {
+    let (placement, facts) = (&exchange.placement, exchange.facts.as_deref());
+    edit(&Variables {
+        client: facts.and_then(|facts| facts.client),
+        certificate: exchange.certificate.as_deref(),
+        scheme: facts.map_or("", |facts| facts.scheme),
+        host: facts.map_or(&[], |facts| &facts.host),
+        request_id: id_of(exchange, &mut [0; 16]),
+        group: placement
+            .group()
+            .map_or("", |group| original_name(&group.name)),
+        shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
+        backend: placement.backend().map_or("", |backend| &backend.id),
+        status: exchange.status,
+        request: request_of(exchange),
+    })
+}

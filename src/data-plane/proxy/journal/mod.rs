@@ -1,0 +1,521 @@
+//! The records of finished requests and connections: counters, log, traces.
+
+pub(crate) mod refusals;
+pub(crate) mod trace;
+pub(crate) mod trials;
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use weir_balance::admission::access::DeniedBy;
+use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
+use weir_base::fault::Fault;
+use weir_base::id::{ListenerSlot, WorkerId};
+use weir_base::tls_suite::TlsSuite;
+use weir_config::CertificateField;
+use weir_http::{Method, ResponseHead, UnreadableRequest, Version};
+use weir_state::RequestSums;
+use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::record_builder::RecordBuilder;
+use weir_telemetry::access_log::{
+    AccessLogSender, AccessRecord, Reached, Readers, SiteLog, Stickiness,
+};
+use weir_telemetry::stats::WorkerStats;
+use weir_telemetry::top::{LimitedClient, TopCounts};
+use weir_tls::ClientCertificate;
+
+use self::refusals::RecentRefusals;
+use self::trace::{Trace, Traces};
+use self::trials::TrialRequests;
+use crate::exchange::Exchange;
+use crate::http::response::filter;
+use crate::http::route::MatchedBy;
+use crate::http::route::incoming_request::IncomingRequest;
+use crate::http::rules::RequestFacts;
+use crate::tcp::{Origin, Relay};
+use crate::transport::clock::{IterationSample, LoopTime};
+use crate::upstreams::placement::Placement;
+use crate::worker::old_tables::shard_name;
+
+/// Numbers of messages that a worker has passed on.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ForwardedMessages {
+    pub(super) requests: u64,
+    pub(super) responses: u64,
+}
+
+/// Counts, logs and traces the requests and connections of a worker.
+pub(super) struct Journal {
+    worker: WorkerId,
+    seed: u64,
+    /// Number of request ids created so far.
+    requests: u64,
+    log: Option<AccessLogSender>,
+    /// True if the log has headers of responses.
+    captures_responses: bool,
+    traces: Option<Traces>,
+    pub(super) trial_requests: TrialRequests,
+    pub(super) forwarded: ForwardedMessages,
+    stats: Arc<WorkerStats>,
+    pub(super) top: TopCounts,
+    pub(super) refused: RecentRefusals,
+}
+
+impl Journal {
+    /// Creates a journal; of the traces that begin here, one in `sample` is recorded.
+    pub(super) fn new(
+        worker: WorkerId,
+        seed: u64,
+        log: Option<AccessLogSender>,
+        sample: Option<u32>,
+        stats: Arc<WorkerStats>,
+    ) -> Journal {
+        Journal {
+            worker,
+            seed,
+            requests: 0,
+            captures_responses: log
+                .as_ref()
+                .is_some_and(|log| !log.captured().response.is_empty()),
+            log,
+            traces: sample.map(|sample| Traces::new(seed, sample)),
+            trial_requests: TrialRequests::default(),
+            forwarded: ForwardedMessages::default(),
+            stats,
+            top: TopCounts::new(seed),
+            refused: RecentRefusals::default(),
+        }
+    }
+
+    /// Takes over the settings of the access log if a reload has changed them.
+    #[inline]
+    pub(super) fn follow_log_settings(&mut self) {
+        if let Some(log) = &mut self.log
+            && unlikely(log.follow_settings())
+        {
+            self.captures_responses = !log.captured().response.is_empty();
+        }
+    }
+
+    /// Reports whether there is a log for what belongs to no site.
+    #[inline]
+    pub(super) fn is_logging(&self) -> bool {
+        self.is_reportable(Readers::default())
+    }
+
+    /// Whether an exchange may appear in the log or among the traces.
+    #[inline]
+    pub(super) fn is_reportable(&self, readers: Readers) -> bool {
+        self.log.as_ref().is_some_and(|log| log.may_log(readers))
+    }
+
+    /// Begins the record of a request: its number, its trace, and the texts of its head.
+    #[inline(always)]
+    pub(super) fn begin(
+        &mut self,
+        exchange: &mut Exchange,
+        request: &IncomingRequest<'_, '_, '_>,
+        matched: MatchedBy,
+    ) -> Option<Trace> {
+        let IncomingRequest { listener, head, .. } = *request;
+        let trace = self.traces.as_mut().map(|traces| {
+            let may_decide = request.source.is_trusted || listener.trusted_proxies.is_empty();
+            traces.of(head, may_decide)
+        });
+        let sampled = trace.filter(|trace| trace.context.is_sampled());
+        let readers = Readers {
+            spans: sampled.is_some(),
+            log: matched
+                .route
+                .map_or(SiteLog::Shared, |at| listener.site(at).log),
+            ..Readers::default()
+        };
+        let is_reportable = self.is_reportable(readers);
+        // A log that is started later does not get this request, whose texts are not copied.
+        exchange.readers = if is_reportable {
+            readers
+        } else {
+            Readers::NONE
+        };
+        if unlikely(listener.config.request_id || is_reportable) {
+            exchange.number = self.next_number();
+        }
+        if is_reportable {
+            let client = exchange.certificate.as_deref();
+            let facts = exchange.facts.as_deref();
+            let record = &mut exchange.record;
+            write_texts(record, request, matched, client, facts, sampled);
+            for name in self.log.iter().flat_map(|log| &log.captured().request) {
+                record.capture(head.field(name).unwrap_or_default());
+            }
+        }
+        trace
+    }
+
+    /// Begins the record of a request whose head is invalid or incomplete: `head` is what has
+    /// arrived.
+    #[cold]
+    pub(super) fn begin_unreadable(&mut self, exchange: &mut Exchange, head: &[u8]) {
+        let seen = UnreadableRequest::new(head);
+        exchange.method = Method::at_start(head);
+        exchange.bytes_received = head.len() as u64;
+        exchange.number = self.next_number();
+        exchange.record.write(&RecordTexts {
+            method: seen.method,
+            target: seen.target,
+            host: seen.host,
+            ..RecordTexts::default()
+        });
+    }
+
+    /// Copies the response headers that the access log shows.
+    #[inline]
+    pub(super) fn capture(&self, record: &mut RecordBuilder, head: &ResponseHead<'_, '_>) {
+        if unlikely(self.captures_responses) {
+            for name in self.log.iter().flat_map(|log| &log.captured().response) {
+                record.capture(head.field(name).unwrap_or_default());
+            }
+        }
+    }
+
+    /// Returns a request id. A worker never repeats one, and its random seed keeps the ids of other
+    /// workers and of earlier runs apart.
+    fn next_number(&mut self) -> u64 {
+        self.requests += 1;
+        // An odd multiplier makes this a bijection of the counter.
+        self.seed
+            .wrapping_add(self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    /// Records the duration of a loop iteration for all messages that were passed on in it: those
+    /// since `before`.
+    #[cold]
+    pub(super) fn record_forwarding(&self, sample: IterationSample, before: ForwardedMessages) {
+        let IterationSample { micros, weight } = sample;
+        let (now, stats) = (self.forwarded, &self.stats.forwarding);
+        let requests = now.requests - before.requests;
+        stats.to_backend.record_many(micros, requests * weight);
+        let responses = now.responses - before.responses;
+        stats.to_client.record_many(micros, responses * weight);
+    }
+
+    /// Counts and logs a finished exchange.
+    #[inline(always)]
+    pub(super) fn record(
+        &mut self,
+        exchange: &mut Exchange,
+        now: LoopTime,
+        client: impl Fn() -> (Option<SocketAddr>, Option<TlsSuite>),
+    ) {
+        let duration = now.micros.saturating_sub(exchange.times.started);
+        if let Some(listener) = exchange.listener() {
+            let stats = listener.stats.of(self.worker);
+            stats.requests.inc(exchange.status);
+            stats.latency.record_micros(duration);
+            stats.bytes_received.add(exchange.bytes_received);
+            let account = listener.account(exchange.route);
+            match exchange.placement.backend() {
+                Some(backend) => {
+                    let answered = &backend.stats.of(self.worker).answered;
+                    answered.inc(account.serial, exchange.status);
+                }
+                None => account.unplaced.of(self.worker).inc(exchange.status),
+            }
+            if let Some(fault) = unlikely(exchange.fault) {
+                stats.faults[fault as usize].inc();
+                if exchange.status < 500 && fault.status() >= 500 {
+                    stats.broken.inc();
+                }
+            }
+            if let Some(trial) = unlikely(listener.trial.as_ref()) {
+                (self.trial_requests).count(&trial.live, exchange, client().0, now.micros);
+            }
+            self.count_request(exchange, duration);
+        }
+        let (times, connect) = (exchange.times, exchange.connect_micros().unwrap_or(0));
+        self.stats.phases.record(times.head, times.queue, connect);
+        if self.is_reportable(exchange.readers) {
+            let (client, tls) = client();
+            if let Some(client) = exchange.named_client.or(client) {
+                let record = exchange.to_record(client, tls, duration, now);
+                self.push(&record, &mut exchange.record);
+            }
+        }
+    }
+
+    /// Counts a request for its client, host, path and backend.
+    #[inline(always)]
+    fn count_request(&mut self, exchange: &Exchange, duration_micros: u64) {
+        let times = exchange.times;
+        let sums = RequestSums {
+            requests: 1,
+            errors: u64::from(exchange.status >= 400 || exchange.fault.is_some()),
+            bytes: exchange.bytes_received + exchange.bytes_sent,
+            micros: match exchange.status {
+                101 => times.answered.saturating_sub(times.started),
+                _ => duration_micros,
+            },
+        };
+        self.count_ends(exchange.label.client, &exchange.placement, sums);
+        if !exchange.label.is_unreadable() {
+            let [_, host, target] = exchange.label.texts();
+            self.top.count_url(host, target, sums);
+        }
+    }
+
+    /// Counts a request or a TCP connection for its client and its backend.
+    #[inline(always)]
+    fn count_ends(&mut self, client: Option<SocketAddr>, placement: &Placement, sums: RequestSums) {
+        if let Some(client) = client {
+            self.top.count_client(client.ip(), sums);
+        }
+        if let Some(backend) = placement.backend() {
+            self.top.count_backend(backend.slot, backend.identity, sums);
+        }
+    }
+
+    /// Counts a request or a connection that was denied, if a rate limit has denied it.
+    pub(super) fn count_denied(&mut self, client: Option<IpAddr>, denied: DeniedBy) {
+        if let Some((client, counter)) = client.zip(denied.counter) {
+            self.top.count_limited(LimitedClient {
+                client,
+                limit: counter.limit,
+                counter: counter.hash,
+            });
+        }
+    }
+
+    /// Logs a client that was refused before its first request; `name` is the server name that it
+    /// wanted.
+    pub(super) fn record_refused(&mut self, record: &AccessRecord, reason: &str, name: &str) {
+        let mut texts = RecordBuilder::default();
+        texts.write(&RecordTexts {
+            host: name.as_bytes(),
+            ..RecordTexts::default()
+        });
+        texts.refuse(reason);
+        self.push(record, &mut texts);
+    }
+
+    /// Counts and logs a finished TCP connection, with status 0.
+    pub(super) fn record_relay(
+        &mut self,
+        relay: &Relay,
+        [bytes_received, bytes_sent]: [u64; 2],
+        fault: Option<Fault>,
+        now: LoopTime,
+        client: Option<SocketAddr>,
+        tls: Option<TlsSuite>,
+    ) {
+        let sums = RequestSums {
+            requests: 1,
+            errors: u64::from(fault.is_some()),
+            bytes: bytes_received + bytes_sent,
+            micros: 0,
+        };
+        self.count_ends(client, &relay.placement, sums);
+        let (Some(client), true) = (client, self.is_logging()) else {
+            return;
+        };
+        let placement = &relay.placement;
+        let backend = placement.backend().map(|backend| backend.slot);
+        let attempt = placement.attempt.as_ref();
+        let connect_micros = attempt.and_then(|it| it.connect_micros).map(u64::from);
+        let record = AccessRecord {
+            backend,
+            tls,
+            retries: placement.attempts.retries(),
+            bytes_received,
+            bytes_sent,
+            body_bytes_sent: bytes_sent,
+            queue_micros: relay.queue_micros.into(),
+            connect_micros,
+            reached: match (fault, backend, connect_micros) {
+                (None, ..) => Reached::End,
+                (Some(_), None, _) if relay.queue_micros > 0 => Reached::Queue,
+                (Some(_), None, _) => Reached::Head,
+                (Some(_), Some(_), None) => Reached::Connect,
+                (Some(_), Some(_), Some(_)) => Reached::Body,
+            },
+            epoch: placement.epoch.0,
+            fault,
+            ..record_of_connection(relay.listener, client, relay.started_micros, now)
+        };
+        let mut texts = RecordBuilder::default();
+        let name = match &relay.origin {
+            Origin::Tcp(Some(name)) => &name.text[..],
+            _ => b"",
+        };
+        let shard = shard_name(&placement.table, relay.listener, relay.site());
+        if shard.is_some() || !name.is_empty() {
+            texts.write(&RecordTexts {
+                host: name,
+                shard: shard.map_or(b"", |shard| shard.as_bytes()),
+                ..RecordTexts::default()
+            });
+        }
+        self.push(&record, &mut texts);
+    }
+
+    fn push(&mut self, record: &AccessRecord, texts: &mut RecordBuilder) {
+        let Some(log) = self.log.as_mut() else { return };
+        if !log.push(record, texts) {
+            self.stats.log_dropped.inc();
+        }
+    }
+}
+
+impl Exchange {
+    fn connect_micros(&self) -> Option<u64> {
+        let attempt = self.placement.attempt.as_ref()?;
+        attempt.connect_micros.map(u64::from)
+    }
+
+    fn to_record(
+        &self,
+        client: SocketAddr,
+        tls: Option<TlsSuite>,
+        duration_micros: u64,
+        now: LoopTime,
+    ) -> AccessRecord {
+        let attempt = self.placement.attempt.as_ref();
+        let begun = self.times.started + self.times.head;
+        let sent = attempt.map_or(begun, |attempt| attempt.sent_micros);
+        AccessRecord {
+            ended_unix_micros: now.unix_micros(),
+            listener: self.listener,
+            client,
+            backend: self.placement.backend().map(|backend| backend.slot),
+            status: self.status,
+            version: self.version,
+            tls,
+            retries: self.placement.attempts.retries(),
+            bytes_received: self.bytes_received,
+            bytes_sent: self.bytes_sent,
+            body_bytes_sent: filter::bytes_sent(self),
+            duration_micros,
+            upstream_micros: match self.times.answered {
+                // The backend has not responded.
+                0 if attempt.is_some() => now.micros.saturating_sub(sent),
+                answered => answered.saturating_sub(sent),
+            },
+            head_micros: self.times.head,
+            queue_micros: self.times.queue,
+            connect_micros: self.connect_micros(),
+            handed_micros: sent.saturating_sub(self.times.started),
+            reached: self.reached(),
+            reason: attempt.map_or(SelectionReason::Nobody, |attempt| attempt.reason),
+            readers: self.readers,
+            stickiness: self.stickiness(),
+            epoch: self.placement.epoch.0,
+            fault: self.fault,
+            request_number: self.number,
+        }
+    }
+
+    /// Returns how far the request got.
+    fn reached(&self) -> Reached {
+        match (self.fault, self.placement.backend()) {
+            (None, _) => Reached::End,
+            (Some(_), None) if self.times.queue > 0 => Reached::Queue,
+            (Some(_), None) if self.label.is_unreadable() => Reached::Head,
+            (Some(_), None) => Reached::Route,
+            (Some(_), Some(_)) if self.connect_micros().is_none() => Reached::Connect,
+            (Some(_), Some(_)) if self.times.answered == 0 => Reached::Answer,
+            (Some(_), Some(_)) => Reached::Body,
+        }
+    }
+
+    fn stickiness(&self) -> Stickiness {
+        let placement = &self.placement;
+        let sticky = placement.group().and_then(|group| group.sticky.as_ref());
+        let backend = placement.attempt.as_ref().map(|attempt| attempt.backend);
+        let named = placement.affinity.preferred;
+        Stickiness {
+            looked: sticky
+                .zip(backend)
+                .is_some_and(|(sticky, backend)| sticky.set_cookie(backend).is_some()),
+            named: named.is_some(),
+            moved: named != backend,
+        }
+    }
+}
+
+/// Returns the record of a connection that began at `began_micros` and has carried nothing. Its
+/// status is 0.
+pub(super) fn record_of_connection(
+    listener: ListenerSlot,
+    client: SocketAddr,
+    began_micros: u64,
+    now: LoopTime,
+) -> AccessRecord {
+    AccessRecord {
+        ended_unix_micros: now.unix_micros(),
+        listener,
+        client,
+        backend: None,
+        status: 0,
+        version: Version::Http11,
+        tls: None,
+        retries: 0,
+        bytes_received: 0,
+        bytes_sent: 0,
+        body_bytes_sent: 0,
+        duration_micros: now.micros.saturating_sub(began_micros),
+        upstream_micros: 0,
+        head_micros: 0,
+        queue_micros: 0,
+        connect_micros: None,
+        handed_micros: 0,
+        reached: Reached::Head,
+        reason: SelectionReason::Nobody,
+        readers: Readers::default(),
+        stickiness: Stickiness::default(),
+        epoch: 0,
+        fault: None,
+        request_number: 0,
+    }
+}
+
+fn write_texts(
+    record: &mut RecordBuilder,
+    request: &IncomingRequest<'_, '_, '_>,
+    matched: MatchedBy,
+    client: Option<&ClientCertificate>,
+    facts: Option<&RequestFacts>,
+    trace: Option<Trace>,
+) {
+    let IncomingRequest {
+        table,
+        listener,
+        head,
+        ..
+    } = *request;
+    let trace = trace.map(|trace| trace.context.to_raw());
+    let route = matched.route.map(|at| &listener.route(at).name);
+    let id = facts.and_then(|facts| facts.request_id.as_deref());
+    let grant = facts.and_then(RequestFacts::grant);
+    record.write(&RecordTexts {
+        method: head.method_text(),
+        target: head.target(),
+        host: head.host(),
+        user_agent: head.field("user-agent").unwrap_or_default(),
+        referer: head.field("referer").unwrap_or_default(),
+        route: route.map_or(b"", |name| name.as_bytes()),
+        shard: matched
+            .shard
+            .map_or(b"", |shard| table.shard(shard).name.as_bytes()),
+        trace: trace.as_ref().map_or(b"", |raw| &raw[..]),
+        client_subject: certificate_text(client, CertificateField::Subject),
+        client_fingerprint: certificate_text(client, CertificateField::Fingerprint),
+        user: grant.map_or(b"", |grant| grant.user.as_bytes()),
+        request_id: id.unwrap_or_default(),
+        captured: b"",
+        refusal: b"",
+    });
+}
+
+fn certificate_text(client: Option<&ClientCertificate>, field: CertificateField) -> &[u8] {
+    client.map_or(b"", |client| client.field(field).as_bytes())
+}

@@ -1,0 +1,67 @@
+//! The last requests that each listener has refused, and the last responses that each group has.
+
+use std::collections::VecDeque;
+
+use weir_base::limits::REFUSED_KEPT_MAX;
+use weir_http::{MaskedHead, masked_target};
+use weir_state::RefusedMessage;
+
+use crate::exchange::Exchange;
+use crate::http::response::legacy::RefusalCause;
+use crate::transport::clock::LoopTime;
+use crate::worker::inspection::{client_text, lossy};
+
+/// Maximum number of messages of all listeners and groups together; most have less than 1 KB.
+const MESSAGES_MAX: usize = 128;
+
+/// A listener keeps at most [`REFUSED_KEPT_MAX`] heads in this time. Finding the faulty byte parses
+/// a head up to 16 times, so a flood of invalid requests must not get that for each.
+const FLOOD_MS: u64 = 100;
+
+/// Refused messages, the newest first.
+#[derive(Default)]
+pub(crate) struct RecentRefusals(VecDeque<RefusedMessage>);
+
+impl RecentRefusals {
+    /// Reports whether all requests that are kept for a listener were refused a moment ago.
+    pub(crate) fn is_flooded(&self, listener: &str, now: LoopTime) -> bool {
+        let requests = self.0.iter().filter(|it| it.group.is_none());
+        let mut kept = requests.filter(|it| it.listener == listener);
+        kept.nth(REFUSED_KEPT_MAX - 1)
+            .is_some_and(|oldest| now.unix_micros() / 1000 < oldest.at_ms + FLOOD_MS)
+    }
+
+    /// Keeps the request of an exchange or its response, whichever `cause` is about.
+    #[cold]
+    pub(crate) fn add(
+        &mut self,
+        exchange: &Exchange,
+        cause: RefusalCause,
+        head: MaskedHead,
+        now: LoopTime,
+    ) {
+        let placement = matches!(cause, RefusalCause::Response(_)).then_some(&exchange.placement);
+        let [method, host, target] = exchange.label.texts();
+        let request = format!("{} {}{}", lossy(method), lossy(host), masked_target(target));
+        let listener = exchange.listener().map(|it| it.config.name.to_string());
+        let message = RefusedMessage {
+            at_ms: now.unix_micros() / 1000,
+            listener: listener.unwrap_or_default(),
+            group: placement.and_then(|it| Some(it.group()?.name.to_string())),
+            backend: placement.and_then(|it| Some(it.backend()?.id.to_string())),
+            client: client_text(exchange.label.client),
+            request: (!method.is_empty()).then_some(request),
+            reason: cause.text().to_owned(),
+            head: head.lines,
+            faulty_byte: head.faulty_byte,
+        };
+        let mut alike = (0..self.0.len()).filter(|at| self.0[*at].has_origin_of(&message));
+        let oldest = alike.nth(REFUSED_KEPT_MAX - 1);
+        self.0.remove(oldest.unwrap_or(MESSAGES_MAX - 1));
+        self.0.push_front(message);
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<RefusedMessage> {
+        self.0.iter().cloned().collect()
+    }
+}

@@ -1,0 +1,148 @@
+//! Routes the requests of clients on trial by the changed site, and counts the requests of both
+//! kinds of clients for the judge. Nothing here runs on a listener without a site on trial.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_config::{is_trial_name, original_name};
+use weir_http::RequestHead;
+use weir_runtime::driver::Driver;
+use weir_trial::{JudgedRequest, LiveTrial, RequestResult};
+
+use crate::exchange::Exchange;
+use crate::http::route::incoming_request::{HeadView, IncomingRequest};
+use crate::http::route::{FoundRoute, follow_route};
+use crate::parts::Parts;
+
+/// Number of requests on trial whose lines a worker keeps.
+const LINES_MAX: usize = 1024;
+
+/// Maximum length of such a line, in bytes.
+const LINE_BYTES_MAX: usize = 160;
+
+/// The method, host and path of recent requests on trial, for examples. They are not kept in the
+/// exchanges, which would be larger without a trial, too.
+#[derive(Default)]
+pub(crate) struct TrialRequests {
+    /// Each with the connection of its client, whose index decides the position.
+    lines: Vec<(Option<Key>, Vec<u8>)>,
+}
+
+/// Returns the route that a request has instead of the one that was `found`, if its client is on
+/// trial.
+#[cold]
+pub(crate) fn route_on_trial<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    found: &FoundRoute,
+) -> Option<FoundRoute> {
+    let listener = request.listener;
+    let trial = listener.trial.as_ref()?;
+    let present = match found {
+        FoundRoute::Decided(_, matched) => matched.route,
+        FoundRoute::NeedsBody(start) => start.route,
+    };
+    let present = present.filter(|at| trial.positions.contains_key(&at.site))?;
+    // The address is needed again when the request is counted.
+    let peer = parts.conns.remember_address(request.client);
+    let site = trial.site_for(present.site, request.source.client.or(peer)?.ip())?;
+    if !trial.live.is_open() {
+        return None;
+    }
+    (parts.journal.trial_requests).remember(request.client, request.head);
+    let (view, now) = (HeadView::new(request, &parts.conns), parts.conns.clock.now);
+    let route = listener.choose_in(site, &view);
+    Some(follow_route(request.table, listener, route, &view, now))
+}
+
+impl TrialRequests {
+    /// Counts a finished exchange for its site and its group, if they are compared.
+    #[cold]
+    pub(crate) fn count(
+        &self,
+        trial: &LiveTrial,
+        exchange: &Exchange,
+        peer: Option<SocketAddr>,
+        now_micros: u64,
+    ) {
+        let (Some(site), Some(client)) = (exchange.site(), exchange.named_client.or(peer)) else {
+            return;
+        };
+        let (Some(of_site), Some(cell)) = (
+            trial.sites.get(original_name(site.name())),
+            trial.split.cell_of(client.ip()),
+        ) else {
+            return;
+        };
+        // Before the trial was opened, clients on trial got the present site.
+        let is_as_split = cell.is_on_trial() == is_trial_name(site.name());
+        if !is_as_split || !trial.is_open() || exchange.detached.is_some() {
+            return;
+        }
+        let request = judged(exchange, now_micros);
+        let group = exchange.placement.group();
+        let of_group = group.and_then(|group| trial.groups.get(original_name(&group.name)));
+        for tally in [of_site].into_iter().chain(of_group) {
+            tally.count(cell, request, || self.describe(exchange, request));
+        }
+    }
+
+    /// Keeps the line of a request, without its query, which may have secrets.
+    fn remember(&mut self, client: Key, head: &RequestHead<'_, '_>) {
+        self.lines.resize_with(LINES_MAX, Default::default);
+        let (owner, line) = &mut self.lines[client.index() as usize % LINES_MAX];
+        *owner = Some(client);
+        line.clear();
+        let words: [&[u8]; 4] = [head.method_text(), b" ", head.host(), head.path()];
+        line.extend(words.into_iter().flatten().take(LINE_BYTES_MAX));
+    }
+
+    /// Returns a line such as `GET shop.example.org/cart: 502 from green/g1 after 3 ms`.
+    fn describe(&self, exchange: &Exchange, request: JudgedRequest) -> String {
+        let kept = self.lines.get(exchange.client.index() as usize % LINES_MAX);
+        let line = match kept {
+            Some((owner, line)) if *owner == Some(exchange.client) => &line[..],
+            _ => b"a request",
+        };
+        let mut text = format!("{}: {}", line.escape_ascii(), status_of(exchange));
+        if let Some(fault) = exchange.fault {
+            let _ = write!(text, " ({})", fault.name());
+        }
+        let placement = &exchange.placement;
+        if let (Some(group), Some(backend)) = (placement.group(), placement.backend()) {
+            let _ = write!(text, " from {}/{}", group.name, backend.id);
+        }
+        let _ = write!(text, " after {} ms", request.micros / 1000);
+        text
+    }
+}
+
+/// Returns the result and the latency of an exchange. The latency ends with the head of the
+/// response, because the time of a download or a tunnel says nothing about a change.
+fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
+    let times = exchange.times;
+    let answered = match times.answered {
+        0 => now_micros,
+        answered => answered,
+    };
+    let has_broken = exchange.fault.is_some_and(|fault| fault.status() >= 500);
+    let status = status_of(exchange);
+    JudgedRequest {
+        result: if has_broken || status >= 500 {
+            RequestResult::Failed
+        } else if status >= 400 && status != Fault::ClientAborted.status() {
+            RequestResult::Refused
+        } else {
+            RequestResult::Served
+        },
+        micros: answered.saturating_sub(times.started + times.head),
+    }
+}
+
+/// Returns the status of a response; for a gRPC call, the one that corresponds to its result.
+fn status_of(exchange: &Exchange) -> u16 {
+    let of_call = exchange.grpc.and_then(|call| call.status);
+    of_call.unwrap_or(exchange.status)
+}

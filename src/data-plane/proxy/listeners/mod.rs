@@ -1,0 +1,646 @@
+//! The listeners of a worker: their tables, the sockets it accepts on, and the drain that ends
+//! them.
+//!
+//! The connection limit of a listener applies to all workers together: each connection holds a
+//! permit. Clients that were accepted while no permit was free are kept and served in order of
+//! arrival, as soon as a connection ends on any worker. Meanwhile this worker accepts no more
+//! clients of that listener, so they wait in the backlog. When the process is out of descriptors,
+//! `pressure` sheds connections and accepting resumes soon after.
+//!
+//! The connections of a listener may outlive it, and must still follow every later change of the
+//! access rules. So they are routed by its successor, the listener that has its address now, or not
+//! at all. A listener of the same name at another address is no successor: it may serve what these
+//! clients must not reach.
+
+pub(crate) mod pressure;
+mod resource_usage;
+
+use std::collections::VecDeque;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+use rustix::io::Errno;
+use weir_balance::backends::limit::Permit;
+use weir_balance::backends::queue::{Call, Calls, Ticket, Waiter};
+use weir_balance::route::site::Site;
+use weir_balance::table::{Listener, ListenerTimeouts, Protocol, Table};
+use weir_base::address::Address;
+use weir_base::cold::unlikely;
+use weir_base::epoch::Epoch;
+use weir_base::fault::Fault;
+use weir_base::id::{GroupSlot, ListenerSlot, WorkerId};
+use weir_base::ticks::{TICK_MILLIS, ticks};
+use weir_config::{Steering, TcpKeepalive};
+use weir_link::{DrainLimits, ListenSocket, worker_side};
+use weir_runtime::driver::{Driver, SystemCalls};
+
+use crate::exchange::detached::DetachedCounts;
+use crate::upstreams::failures::FailureCounts;
+
+/// Number of ticks until accepting is retried after a failure.
+const ACCEPT_PAUSE_TICKS: u64 = 100 / TICK_MILLIS;
+
+/// A table in use by this worker.
+pub(super) type PinnedTable = worker_side::Pinned<Arc<Table>>;
+
+struct ListenerState {
+    /// The latest table that contains this listener.
+    table: PinnedTable,
+    /// The permits of the open connections of this worker.
+    open: Vec<Permit>,
+    /// Accepted clients that wait for a permit; `ticket` is their place in the queue for it.
+    waiting: VecDeque<OwnedFd>,
+    ticket: Option<Ticket>,
+    /// True if it is no longer in the table: requests in flight finish, nothing new is accepted.
+    removed: bool,
+    /// If it was removed, the listener of the latest table that has its address.
+    successor: Option<ListenerSlot>,
+}
+
+/// A socket this worker accepts on; most listeners have one. The driver identifies it by its
+/// position among all sockets.
+struct OpenSocket {
+    listener: ListenerSlot,
+    /// `None` after it was closed; its position is then free, unless an accept is pending.
+    fd: Option<Arc<OwnedFd>>,
+    /// True while an accept is pending.
+    accepting: bool,
+    cancelled: bool,
+    /// True if nothing more will be accepted on it.
+    closing: bool,
+    /// Whether it prefers connections of this worker's CPU; `None` if that is unknown, because
+    /// another process may have set the option.
+    steered: Option<bool>,
+    /// The keepalive that its connections inherit, once set.
+    keepalive: Option<TcpKeepalive>,
+}
+
+impl OpenSocket {
+    fn is_gone(&self) -> bool {
+        self.fd.is_none() && !self.accepting
+    }
+}
+
+struct Draining {
+    deadline_tick: u64,
+    /// The tick from which idle clients may not send another request.
+    idle_tick: u64,
+    /// True once the clients that were idle at `idle_tick` have been closed.
+    idle_closed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DrainStep {
+    Wait,
+    /// The grace period of idle clients is over: close them.
+    CloseIdle,
+    /// All connections have ended.
+    Done,
+    /// The deadline has passed.
+    Stop,
+}
+
+pub(super) struct Listeners {
+    worker: WorkerId,
+    /// The epoch of the latest table.
+    epoch: Epoch,
+    /// Indexed by listener slot.
+    states: Vec<Option<ListenerState>>,
+    sockets: Vec<OpenSocket>,
+    /// The tick until which accepting pauses after a failure.
+    paused_until: Option<u64>,
+    draining: Option<Draining>,
+    /// Clients that were refused since the last report.
+    pub(super) refused: FailureCounts,
+}
+
+impl Listeners {
+    pub(super) fn new(worker: WorkerId) -> Listeners {
+        Listeners {
+            worker,
+            epoch: Epoch::default(),
+            states: Vec::new(),
+            sockets: Vec::new(),
+            paused_until: None,
+            draining: None,
+            refused: FailureCounts::default(),
+        }
+    }
+
+    /// Returns the epoch of the latest table.
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Returns the latest table, and the listener in it that routes for the connections accepted by
+    /// `slot`; `None` if that was removed and has no successor.
+    #[inline]
+    pub(super) fn current(&self, slot: ListenerSlot) -> Option<(&PinnedTable, &Listener)> {
+        let state = self.state(slot)?;
+        let (table, slot) = if unlikely(state.removed) {
+            (self.table(state.successor?)?, state.successor?)
+        } else {
+            (&state.table, slot)
+        };
+        Some((table, table.listener(slot)?))
+    }
+
+    /// Returns the same as [`Self::current`], unless that listener no longer speaks HTTP.
+    #[inline]
+    pub(super) fn current_http(&self, slot: ListenerSlot) -> Option<(&PinnedTable, &Listener)> {
+        self.current(slot)
+            .filter(|(_, listener)| listener.config.protocol == Protocol::Http)
+    }
+
+    /// Returns the listeners of the latest table.
+    pub(super) fn all_current(&self) -> impl Iterator<Item = &Listener> {
+        let slots = (0..).map(ListenerSlot).zip(&self.states);
+        slots.filter_map(|(slot, state)| {
+            let state = state.as_ref().filter(|state| !state.removed)?;
+            Some(&**state.table.listener(slot)?)
+        })
+    }
+
+    /// Reports whether a site of an earlier table is still served, but is not `found`, the site to
+    /// which its client's host leads now. Then `found` must not admit anybody on its behalf.
+    #[cold]
+    pub(super) fn has_moved(&self, previous: &Site, found: Option<&Site>) -> bool {
+        if found.is_some_and(|site| site.name() == previous.name() || site.succeeds(previous)) {
+            return false;
+        }
+        let has_hosts = !previous.config.hosts.is_empty();
+        self.all_current()
+            .flat_map(|listener| listener.sites.iter())
+            .any(|site| site.name() == previous.name() || has_hosts && site.succeeds(previous))
+    }
+
+    /// Returns the last table that contained this listener; `None` if this worker has never had
+    /// the listener. It may be outdated, so it must not admit anybody: see [`Self::current`].
+    #[inline]
+    pub(super) fn table(&self, slot: ListenerSlot) -> Option<&PinnedTable> {
+        Some(&self.state(slot)?.table)
+    }
+
+    /// Returns the last settings of a listener, which are those of [`Self::table`].
+    #[inline]
+    pub(super) fn listener(&self, slot: ListenerSlot) -> Option<&Listener> {
+        let listener = self.state(slot)?.table.listener(slot);
+        listener.map(|listener| &**listener)
+    }
+
+    #[inline]
+    pub(super) fn timeouts(&self, slot: ListenerSlot) -> Option<ListenerTimeouts> {
+        Some(self.listener(slot)?.config.timeouts)
+    }
+
+    #[inline]
+    fn state(&self, slot: ListenerSlot) -> Option<&ListenerState> {
+        self.states.get(slot.index())?.as_ref()
+    }
+
+    /// Whether connections of a listener end with their present request.
+    #[inline]
+    pub(super) fn ends_after_request(&self, slot: ListenerSlot) -> bool {
+        self.draining.is_some() || self.state(slot).is_none_or(|state| state.removed)
+    }
+
+    /// Whether connections of a listener end as soon as they are idle. Early in a drain, a client
+    /// that has not yet received `Connection: close` may send one more request, and so may one
+    /// whose listener has a successor.
+    #[inline]
+    pub(super) fn ends_when_idle(&self, slot: ListenerSlot) -> bool {
+        let draining = self.draining.as_ref();
+        draining.is_some_and(|draining| draining.idle_closed)
+            || self
+                .state(slot)
+                .is_none_or(|state| state.removed && state.successor.is_none())
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.draining.is_some()
+    }
+
+    /// Returns the number of connections that are open or wait for a permit.
+    pub(super) fn connection_count(&self) -> usize {
+        self.states
+            .iter()
+            .flatten()
+            .map(|state| state.open.len() + state.waiting.len())
+            .sum()
+    }
+
+    /// Returns the listener of the socket at `at`.
+    pub(super) fn of_socket(&self, at: usize) -> Option<ListenerSlot> {
+        self.sockets.get(at).map(|socket| socket.listener)
+    }
+
+    /// Takes a permit for a connection that was accepted. If no permit is free, keeps the
+    /// connection and stops accepting.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        slot: ListenerSlot,
+        socket: OwnedFd,
+        calls: &Calls,
+        driver: &mut impl Driver,
+    ) -> Option<(OwnedFd, Permit)> {
+        let state = self.states.get_mut(slot.index())?.as_mut()?;
+        let listener = state.table.listener(slot)?;
+        if listener.gate.queue().is_empty()
+            && let Ok(permit) = listener.take_connection()
+        {
+            return Some((socket, permit));
+        }
+        state.waiting.push_back(socket);
+        state.wait_for_permit(slot, calls);
+        for (at, socket) in (0..).zip(&mut self.sockets) {
+            if socket.listener == slot {
+                socket.cancel_accept(at, driver);
+            }
+        }
+        None
+    }
+
+    /// Handles a notification that a permit may be free. Returns the client that has waited
+    /// longest, if it has a permit now.
+    pub(super) fn capacity_freed(
+        &mut self,
+        slot: ListenerSlot,
+        call: &Call,
+        calls: &Calls,
+        driver: &mut impl Driver,
+    ) -> Option<(OwnedFd, Permit)> {
+        let state = self.states.get_mut(slot.index())?.as_mut()?;
+        let ticket = state.ticket.take_if(|ticket| ticket.is_called(call))?;
+        let Ok(permit) = state.table.listener(slot)?.take_connection() else {
+            ticket.wait_again(call);
+            state.ticket = Some(ticket);
+            return None;
+        };
+        ticket.served();
+        let socket = state.waiting.pop_front()?;
+        if state.waiting.is_empty() {
+            self.accept_again(slot, driver);
+        } else {
+            state.wait_for_permit(slot, calls);
+        }
+        Some((socket, permit))
+    }
+
+    /// Counts a new connection.
+    pub(super) fn opened(&mut self, slot: ListenerSlot, permit: Permit) {
+        let Some(state) = self.states.get_mut(slot.index()).and_then(Option::as_mut) else {
+            return;
+        };
+        state.open.push(permit);
+        if let Some(listener) = state.table.listener(slot) {
+            let stats = listener.stats.of(self.worker);
+            stats.connections.inc();
+            stats.connections_open.up();
+        }
+    }
+
+    /// Counts a connection that is rejected right after it was accepted.
+    pub(super) fn rejected(&self, slot: ListenerSlot) {
+        if let Some(listener) = self.listener(slot) {
+            let stats = listener.stats.of(self.worker);
+            stats.connections.inc();
+            stats.faults[Fault::Overload as usize].inc();
+        }
+    }
+
+    /// Counts the end of a connection, and gives back its permit.
+    pub(super) fn closed(
+        &mut self,
+        slot: ListenerSlot,
+        fault: Option<Fault>,
+        driver: &mut impl Driver,
+    ) {
+        let Some(state) = self.states.get_mut(slot.index()).and_then(Option::as_mut) else {
+            return;
+        };
+        state.open.pop();
+        if let Some(listener) = state.table.listener(slot) {
+            let stats = listener.stats.of(self.worker);
+            stats.connections_open.down();
+            if let Some(fault) = fault {
+                stats.faults[fault as usize].inc();
+            }
+        }
+        self.accept_again(slot, driver);
+    }
+
+    fn accept_again(&mut self, slot: ListenerSlot, driver: &mut impl Driver) {
+        for at in 0..self.sockets.len() {
+            if self.sockets[at].listener == slot {
+                self.accept_on(at, driver);
+            }
+        }
+    }
+
+    /// Starts accepting on the socket at `at` if that is permitted.
+    fn accept_on(&mut self, at: usize, driver: &mut impl Driver) {
+        let socket = &self.sockets[at];
+        let is_free = !socket.accepting && !socket.closing;
+        if !is_free || self.draining.is_some() || self.paused_until.is_some() {
+            return;
+        }
+        let state = self.state(socket.listener);
+        if state.is_none_or(|state| !state.waiting.is_empty()) {
+            return;
+        }
+        let socket = &mut self.sockets[at];
+        if let Some(fd) = &socket.fd {
+            socket.accepting = true;
+            driver.accept(at as u32, fd.as_raw_fd());
+        }
+    }
+
+    /// Records that accepting on the socket at `at` has ended, after a cancellation or an error.
+    /// Returns true if the socket is to be closed.
+    pub(super) fn accept_ended(
+        &mut self,
+        at: usize,
+        error: Errno,
+        tick: u64,
+        driver: &mut impl Driver,
+    ) -> bool {
+        let Some(socket) = self.sockets.get_mut(at) else {
+            return false;
+        };
+        socket.accepting = false;
+        socket.cancelled = false;
+        if matches!(error, Errno::CANCELED | Errno::AGAIN) {
+            let is_closing = socket.closing;
+            self.accept_on(at, driver);
+            return is_closing;
+        }
+        let slot = socket.listener;
+        if let Some(listener) = self.listener(slot) {
+            listener.stats.of(self.worker).accept_errors.inc();
+        }
+        tracing::debug!(%error, listener = slot.0, "accept failed");
+        self.paused_until = Some(tick + ACCEPT_PAUSE_TICKS);
+        false
+    }
+
+    /// Resumes accepting wherever that is permitted, once a pause is over or if `now` is true.
+    pub(super) fn resume_accepting(&mut self, tick: u64, now: bool, driver: &mut impl Driver) {
+        let is_over = self.paused_until.is_some_and(|until| tick >= until);
+        if is_over || now {
+            self.paused_until = None;
+            for at in 0..self.sockets.len() {
+                self.accept_on(at, driver);
+            }
+        }
+    }
+
+    /// Permanently stops accepting on one listener, or on all if `only` is `None`. Returns the
+    /// sockets that can be closed at once.
+    pub(super) fn stop_accepting(
+        &mut self,
+        only: Option<ListenerSlot>,
+        driver: &mut impl Driver,
+    ) -> Vec<usize> {
+        for (at, socket) in (0..).zip(&mut self.sockets) {
+            if only.is_none_or(|slot| slot == socket.listener) && !socket.closing {
+                socket.closing = true;
+                socket.cancel_accept(at, driver);
+            }
+        }
+        self.closable()
+    }
+
+    /// Returns the sockets on which nothing more is accepted and that are still open.
+    pub(super) fn closable(&self) -> Vec<usize> {
+        let sockets = self.sockets.iter().enumerate();
+        sockets
+            .filter(|(_, socket)| socket.closing && !socket.accepting && socket.fd.is_some())
+            .map(|(at, _)| at)
+            .collect()
+    }
+
+    /// Returns a connection that waits in the backlog of the socket at `at`.
+    pub(super) fn next_waiting(&self, at: usize, calls: &impl SystemCalls) -> Option<OwnedFd> {
+        calls
+            .accept_waiting(self.sockets.get(at)?.fd.as_ref()?)
+            .ok()
+    }
+
+    /// Closes the socket at `at`, whose backlog must be empty, because connections in it would be
+    /// reset.
+    pub(super) fn close_socket(&mut self, at: usize, driver: &mut impl Driver) {
+        let Some(socket) = self.sockets[at].fd.take() else {
+            return;
+        };
+        match Arc::try_unwrap(socket) {
+            Ok(fd) => driver.close(fd),
+            // The control thread is duplicating it at this moment; housekeeping tries again.
+            Err(held) => self.sockets[at].fd = Some(held),
+        }
+    }
+
+    /// Uses `table` for new requests, and accepts on these sockets. Returns the listeners that the
+    /// table no longer has.
+    pub(super) fn apply_table(
+        &mut self,
+        table: &PinnedTable,
+        sockets: Vec<ListenSocket>,
+        driver: &mut impl Driver,
+    ) -> Vec<ListenerSlot> {
+        self.epoch = table.epoch;
+        let slots = self.states.len().max(table.listeners.len());
+        self.states.resize_with(slots, || None);
+        for listener in table.listeners.iter().flatten() {
+            if let Some(state) = &mut self.states[listener.slot.index()] {
+                state.table = PinnedTable::clone(table);
+            }
+        }
+        for socket in sockets {
+            self.open_socket(table, socket, driver);
+        }
+        self.steer_sockets(table, driver);
+        self.set_keepalive(table, driver);
+        let mut removed = Vec::new();
+        for (slot, state) in (0..).map(ListenerSlot).zip(&mut self.states) {
+            let Some(state) = state.as_mut().filter(|_| table.listener(slot).is_none()) else {
+                continue;
+            };
+            if !std::mem::replace(&mut state.removed, true) {
+                removed.push(slot);
+            }
+            let previous = state.table.listener(slot);
+            state.successor = previous.and_then(|previous| listener_at(&previous.address, table));
+        }
+        removed
+    }
+
+    fn open_socket(&mut self, table: &PinnedTable, socket: ListenSocket, driver: &mut impl Driver) {
+        let slot = socket.listener;
+        let state = self.states[slot.index()].get_or_insert_with(|| ListenerState {
+            table: PinnedTable::clone(table),
+            open: Vec::new(),
+            waiting: VecDeque::new(),
+            ticket: None,
+            removed: false,
+            successor: None,
+        });
+        state.removed = false;
+        state.successor = None;
+        let new = OpenSocket {
+            listener: slot,
+            fd: Some(socket.fd),
+            accepting: false,
+            cancelled: false,
+            closing: false,
+            steered: None,
+            keepalive: None,
+        };
+        let free = self.sockets.iter().position(OpenSocket::is_gone);
+        let at = free.unwrap_or(self.sockets.len());
+        match free {
+            Some(free) => self.sockets[free] = new,
+            None => self.sockets.push(new),
+        }
+        self.accept_on(at, driver);
+    }
+
+    /// Sets or clears each socket's preference for this worker's CPU, as configured.
+    fn steer_sockets(&mut self, table: &Table, calls: &impl SystemCalls) {
+        for socket in &mut self.sockets {
+            let listener = table.listener(socket.listener);
+            let (Some(fd), Some(listener)) = (&socket.fd, listener) else {
+                continue;
+            };
+            let is_steered = listener.config.steering == Steering::Cpu;
+            if socket.steered == Some(is_steered) {
+                continue;
+            }
+            socket.steered = Some(is_steered);
+            if let Err(error) = calls.prefer_own_cpu(fd, is_steered) {
+                let listener = &listener.config.name;
+                tracing::warn!(%error, %listener, "cannot steer connections by CPU");
+            }
+        }
+    }
+
+    /// Sets the keepalive of new connections on each socket, as configured.
+    fn set_keepalive(&mut self, table: &Table, calls: &impl SystemCalls) {
+        for socket in &mut self.sockets {
+            let listener = table.listener(socket.listener);
+            let (Some(fd), Some(listener)) = (&socket.fd, listener) else {
+                continue;
+            };
+            let wanted = listener.config.timeouts.tcp_keepalive;
+            if matches!(listener.address, Address::Unix(_)) {
+                continue;
+            }
+            if socket.keepalive.replace(wanted) == Some(wanted) {
+                continue;
+            }
+            let TcpKeepalive {
+                idle,
+                interval,
+                count,
+            } = wanted;
+            if let Err(error) = calls.keep_alive(fd.as_fd(), idle, interval, count) {
+                let listener = &listener.config.name;
+                tracing::warn!(%error, %listener, "cannot set tcp_keepalive");
+            }
+        }
+    }
+
+    /// Drops removed listeners whose last connection has ended, and with them their tables.
+    pub(super) fn drop_removed(&mut self) {
+        let sockets = &self.sockets;
+        for (index, state) in self.states.iter_mut().enumerate() {
+            state.take_if(|state| {
+                state.removed
+                    && state.open.is_empty()
+                    && state.waiting.is_empty()
+                    && sockets
+                        .iter()
+                        .filter(|socket| socket.listener.index() == index)
+                        .all(OpenSocket::is_gone)
+            });
+        }
+    }
+
+    /// Begins a drain, or shortens the one in progress.
+    ///
+    /// An idle client may be about to send a request, which would fail if its connection were
+    /// closed now. So for a while it may send one more and gets `Connection: close` in return.
+    pub(super) fn drain(&mut self, limits: DrainLimits, tick: u64) {
+        let deadline = limits
+            .within
+            .map_or(u64::MAX, |time| tick.saturating_add(ticks(time)));
+        let draining = self.draining.get_or_insert(Draining {
+            deadline_tick: u64::MAX,
+            idle_tick: u64::MAX,
+            idle_closed: false,
+        });
+        draining.deadline_tick = deadline.min(draining.deadline_tick);
+        let idle = tick.saturating_add(ticks(limits.drain_idle_timeout));
+        draining.idle_tick = idle.min(deadline).min(draining.idle_tick);
+    }
+
+    #[inline]
+    pub(super) fn drain_step(&mut self, tick: u64, detached: &DetachedCounts) -> DrainStep {
+        let Some(draining) = unlikely(self.draining.as_mut()) else {
+            return DrainStep::Wait;
+        };
+        if tick >= draining.idle_tick && !std::mem::replace(&mut draining.idle_closed, true) {
+            return DrainStep::CloseIdle;
+        }
+        let is_late = tick >= draining.deadline_tick;
+        let is_accepting = self.sockets.iter().any(|socket| socket.accepting);
+        if is_late {
+            DrainStep::Stop
+        } else if self.connection_count() == 0 && !is_accepting && !detached.has_abandoned() {
+            DrainStep::Done
+        } else {
+            DrainStep::Wait
+        }
+    }
+}
+
+/// Finds the listener of `table` that has this address.
+fn listener_at(address: &Address, table: &Table) -> Option<ListenerSlot> {
+    // With port 0, the kernel gives each listener another port.
+    if address
+        .socket_addr()
+        .is_some_and(|address| address.port() == 0)
+    {
+        return None;
+    }
+    let mut listeners = table.listeners.iter().flatten();
+    Some(
+        listeners
+            .find(|listener| listener.address == *address)?
+            .slot,
+    )
+}
+
+impl OpenSocket {
+    fn cancel_accept(&mut self, at: u32, driver: &mut impl Driver) {
+        if self.accepting && !self.cancelled {
+            self.cancelled = true;
+            driver.cancel_accept(at);
+        }
+    }
+}
+
+impl ListenerState {
+    /// Queues this worker for a permit, behind other workers with waiting clients.
+    fn wait_for_permit(&mut self, slot: ListenerSlot, calls: &Calls) {
+        if self.ticket.is_none()
+            && let Some(listener) = self.table.listener(slot)
+        {
+            let waiter = Waiter::Listener(slot);
+            let queue = listener.gate.queue();
+            self.ticket = queue
+                .enter((GroupSlot(0), false, None), waiter, calls, u32::MAX)
+                .ok();
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! How close the node is to its limits, as seen by one worker, and what follows from that: no
+//! keep-alive, idle connections closed, new ones rejected.
+//!
+//! A worker checks every [`LOOK_TICKS`] while there is traffic, and at once after accepting or
+//! opening as many connections as there was room for, so a storm between two checks is noticed. The
+//! cost of a check is described in `resource_usage`. The connections idle longest are found by a
+//! walk over all connections, which finds enough for many checks: requests pay nothing for it.
+//! Before a connection found earlier is closed, it is checked again.
+//!
+//! If descriptors run out all the same (because of another limit, or another program), accepting
+//! and serving continue: connections in the backlog are reset with the help of a spare descriptor,
+//! idle connections are closed, and accepting is retried at the next check. A backend is not blamed
+//! for a lack of resources on this node.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use rustix::io::Errno;
+use weir_balance::admission::overload::{
+    Admission, OverloadAction, OverloadState, ResourceReading,
+};
+use weir_balance::table::Table;
+use weir_base::id::WorkerId;
+use weir_base::ticks::TICK_MILLIS;
+use weir_runtime::driver::SystemCalls;
+use weir_runtime::resource_usage::ResourceSampler;
+use weir_telemetry::overload::{OverloadStats, Resource, Shed};
+use weir_telemetry::stats::WorkerStats;
+
+use super::resource_usage::ResourceUsage;
+use crate::listeners::PinnedTable;
+use crate::worker::HOUSEKEEPING_TICKS;
+use crate::worker::eviction::IdleConnection;
+
+/// Number of ticks between two checks of a worker with traffic.
+const LOOK_TICKS: u64 = 100 / TICK_MILLIS;
+
+/// Pressure, in thousandths, from which a worker measures the use of descriptors and memory itself
+/// at every check.
+const NEAR: u32 = 500;
+
+/// Minimum number of ticks between two log lines of a worker.
+const LOG_TICKS: u64 = 1000 / TICK_MILLIS;
+
+/// Maximum number of idle connections that one walk finds.
+const FOUND_MAX: usize = 16_384;
+
+/// Number of connections to close at the next check after resources ran out, whatever its result.
+const OWED: usize = 64;
+
+pub(crate) struct Pressure {
+    worker: WorkerId,
+    stats: Arc<WorkerStats>,
+    /// The present routing table, which has the limits.
+    table: Option<PinnedTable>,
+    overload: OverloadState,
+    usage: ResourceUsage,
+    reading: ResourceReading,
+    /// True if descriptors or memory were close to a limit at the last check.
+    near: bool,
+    /// Tick of the next check.
+    tick: u64,
+    /// Tick from which it may write the next log line.
+    log_tick: u64,
+    /// Completions counted at the last check.
+    completions: u64,
+    /// Number of connections of this worker at which a check is due at once.
+    own_max: usize,
+    /// Number of connections to close in any case, because descriptors ran out.
+    owed: usize,
+    /// Idle connections; the last one is closed first.
+    idle: Vec<IdleConnection>,
+    /// Closed to free a descriptor for a connection that could not be accepted otherwise.
+    spare: Option<OwnedFd>,
+}
+
+/// Whether a call failed for lack of a resource of this node, whatever its destination.
+pub(crate) fn is_local_resource_error(error: Errno) -> bool {
+    matches!(
+        error,
+        Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM | Errno::ADDRNOTAVAIL
+    )
+}
+
+impl Pressure {
+    pub(crate) fn new(
+        worker: WorkerId,
+        stats: Arc<WorkerStats>,
+        sampler: Arc<ResourceSampler>,
+        calls: &impl SystemCalls,
+    ) -> Pressure {
+        Pressure {
+            worker,
+            stats,
+            table: None,
+            overload: OverloadState::default(),
+            usage: ResourceUsage::new(sampler),
+            reading: ResourceReading::default(),
+            near: false,
+            tick: 0,
+            log_tick: 0,
+            completions: 0,
+            own_max: usize::MAX,
+            owed: 0,
+            idle: Vec::new(),
+            spare: calls.spare().ok(),
+        }
+    }
+
+    /// Uses the limits of `table` from now on.
+    pub(crate) fn apply_table(&mut self, table: &PinnedTable) {
+        self.table = Some(PinnedTable::clone(table));
+    }
+
+    pub(crate) fn table(&self) -> Option<&PinnedTable> {
+        self.table.as_ref()
+    }
+
+    /// Whether a check is due for a worker with `conns` connections.
+    #[inline]
+    pub(crate) fn is_due(&self, tick: u64, conns: usize) -> bool {
+        tick >= self.tick || self.is_room_used(conns)
+    }
+
+    /// Whether the worker has used up the room for connections that the last check found.
+    #[inline]
+    pub(crate) fn is_room_used(&self, conns: usize) -> bool {
+        conns >= self.own_max
+    }
+
+    /// Checks how close the node is to its limits; returns how many idle connections to close.
+    pub(crate) fn check(&mut self, table: &Table, tick: u64, conns: usize) -> usize {
+        let completions = self.stats.completions.read();
+        let is_quiet = std::mem::replace(&mut self.completions, completions) == completions
+            && self.overload == OverloadState::default();
+        let until = if is_quiet {
+            HOUSEKEEPING_TICKS
+        } else {
+            LOOK_TICKS
+        };
+        self.tick = tick + until;
+        self.sample(table, tick, conns);
+        let owed = std::mem::take(&mut self.owed);
+        let excess = self.reading.excess(&table.overload);
+        let count = if self.overload.does(OverloadAction::CloseIdle) {
+            excess.share(workers_of(table), conns).max(owed)
+        } else {
+            owed
+        };
+        let closes = table.overload.close_idle_at.is_some();
+        if count == 0 || !closes {
+            self.idle = Vec::new();
+            return 0;
+        }
+        count
+    }
+
+    /// Records that `freed` descriptors of idle connections are being closed. They already count as
+    /// closed, because they will be closed by the end of this iteration.
+    pub(crate) fn freed(&mut self, table: &Table, tick: u64, freed: usize, conns: usize) {
+        let reading = &mut self.reading;
+        reading.descriptors = reading.descriptors.saturating_sub(freed as u64);
+        reading.connections = reading.connections.saturating_sub(freed as u64);
+        self.judge(table, tick, conns.saturating_sub(freed));
+    }
+
+    /// Samples the resources and judges them.
+    fn sample(&mut self, table: &Table, tick: u64, conns: usize) {
+        let is_in_need = self.overload != OverloadState::default() || self.owed > 0;
+        let exactly = self.near || is_in_need || conns >= self.own_max;
+        let sample = self.usage.sample(tick, conns, exactly);
+        self.reading = ResourceReading {
+            connections: match table.overload.connections_max {
+                Some(_) => connections_of(table),
+                None => 0,
+            },
+            descriptors: sample.descriptors.0,
+            descriptors_max: sample.descriptors.1,
+            memory: sample.memory.resident,
+            cgroup: sample.memory.cgroup,
+            stall: sample.memory.stall,
+        };
+        let pressures = self.reading.pressures(&table.overload);
+        let read = [Resource::Descriptors, Resource::Memory, Resource::Stall];
+        self.near = read.iter().any(|it| pressures[*it as usize] >= NEAR);
+        self.judge(table, tick, conns);
+    }
+
+    /// Decides on the actions, and how many connections beyond `conns` there is room for.
+    fn judge(&mut self, table: &Table, tick: u64, conns: usize) {
+        let limits = &table.overload;
+        let pressures = self.reading.pressures(limits);
+        let begun = self.overload.judge(limits, &pressures);
+        let room =
+            self.reading.room(limits, self.overload.admission()) / workers_of(table).max(1) as u64;
+        let room = usize::try_from(room).unwrap_or(usize::MAX);
+        self.own_max = conns.max(1).saturating_add(room);
+        self.publish(&pressures, begun, tick);
+    }
+
+    fn publish(&mut self, pressures: &[u32; 4], begun: [bool; 3], tick: u64) {
+        let stats: &OverloadStats = &self.stats.overload;
+        for (gauge, pressure) in stats.pressures.iter().zip(pressures) {
+            gauge.set(*pressure);
+        }
+        for (action, begun) in OverloadAction::ALL.into_iter().zip(begun) {
+            let on = self.overload.does(action);
+            stats.on[action as usize].set(u32::from(on));
+            if begun {
+                stats.begun[action as usize].inc();
+            }
+            if begun && tick >= self.log_tick {
+                self.log_tick = tick + LOG_TICKS;
+                let usage = Resource::ALL
+                    .into_iter()
+                    .zip(pressures)
+                    .filter(|(_, usage)| **usage > 0)
+                    .map(|(it, usage)| format!("{} {} %", it.name(), usage / 10))
+                    .collect::<Vec<_>>()
+                    .join(", ");
+                let (worker, action) = (self.worker.0, action.name());
+                tracing::warn!(worker, action, "overload: {usage} of the limit");
+            }
+        }
+    }
+
+    /// Returns how a new connection is treated.
+    pub(crate) fn admission(&self) -> Admission {
+        self.overload.admission()
+    }
+
+    /// Whether responses end their connections.
+    #[inline]
+    pub(crate) fn ends_keep_alive(&self) -> bool {
+        self.overload.does(OverloadAction::DisableKeepalive)
+    }
+
+    pub(crate) fn count_shed(&self, shed: Shed) {
+        self.stats.overload.shed[shed as usize].inc();
+    }
+
+    /// Records that a connection could not be accepted or opened for lack of a resource.
+    #[cold]
+    pub(crate) fn exhausted(&mut self, error: Errno, tick: u64) {
+        if tick >= self.log_tick {
+            self.log_tick = tick + LOG_TICKS;
+            tracing::warn!(worker = self.worker.0, %error, "out of descriptors, memory or ports");
+        }
+        self.owed = OWED;
+        self.tick = self.tick.min(tick + 1);
+    }
+
+    /// Closes the spare descriptor, so that one more connection can be accepted.
+    pub(crate) fn give_spare(&mut self) {
+        self.spare = None;
+    }
+
+    pub(crate) fn take_spare(&mut self, calls: &impl SystemCalls) {
+        self.spare = calls.spare().ok();
+    }
+
+    /// Remembers the idle connections that are to be closed first.
+    pub(crate) fn remember_idle(&mut self, all: impl Iterator<Item = IdleConnection>) {
+        self.idle.extend(all);
+        if self.idle.len() > FOUND_MAX {
+            self.idle.select_nth_unstable(FOUND_MAX);
+            self.idle.truncate(FOUND_MAX);
+        }
+        self.idle.sort_unstable_by(|one, other| other.cmp(one));
+    }
+
+    /// Removes and returns the next idle connection to close.
+    pub(crate) fn next_idle(&mut self) -> Option<IdleConnection> {
+        self.idle.pop()
+    }
+}
+
+fn workers_of(table: &Table) -> usize {
+    let first = table.listeners.iter().flatten().next();
+    first.map_or(1, |listener| listener.stats.workers())
+}
+
+/// Returns the number of client connections of all workers.
+fn connections_of(table: &Table) -> u64 {
+    let listeners = table.listeners.iter().flatten();
+    let each = listeners.flat_map(|listener| listener.stats.iter());
+    each.map(|stats| u64::from(stats.connections_open.read()))
+        .sum()
+}

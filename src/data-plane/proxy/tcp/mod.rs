@@ -1,0 +1,668 @@
+//! Plain byte relay: TCP listeners, and HTTP connections after an upgrade.
+//!
+//! Each direction is independent: its end is forwarded as a half-close once everything before it
+//! has been sent, and the pair is closed when both directions have ended. A reset on one side
+//! becomes a reset on the other, so that a truncated stream is never taken for a complete one.
+//! Before that, the other side gets everything that had arrived. The relay does not wait for the
+//! backend's handshake: the client's bytes go to the kernel at once, and while the backend has
+//! taken none of them, a refused connection is retried on another backend.
+
+mod lost;
+pub(crate) mod named_handshake;
+mod route;
+mod side;
+mod tunnel;
+mod verification;
+
+use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
+
+use rustix::io::Errno;
+use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
+use weir_balance::backends::sticky::affinity_of_client;
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::{Listener, OnDown, Table};
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+use weir_base::id::ListenerSlot;
+use weir_base::limits::BUFFER_BYTES;
+use weir_base::slab::{Key, Slab};
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
+
+use self::route::QueuedRelay;
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::transport::closing::wind_down;
+use crate::transport::peer::{Arrival, admit};
+use crate::transport::read_buffer::ReadBuffer;
+use crate::transport::{BULK_AFTER, Next, Role, tls};
+use crate::upstreams::hold;
+use crate::upstreams::placement::{Placement, SentAttempt};
+use lost::LostSide;
+pub(super) use side::RelaySide;
+pub(super) use tunnel::Tunnel;
+use tunnel::UpgradedRequest;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RelayId(Key);
+
+/// Two connections between which bytes are forwarded unchanged.
+pub(super) struct Relay {
+    pub(super) client: Key,
+    /// The listener that counts the client's connection.
+    pub(super) accepted_by: ListenerSlot,
+    /// Its listener in the table of `placement`: that one, or the same under a new name.
+    pub(super) listener: ListenerSlot,
+    pub(super) placement: Placement,
+    pub(super) origin: Origin,
+    pub(super) started_micros: u64,
+    /// Time spent waiting for capacity at a backend.
+    pub(super) queue_micros: u32,
+    /// Idle timeout in ticks.
+    pub(super) idle: u32,
+    /// The side whose connection has failed, if one has.
+    pub(super) lost: Option<LostSide>,
+}
+
+/// The origin of a relay: a TCP connection, or a request that was upgraded.
+pub(super) enum Origin {
+    /// A TCP connection that waits until a backend has capacity.
+    Queued(Box<QueuedRelay>),
+    /// A TCP connection, with the name in its TLS handshake if that is of use.
+    Tcp(Option<Box<ConnectionName>>),
+    /// A TCP connection whose first bytes, which decide its route, are incomplete.
+    Unrouted(ReadBuffer),
+    /// The upgraded request of a tunnel.
+    Tunnel(Box<UpgradedRequest>),
+}
+
+/// The name in the TLS handshake of a relayed connection.
+pub(super) struct ConnectionName {
+    /// The name itself, for the log; empty if there is none.
+    pub(super) text: Box<[u8]>,
+    /// The site that has the name.
+    pub(super) site: Option<RoutePosition>,
+}
+
+impl Relay {
+    /// Returns the site of the connection, if its listener has sites.
+    pub(super) fn site(&self) -> Option<RoutePosition> {
+        match &self.origin {
+            Origin::Tcp(name) => name.as_ref()?.site,
+            Origin::Queued(_) | Origin::Unrouted(_) | Origin::Tunnel(_) => None,
+        }
+    }
+
+    /// Returns the idle timeout in ticks.
+    pub(super) fn idle(&self) -> u64 {
+        self.idle.into()
+    }
+
+    /// Returns the connection that gets the bytes of the client, or of the backend if `from_client`
+    /// is false.
+    fn target(&self, from_client: bool) -> Option<Key> {
+        if from_client {
+            self.placement.upstream()
+        } else {
+            Some(self.client)
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Relays(Slab<Relay>);
+
+impl Relays {
+    pub(super) fn at(&self, id: RelayId) -> Option<&Relay> {
+        self.0.at(id.0)
+    }
+
+    #[inline]
+    pub(super) fn at_mut(&mut self, id: RelayId) -> Option<&mut Relay> {
+        self.0.at_mut(id.0)
+    }
+
+    /// Returns a relay, or `None` if it has ended.
+    pub(super) fn find(&self, id: RelayId) -> Option<&Relay> {
+        self.0.find(id.0)
+    }
+
+    pub(super) fn find_mut(&mut self, id: RelayId) -> Option<&mut Relay> {
+        self.0.find_mut(id.0)
+    }
+
+    /// Serves a TCP client that was just accepted.
+    pub(super) fn accepted<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        table: &PinnedTable,
+        listener: &Listener,
+        arrival: Arrival,
+    ) {
+        let Some(id) = self.add(parts, table, listener, arrival) else {
+            return;
+        };
+        // With TLS, a backend is chosen after the handshake.
+        if listener.tls.is_none() {
+            self.route(parts, id, &[]);
+        }
+    }
+
+    /// Adds a relay for a client that has no backend yet.
+    pub(super) fn add<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        table: &PinnedTable,
+        listener: &Listener,
+        arrival: Arrival,
+    ) -> Option<RelayId> {
+        let started_micros = parts.conns.clock.now.micros;
+        let idle = listener.config.timeouts.idle;
+        let mut id = None;
+        let tls = listener.tls.as_ref();
+        let client = admit(&mut parts.conns, arrival, tls.is_some(), |client| {
+            let relay = RelayId(self.0.insert_with(|_| Relay {
+                client,
+                accepted_by: listener.slot,
+                listener: listener.slot,
+                placement: Placement::new(PinnedTable::clone(table)),
+                origin: Origin::Tcp(None),
+                started_micros,
+                queue_micros: 0,
+                idle: idle.few_ticks(),
+                lost: None,
+            }));
+            id = Some(relay);
+            Role::Relay(RelaySide::client(relay))
+        });
+        // The address is looked up now, because a closed connection no longer has one.
+        parts.conns.remember_address(client);
+        let timeout = tls.map_or(idle, |tls| tls.handshake_timeout);
+        parts.conns.set_deadline(client, timeout.ticks());
+        id
+    }
+
+    /// Connects a client whose TLS handshake is complete to a backend.
+    pub(super) fn secured<D: Driver>(&mut self, parts: &mut Parts<D>, client: Key) {
+        let Some((id, true)) = parts.conns.relay_side(client).map(|it| it.position()) else {
+            return;
+        };
+        self.route(parts, id, &[]);
+    }
+
+    /// Handles bytes from either side of a relay.
+    pub(super) fn bytes<D: Driver>(&mut self, parts: &mut Parts<D>, source: Key, segment: Segment) {
+        let length = segment.len();
+        let is_full = length == BUFFER_BYTES;
+        let Some(side) = parts.conns.relay_side(source) else {
+            return parts.conns.give_back(segment);
+        };
+        side.run_bytes = if is_full {
+            side.run_bytes.saturating_add(length as u32)
+        } else {
+            0
+        };
+        let is_bulk = u64::from(side.run_bytes) >= BULK_AFTER;
+        let (id, is_client) = side.position();
+        // No byte passes while the client waits for its turn to be verified again.
+        if unlikely(tls::has_unverified(&parts.conns)) && !self.verify(parts, id) {
+            return parts.conns.give_back(segment);
+        }
+        let Some(relay) = self.at_mut(id) else {
+            return parts.conns.give_back(segment);
+        };
+        let Some(target) = relay.target(is_client) else {
+            return match &mut relay.origin {
+                Origin::Queued(waiting) => {
+                    waiting.first.push(segment);
+                    relay.moved(parts, true, length as u64);
+                    // Nothing more is read until a backend has capacity.
+                    parts.conns.pause_reading(source);
+                }
+                _ => self.first_bytes(parts, id, segment),
+            };
+        };
+        relay.moved(parts, is_client, length as u64);
+        if is_full {
+            // The kernel may take only a part of a full block. The rest is sent once the completion
+            // is reported, so that must not be deferred.
+            parts.conns.send(target, segment);
+        } else {
+            parts.conns.send_deferred(target, segment);
+        }
+        if is_bulk && parts.conns.can_splice(source, target) {
+            parts.conns.start_transfer(source);
+        } else if parts.conns.is_congested(target) {
+            parts.conns.pause_reading(source);
+        }
+    }
+
+    /// Handles the end of input from one side of a relay.
+    pub(super) fn ended<D: Driver>(&mut self, parts: &mut Parts<D>, source: Key) {
+        let Some((id, is_client)) = parts.conns.relay_side(source).map(|it| it.position()) else {
+            return;
+        };
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        match relay.target(is_client) {
+            Some(target) => {
+                if relay.lost.is_none() {
+                    parts.conns.finish(target);
+                }
+                self.end_if_finished(parts, id);
+            }
+            None => self.reset(parts, id, Fault::ClientAborted),
+        }
+    }
+
+    /// Continues after everything queued for `target` has been sent.
+    pub(super) fn flushed<D: Driver>(&mut self, parts: &mut Parts<D>, target: Key) {
+        let Some((id, is_client)) = parts.conns.relay_side(target).map(|it| it.position()) else {
+            return;
+        };
+        if parts.conns.is_finished(target) {
+            return self.end_if_finished(parts, id);
+        }
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        if let Some(source) = relay.target(is_client) {
+            parts.conns.resume_reading(source);
+        }
+        if unlikely(relay.lost.is_some()) {
+            self.end_if_finished(parts, id);
+        }
+    }
+
+    /// Ends a relay whose directions have both ended, or that has lost one side and has delivered
+    /// everything to the other.
+    fn end_if_finished<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        if let Some(lost) = relay.lost {
+            if lost.has_delivered(relay, parts) {
+                self.reset(parts, id, lost.fault);
+            }
+            return;
+        }
+        let upstream = relay.placement.upstream();
+        let is_over = parts.conns.is_finished(relay.client)
+            && upstream.is_none_or(|upstream| parts.conns.is_finished(upstream));
+        if is_over {
+            self.end(parts, id, None);
+        }
+    }
+
+    /// Handles a failed receive or send on one side of a relay. The other side gets everything that
+    /// had arrived, and then a reset.
+    pub(super) fn failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, error: Errno) {
+        let Some((id, is_client)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+            return;
+        };
+        if !is_client && !parts.conns.is_established(key) {
+            if let Next::Failed(error) = parts.conns.fail(key, error) {
+                self.upstream_lost(parts, key, error);
+            }
+            return;
+        }
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        let fault = if is_client {
+            Fault::ClientAborted
+        } else {
+            Fault::UpstreamAborted
+        };
+        if !is_client && relay.lost.is_none() {
+            let failures = &mut parts.upstreams.failures;
+            failures.add_error(&relay.placement, fault, error);
+        }
+        let lost = *relay.lost.get_or_insert(LostSide { is_client, fault });
+        match relay.target(is_client) {
+            Some(target) if lost.is_client == is_client => {
+                wind_down(&mut parts.conns, key);
+                parts.conns.cancel_transfer(target);
+                self.end_if_finished(parts, id);
+            }
+            _ => self.reset(parts, id, fault),
+        }
+    }
+
+    /// Handles the last completion of a failed connection to a backend: tries the next backend if
+    /// this one had taken no bytes, else ends the relay.
+    pub(super) fn upstream_lost<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        error: Errno,
+    ) {
+        let Some((id, _)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+            return;
+        };
+        if parts.conns.is_established(key) {
+            return self.reset(parts, id, Fault::UpstreamAborted);
+        }
+        let unsent = parts.conns.stop_sending(key);
+        parts.conns.close(key);
+        let Some(relay) = self.at_mut(id) else {
+            return parts.conns.give_back_all(unsent);
+        };
+        let fault = match error {
+            Errno::TIMEDOUT => Fault::ConnectTimeout,
+            _ => Fault::ConnectFailed,
+        };
+        relay.record(parts, ExchangeResult::ConnectFailed);
+        let failures = &mut parts.upstreams.failures;
+        failures.add_error(&relay.placement, fault, error);
+        if let Some(backend) = relay.placement.backend() {
+            let stats = backend.stats.of(parts.worker);
+            stats.connect_failures.inc();
+            stats.connections_open.down();
+        }
+        relay.placement.end_attempt(parts.worker);
+        if let Some(attempt) = relay.placement.attempt.take() {
+            relay.placement.attempts.failed(attempt.backend, fault);
+        }
+        self.connect_again(parts, id, unsent);
+    }
+
+    /// Records that the connection to a backend is established.
+    #[cold]
+    pub(super) fn connected<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some((id, false)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+            return;
+        };
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        let now = parts.conns.clock.now.micros;
+        if let Some(attempt) = &mut relay.placement.attempt {
+            attempt.connected(now.saturating_sub(attempt.sent_micros));
+        }
+        if let Some(backend) = relay.placement.backend() {
+            backend.stats.of(parts.worker).connects.inc();
+        }
+        relay.record(parts, ExchangeResult::Connected);
+        if parts.conns.has_ended(relay.client) && relay.lost.is_none() {
+            parts.conns.finish(key);
+        }
+    }
+
+    /// Handles the deadline of one side: the idle timeout of a client, the connect timeout of a
+    /// backend.
+    pub(super) fn due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some((id, is_client)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+            return;
+        };
+        if !is_client {
+            return match parts.conns.is_connected(key) {
+                true if parts.conns.establish(key) => self.connected(parts, key),
+                true => self.end_if_finished(parts, id),
+                false => self.failed(parts, key, Errno::TIMEDOUT),
+            };
+        }
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        if matches!(relay.origin, Origin::Queued(_)) {
+            return self.wait_due(parts, id);
+        }
+        let upstream = relay.placement.upstream();
+        let upstream_takes = upstream.is_some_and(|key| parts.conns.has_taken_bytes(key));
+        if parts.conns.has_taken_bytes(key) || upstream_takes {
+            parts.conns.extend_deadline(key, relay.idle())
+        } else {
+            self.close(parts, id, Fault::ClientTimeout)
+        }
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = RelayId> {
+        self.0.keys().map(RelayId)
+    }
+
+    /// Ends a relay because of its age or silence, or because weir stops. Both connections end with
+    /// an end of file, unless more bytes were due: a reset shows that these are missing.
+    pub(super) fn close<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, fault: Fault) {
+        let Some(relay) = self.at_mut(id) else { return };
+        let sides = [Some(relay.client), relay.placement.upstream()];
+        // After a half-close the other side was still expected to send.
+        if sides.into_iter().flatten().any(|key| {
+            let conns = &parts.conns;
+            conns.is_sending(key) || conns.has_queue(key) || conns.has_ended(key)
+        }) {
+            self.reset(parts, id, fault)
+        } else {
+            self.end(parts, id, Some(fault))
+        }
+    }
+
+    /// Ends a relay at once and resets both connections.
+    pub(super) fn reset<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, fault: Fault) {
+        if let Some(relay) = self.at_mut(id) {
+            parts.conns.reset_on_close(relay.client);
+            if let Some(upstream) = relay.placement.upstream() {
+                parts.conns.reset_on_close(upstream);
+            }
+        }
+        self.end(parts, id, Some(fault));
+    }
+
+    /// Has relayed clients verified again if their listener has changed its settings for client
+    /// certificates. HTTP clients are verified with their next request.
+    pub(super) fn apply_table<D: Driver>(
+        &self,
+        parts: &mut Parts<D>,
+        before: &Table,
+        after: &Table,
+    ) {
+        if !self.0.is_empty() && verification::may_have_changed(before, after) {
+            let relays = self.0.keys().filter_map(|key| self.0.at(key));
+            tls::verify_later(&mut parts.conns, relays.map(|relay| relay.client));
+        }
+    }
+
+    /// Verifies the client on this connection again, if it still has a relay.
+    pub(super) fn verify_client<D: Driver>(&mut self, parts: &mut Parts<D>, client: Key) {
+        if let Some(Role::Relay(side)) = parts.conns.find_role(client) {
+            self.verify(parts, side.relay);
+        }
+    }
+
+    /// Resets a relay whose client the current TLS settings do not accept. Returns false then.
+    #[cold]
+    fn verify<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) -> bool {
+        let is_accepted = self
+            .at(id)
+            .is_some_and(|relay| verification::is_accepted(relay, parts));
+        if !is_accepted {
+            self.reset(parts, id, Fault::Denied);
+        }
+        is_accepted
+    }
+
+    /// Resets the relays whose backend is down or in maintenance, in groups that ask for that.
+    pub(super) fn end_where_down<D: Driver>(&mut self, parts: &mut Parts<D>, table: &Table) {
+        let groups = table
+            .whole_groups()
+            .filter(|group| group.on_down == OnDown::Close);
+        let backends = groups.flat_map(|group| &group.backends);
+        let down: BTreeSet<_> = backends
+            .filter(|it| it.is_out())
+            .map(|it| it.slot)
+            .collect();
+        if down.is_empty() {
+            return;
+        }
+        let ended: Vec<Key> = self
+            .0
+            .keys()
+            .filter(|key| {
+                let backend = self.0.at(*key).and_then(|relay| relay.placement.backend());
+                backend.is_some_and(|backend| down.contains(&backend.slot))
+            })
+            .collect();
+        for key in ended {
+            self.reset(parts, RelayId(key), Fault::UpstreamAborted);
+        }
+    }
+
+    /// Closes both sides, and counts and logs the relay.
+    pub(super) fn end<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        fault: Option<Fault>,
+    ) {
+        let Some(mut relay) = self.0.remove(id.0) else {
+            return;
+        };
+        if let Some(waited) = relay.end_wait(parts.conns.clock.now.micros) {
+            parts.conns.give_back_all(waited.first);
+        }
+        if let Some(backend) = relay.placement.backend() {
+            let stats = backend.stats.of(parts.worker);
+            stats.connections_open.down();
+            if let Some(fault) = fault {
+                stats.faults[fault as usize].inc();
+            }
+        }
+        let upstream = relay.placement.end_attempt(parts.worker);
+        let bytes = [Some(relay.client), upstream].map(|key| {
+            let side = key.and_then(|key| parts.conns.relay_side(key));
+            side.map_or(0, |side| side.bytes)
+        });
+        let client = relay.client;
+        let listener = relay.accepted_by;
+        parts.record_relay(relay, bytes, fault);
+        for key in [Some(client), upstream].into_iter().flatten() {
+            parts.conns.close(key);
+        }
+        parts
+            .listeners
+            .closed(listener, fault, &mut parts.conns.driver);
+    }
+
+    /// Returns where the bytes of a transfer from `source` go.
+    pub(super) fn transfer_target<D: Driver>(
+        &self,
+        parts: &Parts<D>,
+        source: Key,
+    ) -> Option<(Key, u64)> {
+        let Some(Role::Relay(side)) = parts.conns.role(source) else {
+            return None;
+        };
+        let target = self.at(side.relay)?.target(side.is_client)?;
+        Some((target, u64::MAX))
+    }
+
+    /// Counts bytes that a transfer took from `source`. If the transfer is over, the detection of
+    /// bulk traffic starts anew.
+    pub(super) fn transferred<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        source: Key,
+        count: u64,
+        is_over: bool,
+    ) {
+        let Some(side) = parts.conns.relay_side(source) else {
+            return;
+        };
+        if is_over {
+            side.run_bytes = 0;
+        }
+        let (id, is_client) = side.position();
+        if let Some(relay) = self.at_mut(id) {
+            relay.moved(parts, is_client, count);
+        }
+    }
+}
+
+impl Relay {
+    /// Counts bytes from one side and moves the deadline of the pair.
+    pub(super) fn moved<D: Driver>(&mut self, parts: &mut Parts<D>, from_client: bool, count: u64) {
+        let of_listener = self
+            .placement
+            .table
+            .listener(self.listener)
+            .map(|listener| listener.stats.of(parts.worker));
+        let of_backend = self
+            .placement
+            .backend()
+            .map(|backend| backend.stats.of(parts.worker));
+        let source = if from_client {
+            Some(self.client)
+        } else {
+            self.placement.upstream()
+        };
+        if let Some(side) = source.and_then(|source| parts.conns.relay_side(source)) {
+            side.bytes += count;
+        }
+        if from_client {
+            of_listener.inspect(|stats| stats.bytes_received.add(count));
+            of_backend.inspect(|stats| stats.bytes_sent.add(count));
+        } else {
+            of_listener.inspect(|stats| stats.bytes_sent.add(count));
+            of_backend.inspect(|stats| stats.bytes_received.add(count));
+        }
+        if !matches!(self.origin, Origin::Queued(_)) {
+            parts.conns.set_deadline(self.client, self.idle());
+        }
+    }
+
+    /// Sets the preference for a backend of the group by the address of the client.
+    pub(super) fn find_affinity<D: Driver>(&mut self, parts: &Parts<D>) {
+        if let Some(group) = self
+            .placement
+            .group()
+            .filter(|group| group.looks_at_requests())
+            && let Some(address) = parts.conns.address(self.client)
+        {
+            self.placement.affinity = affinity_of_client(group, Some(address.ip()));
+        }
+    }
+
+    /// Adds the connection of an attempt.
+    pub(super) fn add_connection<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        attempt: Attempt,
+        socket: OwnedFd,
+    ) -> Option<Key> {
+        let group = self.placement.group()?;
+        let backend = &group.backends[attempt.backend.index()];
+        backend.stats.of(parts.worker).connections_open.up();
+        group.enter(attempt.backend, parts.worker);
+        // Receiving starts before sending, because the kernel reports a refused connection only to
+        // the first operation. A receive after that would see an orderly end.
+        let side = RelaySide::upstream(id, hold(attempt.connection));
+        let tls = backend.tls.as_deref();
+        let upstream = tls::connect(&mut parts.conns, socket, tls, |_| Role::Relay(side));
+        parts
+            .conns
+            .set_deadline(upstream, group.timeouts.connect.ticks());
+        self.placement.attempt = Some(SentAttempt {
+            backend: attempt.backend,
+            upstream: Some(upstream),
+            permits: attempt.permits,
+            reason: attempt.reason,
+            is_hedge: false,
+            bucket: 0,
+            sent_micros: parts.conns.clock.now.micros,
+            connect_micros: None,
+        });
+        Some(upstream)
+    }
+
+    /// Records whether the backend has accepted the connection.
+    fn record<D: Driver>(&mut self, parts: &mut Parts<D>, result: ExchangeResult) {
+        let (client, now) = (|| ClientMark::from(None), parts.conns.clock.now);
+        parts
+            .upstreams
+            .record(&mut self.placement, result, client, now);
+    }
+}

@@ -1,0 +1,83 @@
+//! The beginning of a handshake over TCP. The name in the ClientHello decides how the connection
+//! goes on: with the settings of the listener or of a site, or relayed undecrypted.
+//!
+//! rustls gets no byte until weir has read the hello itself. It accepts more than weir does, such
+//! as an alert before the hello, and a client could use that to evade the settings of its site.
+
+use weir_balance::route::handshake::SiteHandshake;
+use weir_balance::route::sni::{ClientHello, read_client_hello};
+use weir_base::id::ListenerSlot;
+use weir_base::slab::Key;
+use weir_runtime::driver::Driver;
+
+use super::Relays;
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::transport::Role;
+use crate::transport::tls::{self, Progress};
+
+/// The first byte of a TLS handshake.
+const HANDSHAKE: u8 = 22;
+
+const NOT_TLS: &str = "the client does not speak TLS";
+const UNREADABLE: &str = "the first message of the client is invalid or longer than 16 KiB";
+const TLS_REMOVED: &str = "the listener no longer has TLS";
+
+/// Continues a handshake with the bytes that wait. It begins when the first message is complete.
+pub(crate) fn continue_handshake<D: Driver>(
+    parts: &mut Parts<D>,
+    relays: &mut Relays,
+    key: Key,
+) -> Progress {
+    let Some(bytes) = tls::first_bytes(&parts.conns, key) else {
+        return tls::continue_handshake(&mut parts.conns, key);
+    };
+    let name = match read_client_hello(bytes) {
+        ClientHello::Found(name) => Some(name),
+        ClientHello::Absent => None,
+        ClientHello::NeedMore => {
+            tls::await_hello(&mut parts.conns, key);
+            return Progress::default();
+        }
+        ClientHello::NotTls => {
+            let is_handshake = bytes.first() == Some(&HANDSHAKE);
+            return refuse(parts, key, if is_handshake { UNREADABLE } else { NOT_TLS });
+        }
+    };
+    let name = name.as_deref();
+    let slot = listener_of(parts, relays, key);
+    let table = slot.and_then(|slot| parts.listeners.table(slot).map(PinnedTable::clone));
+    let Some((table, listener)) = table
+        .as_ref()
+        .and_then(|table| Some((table, table.listener(slot?)?)))
+    else {
+        return refuse(parts, key, TLS_REMOVED);
+    };
+    let handshake = listener.handshake_for(name);
+    if handshake == SiteHandshake::Passthrough {
+        relays.pass_through(parts, table, listener, key);
+        return Progress::default();
+    }
+    let Some(settings) = listener.tls_of(handshake) else {
+        return refuse(parts, key, TLS_REMOVED);
+    };
+    tls::begin_session(&mut parts.conns, key, settings, name);
+    tls::continue_handshake(&mut parts.conns, key)
+}
+
+fn listener_of<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option<ListenerSlot> {
+    match parts.conns.role(key)? {
+        Role::Client(client) => Some(client.listener),
+        Role::Relay(side) => Some(relays.find(side.relay)?.listener),
+        _ => None,
+    }
+}
+
+#[cold]
+fn refuse<D: Driver>(parts: &mut Parts<D>, key: Key, reason: &'static str) -> Progress {
+    tls::refuse_hello(&mut parts.conns, key, reason);
+    Progress {
+        failed: true,
+        ..Progress::default()
+    }
+}

@@ -1,0 +1,676 @@
+//! Routing of a TCP connection: to the group of the site that has the name in its TLS ClientHello,
+//! or else of its listener. Shard rules of either can choose the group by the client's address or
+//! by the same name.
+//!
+//! A ClientHello must arrive within the listener's `timeouts.head`, may have at most
+//! [`HELLO_BYTES_MAX`] bytes, and is passed on to the backend. A client that waits for the server
+//! to speak first sends no ClientHello, so its connection is closed after `timeouts.head`. A
+//! connection that a rule rejects is reset, because there is no protocol to answer in.
+//!
+//! A connection for which no backend has capacity waits in the queue of its group, as requests do.
+//! Meanwhile weir reads from it at most once. Until a backend has taken one of its bytes, it is
+//! routed again when the table changes, by the rules that `reroute.rs` has for requests.
+
+use std::net::IpAddr;
+
+use weir_balance::admission::access::Denial;
+use weir_balance::backends::attempt::Affinity;
+use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::route::handshake::SiteHandshake;
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::Reject;
+use weir_balance::route::shard::key::{Extracted, RequestView, chance};
+use weir_balance::route::site::{RoutePosition, Site};
+use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
+use weir_balance::table::{Listener, Protocol};
+use weir_base::fault::Fault;
+use weir_base::id::{GroupIndex, ListenerSlot, ShardIndex};
+use weir_base::slab::Key;
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
+
+use super::{ConnectionName, Origin, Relay, RelayId, Relays};
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::transport::peer::{Arrival, endpoints};
+use crate::transport::read_buffer::ReadBuffer;
+use crate::transport::{Role, SendQueue, tls};
+use crate::upstreams::AttemptConnection;
+use crate::upstreams::placement::{Placement, PreviousOwner, WaitEnd};
+use crate::worker::proxy_header::header_for;
+
+/// A TCP connection, as seen by shard rules.
+struct ConnectionView<'v> {
+    client: Option<IpAddr>,
+    chance: u64,
+    hello: Extracted<'v>,
+}
+
+impl RequestView for ConnectionView<'_> {
+    fn client(&self) -> Option<IpAddr> {
+        self.client
+    }
+
+    fn fields_named<'r>(&'r self, _name: &str) -> impl Iterator<Item = &'r [u8]> {
+        std::iter::empty()
+    }
+
+    fn host(&self) -> &[u8] {
+        b""
+    }
+
+    fn method(&self) -> &[u8] {
+        b""
+    }
+
+    fn path(&self) -> &[u8] {
+        b""
+    }
+
+    fn target(&self) -> &[u8] {
+        b""
+    }
+
+    fn hello(&self) -> Extracted<'_> {
+        self.hello
+    }
+
+    fn chance(&self) -> u64 {
+        self.chance
+    }
+}
+
+pub(crate) struct QueuedRelay {
+    ticket: Ticket,
+    /// The bytes to send to the backend.
+    pub(crate) first: SendQueue,
+    since_micros: u64,
+    end: WaitEnd,
+    name: Option<Box<ConnectionName>>,
+}
+
+/// Where a connection goes.
+enum RelayTarget {
+    Group(GroupIndex),
+    /// It is reset, for this reason.
+    Refused(Fault),
+    /// The TLS hello must be read first.
+    Unread,
+}
+
+/// Whether a connection that was routed again may stay in the queue of its previous group.
+enum QueuePlace {
+    Kept,
+    Lost,
+}
+
+/// Whether a connection is routed for the first time, and so counts for the rate limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Routing {
+    First,
+    Again,
+}
+
+impl Relays {
+    /// Connects a new relay to a backend by the latest table, or waits for the bytes that decide
+    /// its route. `bytes` is what the client has sent, unless weir terminates its TLS.
+    pub(crate) fn route<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, bytes: &[u8]) {
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        if relay.is_outdated(parts) && relay.switch_table(parts).is_none() {
+            return self.reset(parts, id, Fault::NoRoute);
+        }
+        let group = match relay.choose_target(parts, bytes, Routing::First) {
+            RelayTarget::Group(group) => group,
+            RelayTarget::Refused(fault) => return self.reset(parts, id, fault),
+            RelayTarget::Unread => {
+                relay.origin = Origin::Unrouted(ReadBuffer::of(bytes));
+                let timeouts = parts.listeners.timeouts(relay.listener);
+                let wait = timeouts.map_or(0, |timeouts| timeouts.head.ticks());
+                return parts.conns.set_deadline(relay.client, wait);
+            }
+        };
+        relay.placement.group = Some(group);
+        parts.conns.set_deadline(relay.client, relay.idle());
+        let first = relay.first_segments(parts, bytes);
+        self.connect(parts, id, first);
+        if let Some(relay) = self.find_mut(id)
+            && !bytes.is_empty()
+        {
+            relay.moved(parts, true, bytes.len() as u64);
+        }
+    }
+
+    /// Handles bytes of a connection that has no backend yet.
+    pub(crate) fn first_bytes<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        segment: Segment,
+    ) {
+        let Some(relay) = self.at_mut(id) else {
+            return parts.conns.give_back(segment);
+        };
+        let Origin::Unrouted(received) = &mut relay.origin else {
+            return parts.conns.give_back(segment);
+        };
+        received.append(segment.bytes());
+        parts.conns.give_back(segment);
+        if read_client_hello(received.bytes()) != ClientHello::NeedMore {
+            let received = received.take();
+            relay.origin = Origin::Tcp(None);
+            self.route(parts, id, received.bytes());
+        }
+    }
+
+    /// Relays the connection of a client undecrypted, although its listener terminates TLS. The
+    /// client has sent the first message of its handshake.
+    pub(crate) fn pass_through<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        table: &PinnedTable,
+        listener: &Listener,
+        client: Key,
+    ) {
+        let bytes = tls::remove_tls(&mut parts.conns, client);
+        let id = match parts.conns.role(client) {
+            Some(Role::Relay(side)) => Some(side.relay),
+            _ => self.add(parts, table, listener, Arrival::Named(client)),
+        };
+        if let Some(id) = id {
+            self.route(parts, id, &bytes);
+        }
+    }
+
+    /// Connects a relay to another backend after one has not accepted its connection.
+    pub(crate) fn connect_again<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        mut first: SendQueue,
+    ) {
+        let rerouted = self
+            .at_mut(id)
+            .map(|relay| relay.route_again(parts, &mut first));
+        if let Some(Err(fault)) = rerouted {
+            parts.conns.give_back_all(first);
+            return self.reset(parts, id, fault);
+        }
+        self.connect(parts, id, first);
+    }
+
+    /// Routes a waiting relay again if there is a newer table. This may end its wait.
+    fn follow_table<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+        let Some(relay) = self.at_mut(id) else {
+            return;
+        };
+        let Origin::Queued(waiting) = &mut relay.origin else {
+            return;
+        };
+        let mut first = std::mem::take(&mut waiting.first);
+        let end = waiting.end;
+        match (relay.route_again(parts, &mut first), &mut relay.origin) {
+            (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => waiting.first = first,
+            (Ok(_), _) => {
+                relay.end_wait(parts.conns.clock.now.micros);
+                parts.conns.set_deadline(relay.client, relay.idle());
+                parts.conns.resume_reading(relay.client);
+                self.connect(parts, id, first);
+                // A move to another queue does not prolong the wait.
+                if let Some(Origin::Queued(waiting)) =
+                    self.find_mut(id).map(|relay| &mut relay.origin)
+                {
+                    waiting.end = waiting.end.min(end);
+                }
+            }
+            (Err(fault), _) => {
+                parts.conns.give_back_all(first);
+                self.reset(parts, id, fault);
+            }
+        }
+    }
+
+    /// Handles the deadline of a waiting relay: it waits on, by the latest table, or has waited
+    /// long enough.
+    pub(crate) fn wait_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+        self.follow_table(parts, id);
+        let Some(relay) = self.find(id) else {
+            return;
+        };
+        let Origin::Queued(waiting) = &relay.origin else {
+            return;
+        };
+        match waiting.end.next_check(parts.conns.clock.now.micros) {
+            Some(wait) => parts.conns.set_deadline(relay.client, wait),
+            None => self.reset(parts, id, Fault::GroupFull),
+        }
+    }
+
+    /// Connects a relay to the next backend of its group and sends the `first` bytes, or queues the
+    /// relay until a backend has capacity.
+    pub(crate) fn connect<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        mut first: SendQueue,
+    ) {
+        let Some(relay) = self.at_mut(id) else {
+            return parts.conns.give_back_all(first);
+        };
+        loop {
+            relay.find_affinity(parts);
+            let is_new = relay.placement.attempts.tried() == 0;
+            let started = if is_new && relay.placement.must_wait(false, parts.worker) {
+                Err(Fault::GroupFull)
+            } else {
+                relay.start_attempt(parts, id)
+            };
+            match started {
+                Ok(upstream) => return relay.send_first(parts, upstream, first),
+                Err(Fault::GroupFull) => match relay.enqueue(parts, first) {
+                    Ok(()) => return,
+                    Err(back) => first = back,
+                },
+                Err(_) => {}
+            }
+            if !relay.placement.turn_to_previous_owner(parts.worker) {
+                parts.conns.give_back_all(first);
+                let fault = started.err().unwrap_or(Fault::NoBackend);
+                return self.reset(parts, id, fault);
+            }
+        }
+    }
+
+    /// Handles a notification of free capacity for a waiting relay: connects it if a backend can
+    /// take it now; otherwise the relay keeps waiting.
+    #[cold]
+    pub(crate) fn capacity_freed<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        call: &Call,
+    ) {
+        self.follow_table(parts, id);
+        let Some(relay) = self.find_mut(id) else {
+            return;
+        };
+        match &relay.origin {
+            Origin::Queued(waiting) if waiting.ticket.is_called(call) => {}
+            _ => return,
+        }
+        if parts.conns.has_left(relay.client) {
+            return self.reset(parts, id, Fault::ClientAborted);
+        }
+        match relay.start_attempt(parts, id) {
+            Ok(upstream) => {
+                if let Some(waited) = relay.end_wait(parts.conns.clock.now.micros) {
+                    waited.ticket.served();
+                    if let Some(backend) = relay.placement.backend() {
+                        let bytes = waited.first.bytes() as u64;
+                        backend.stats.of(parts.worker).bytes_sent.add(bytes);
+                    }
+                    relay.send_first(parts, upstream, waited.first);
+                }
+                parts.conns.set_deadline(relay.client, relay.idle());
+                parts.conns.resume_reading(relay.client);
+            }
+            Err(Fault::GroupFull) if relay.placement.keeps_place() => {
+                relay.placement.attempts.wait();
+                if let Origin::Queued(waiting) = &relay.origin {
+                    waiting.ticket.wait_again(call);
+                }
+            }
+            Err(fault) => self.reset(parts, id, fault),
+        }
+    }
+}
+
+impl Relay {
+    /// Ends the wait of the relay, if it waits, and adds up the waiting time.
+    pub(crate) fn end_wait(&mut self, now_micros: u64) -> Option<Box<QueuedRelay>> {
+        if !matches!(self.origin, Origin::Queued(_)) {
+            return None;
+        }
+        let Origin::Queued(mut waited) = std::mem::replace(&mut self.origin, Origin::Tcp(None))
+        else {
+            return None;
+        };
+        self.origin = Origin::Tcp(waited.name.take());
+        let micros =
+            u32::try_from(now_micros.saturating_sub(waited.since_micros)).unwrap_or(u32::MAX);
+        self.queue_micros = self.queue_micros.saturating_add(micros);
+        Some(waited)
+    }
+
+    /// Starts a connection to the next backend of its group.
+    ///
+    /// # Errors
+    /// The fault that shows why no backend is available.
+    fn start_attempt<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+    ) -> Result<Key, Fault> {
+        let placement = &mut self.placement;
+        let chosen = parts
+            .upstreams
+            .choose_backend(&parts.conns, placement, false, None)?;
+        match chosen {
+            (attempt, AttemptConnection::New(socket)) => {
+                let upstream = self.add_connection(parts, id, attempt, socket);
+                upstream.ok_or(Fault::NoBackend)
+            }
+            (_, _) => unreachable!("relays use no pool"),
+        }
+    }
+
+    /// Sends the first bytes of the client to its backend.
+    fn send_first<D: Driver>(&self, parts: &mut Parts<D>, upstream: Key, mut first: SendQueue) {
+        while let Some(segment) = first.pop() {
+            parts.conns.send(upstream, segment);
+        }
+        if parts.conns.has_ended(self.client) && self.lost.is_none() {
+            parts.conns.finish(upstream);
+        }
+    }
+
+    /// Queues the relay until a backend has capacity.
+    ///
+    /// # Errors
+    /// Returns the `first` bytes if the queue is full.
+    #[cold]
+    fn enqueue<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        first: SendQueue,
+    ) -> Result<(), SendQueue> {
+        let upstreams = &parts.upstreams;
+        let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, false) else {
+            return Err(first);
+        };
+        if !first.is_empty() {
+            parts.conns.pause_reading(self.client);
+        }
+        let name = self.replace_name(None);
+        let now = parts.conns.clock.now.micros;
+        let end = WaitEnd::after(self.placement.queue_timeout(), now);
+        self.origin = Origin::Queued(Box::new(QueuedRelay {
+            ticket,
+            first,
+            since_micros: now,
+            end,
+            name,
+        }));
+        parts.conns.set_deadline(self.client, end.first_check(now));
+        Ok(())
+    }
+
+    /// Reports whether there is a newer table than that of the relay.
+    fn is_outdated<D>(&self, parts: &Parts<D>) -> bool {
+        self.placement.table.epoch < parts.listeners.epoch()
+    }
+
+    /// Begins anew with the latest table, and returns the previous placement; `None` if the
+    /// listener was removed and has no successor.
+    fn switch_table<D>(&mut self, parts: &Parts<D>) -> Option<Placement> {
+        let (table, listener) = parts.listeners.current(self.accepted_by)?;
+        self.listener = listener.slot;
+        let placement = Placement::new(PinnedTable::clone(table));
+        Some(std::mem::replace(&mut self.placement, placement))
+    }
+
+    /// Routes the connection by the latest table, if that is newer. `first` is all that its backend
+    /// is to get; its PROXY header is replaced by the one for the new group.
+    ///
+    /// # Errors
+    /// If the latest table does not admit the client.
+    #[cold]
+    fn route_again<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        first: &mut SendQueue,
+    ) -> Result<QueuePlace, Fault> {
+        if !self.is_outdated(parts) {
+            return Ok(QueuePlace::Kept);
+        }
+        let header = self.proxy_header(parts).unwrap_or_default();
+        let unsent: Vec<&[u8]> = first.segments(0).map(Segment::bytes).collect();
+        let unsent = unsent.concat();
+        // Without the address of the client, the header cannot be told from its bytes.
+        let bytes = unsent.strip_prefix(&*header).ok_or(Fault::ClientAborted)?;
+        let previous_listener = self.listener;
+        let previous = self.switch_table(parts).ok_or(Fault::NoRoute)?;
+        let previous_name = self.replace_name(None);
+        let previous_idle = self.idle;
+        let target = self.choose_target(parts, bytes, Routing::Again);
+        let name = self.replace_name(None);
+        let previous_site = site_in(&previous, previous_listener, previous_name.as_deref());
+        let site = site_in(&self.placement, self.listener, name.as_deref());
+        let is_same_site =
+            previous_site.is_none_or(|previous| site.is_some_and(|site| site.succeeds(previous)));
+        match target {
+            RelayTarget::Group(group) if is_same_site => {
+                self.replace_name(name);
+                self.placement.group = Some(group);
+                let rewritten = self.first_segments(parts, bytes);
+                parts
+                    .conns
+                    .give_back_all(std::mem::replace(first, rewritten));
+                self.find_affinity(parts);
+                let is_same_line = self.placement.inherit(previous);
+                Ok(if is_same_line {
+                    QueuePlace::Kept
+                } else {
+                    QueuePlace::Lost
+                })
+            }
+            RelayTarget::Group(_) | RelayTarget::Unread => {
+                if previous_site.is_some_and(|previous| parts.listeners.has_moved(previous, site)) {
+                    self.replace_name(name);
+                    return Err(Fault::NoRoute);
+                }
+                self.replace_name(previous_name);
+                self.listener = previous_listener;
+                self.placement = previous;
+                self.idle = previous_idle;
+                Ok(QueuePlace::Kept)
+            }
+            RelayTarget::Refused(fault) => {
+                self.replace_name(name);
+                Err(fault)
+            }
+        }
+    }
+
+    /// Sets the name of a TCP connection, and returns the previous one.
+    fn replace_name(&mut self, name: Option<Box<ConnectionName>>) -> Option<Box<ConnectionName>> {
+        match &mut self.origin {
+            Origin::Tcp(kept) => std::mem::replace(kept, name),
+            Origin::Queued(waiting) => std::mem::replace(&mut waiting.name, name),
+            Origin::Unrouted(_) | Origin::Tunnel(_) => None,
+        }
+    }
+
+    fn proxy_header<D: Driver>(&self, parts: &Parts<D>) -> Option<Vec<u8>> {
+        header_for(self.placement.group()?, || {
+            endpoints(&parts.conns, self.client)
+        })
+    }
+
+    /// Returns what a backend of its group gets first, if the client has sent `bytes`.
+    fn first_segments<D: Driver>(&self, parts: &mut Parts<D>, bytes: &[u8]) -> SendQueue {
+        match self.proxy_header(parts) {
+            None => SendQueue::of(bytes, parts.conns.driver.buffers()),
+            Some(header) => SendQueue::of(&[&header, bytes].concat(), parts.conns.driver.buffers()),
+        }
+    }
+
+    /// Finds where the table of the relay sends it. `bytes` is what the client has sent.
+    fn choose_target<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        bytes: &[u8],
+        routing: Routing,
+    ) -> RelayTarget {
+        let table = PinnedTable::clone(&self.placement.table);
+        let Some(listener) = table.listener(self.listener) else {
+            return RelayTarget::Refused(Fault::NoRoute);
+        };
+        let now = parts.conns.clock.now.unix_time();
+        let Some(handshake) = tls::handshake_mut(&mut parts.conns, self.client) else {
+            return self.choose_by_hello(parts, listener, bytes, routing);
+        };
+        let is_accepted = listener
+            .tls_for(handshake.server_name())
+            .is_some_and(|tls| {
+                handshake.verify(tls, now);
+                handshake.is_accepted_by(tls)
+            });
+        let name = tls::server_name(&parts.conns, self.client);
+        let is_terminated = listener.config.protocol == Protocol::Tcp
+            && listener.handshake_for(name) != SiteHandshake::Passthrough;
+        if !is_accepted || !is_terminated {
+            return RelayTarget::Refused(Fault::Denied);
+        }
+        let hello = name.map_or(Extracted::Missing, |name| Extracted::Key(name.as_bytes()));
+        self.choose_by_name(parts, listener, hello, routing)
+    }
+
+    /// Finds the target of a connection that weir does not decrypt.
+    fn choose_by_hello<D: Driver>(
+        &mut self,
+        parts: &Parts<D>,
+        listener: &Listener,
+        bytes: &[u8],
+        routing: Routing,
+    ) -> RelayTarget {
+        let parsed = read_client_hello(bytes);
+        let (name, hello) = match &parsed {
+            ClientHello::Found(name) => (Some(&**name), Extracted::Key(name.as_bytes())),
+            ClientHello::Absent => (None, Extracted::Missing),
+            ClientHello::NeedMore => (None, Extracted::Unread),
+            ClientHello::NotTls if bytes.len() >= HELLO_BYTES_MAX => (None, Extracted::Oversized),
+            ClientHello::NotTls => (None, Extracted::Malformed),
+        };
+        // The listener may have changed its protocol or got TLS since the client connected.
+        let is_relayed = match listener.tls {
+            None => listener.config.protocol == Protocol::Tcp,
+            Some(_) => listener.handshake_for(name) == SiteHandshake::Passthrough,
+        };
+        if !is_relayed {
+            return RelayTarget::Refused(Fault::Denied);
+        }
+        self.choose_by_name(parts, listener, hello, routing)
+    }
+
+    /// Finds the site of the connection, if its listener has sites, and the group to which the site
+    /// or the listener routes it.
+    fn choose_by_name<D: Driver>(
+        &mut self,
+        parts: &Parts<D>,
+        listener: &Listener,
+        hello: Extracted<'_>,
+        routing: Routing,
+    ) -> RelayTarget {
+        let has_sites = !listener.sites.is_empty();
+        let name = match hello {
+            Extracted::Key(name) => name,
+            _ => b"",
+        };
+        let is_unread = has_sites && hello == Extracted::Unread;
+        let site = listener.site_of_connection(name).filter(|_| !is_unread);
+        self.idle = listener.relay_idle(site).few_ticks();
+        if site.is_some() || !name.is_empty() && parts.journal.is_logging() {
+            let text = name.into();
+            self.replace_name(Some(Box::new(ConnectionName { text, site })));
+        }
+        if listener.has_access_rules
+            && let Err(fault) = self.check_access(parts, listener, site, routing)
+        {
+            return RelayTarget::Refused(fault);
+        }
+        if is_unread {
+            return RelayTarget::Unread;
+        }
+        let destination = match site {
+            Some(site) => listener.route(site).destination,
+            None => listener.relay_to,
+        };
+        match destination {
+            Some(Destination::Group(group)) => RelayTarget::Group(group),
+            Some(Destination::Shard(shard)) => self.choose_owner(parts, shard, hello),
+            // Only HTTP requests can get a local response.
+            Some(Destination::Local) | None => RelayTarget::Refused(Fault::NoRoute),
+        }
+    }
+
+    /// Checks the address of the client. The rules of a tcp listener may have changed since they
+    /// admitted it.
+    fn check_access<D: Driver>(
+        &self,
+        parts: &Parts<D>,
+        listener: &Listener,
+        site: Option<RoutePosition>,
+        routing: Routing,
+    ) -> Result<(), Fault> {
+        // A connection that has already ended has no address.
+        let address = parts.conns.address(self.client);
+        let client = address.ok_or(Fault::ClientAborted)?.ip();
+        if !listener.admits_address(Some(client), site) {
+            return Err(Fault::Denied);
+        }
+        let Some(site) = site.filter(|_| routing == Routing::First) else {
+            return Ok(());
+        };
+        let now = parts.conns.clock.now.unix_micros();
+        listener
+            .check_relay(site, client, now)
+            .map_err(Denial::fault)
+    }
+
+    /// Follows the shard rules, beginning with `first`, to the owner of the key, and remembers the
+    /// previous owner during a handover.
+    fn choose_owner<D: Driver>(
+        &mut self,
+        parts: &Parts<D>,
+        first: ShardIndex,
+        hello: Extracted<'_>,
+    ) -> RelayTarget {
+        let address = parts.conns.address(self.client);
+        let view = ConnectionView {
+            client: address.map(|address| address.ip()),
+            // It stays the same when the connection is routed again.
+            chance: chance(self.started_micros, self.client.index()),
+            hello,
+        };
+        let table = &self.placement.table;
+        let now = parts.conns.clock.now.unix_time();
+        let Ok(found) = table.follow(first, &view, now) else {
+            return RelayTarget::Unread;
+        };
+        if let (Ok(group), Some(owner)) = (found.group, found.former)
+            && table.group(group).proxy_protocol == table.group(owner.group).proxy_protocol
+        {
+            table.shard(owner.rule).count_moved(parts.worker);
+            self.placement.former = Some(Box::new(PreviousOwner {
+                owner,
+                affinity: Affinity::default(),
+            }));
+        }
+        match found.group {
+            Ok(group) => RelayTarget::Group(group),
+            Err(Reject::Unplaced) => RelayTarget::Refused(Fault::NoRoute),
+            Err(_) => RelayTarget::Refused(Fault::ClientBadRequest),
+        }
+    }
+}
+
+/// Returns the site that a name has in the table of a placement.
+fn site_in<'p>(
+    placement: &'p Placement,
+    listener: ListenerSlot,
+    name: Option<&ConnectionName>,
+) -> Option<&'p Site> {
+    Some(placement.table.listener(listener)?.site(name?.site?))
+}

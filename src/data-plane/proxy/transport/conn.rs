@@ -1,0 +1,326 @@
+//! One connection: its transport, its role, and its pending operations.
+
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+use rustix::io::Errno;
+use weir_base::cold::unlikely;
+use weir_base::slab::Key;
+use weir_runtime::driver::{Driver, Readiness};
+
+use super::carrier::Carrier;
+use super::peer::Peer;
+use super::quic::QuicRole;
+use super::send_queue::SendQueue;
+use super::streams::StreamTransport;
+use super::tls::TlsSocket;
+use super::transfer::Splice;
+use crate::http::client::Client;
+use crate::tcp::RelaySide;
+use crate::upstreams::Upstream;
+use crate::worker::proxy_header::AwaitedHeader;
+
+/// The `deadline` of a connection that has none.
+pub(super) const NEVER: u64 = u64::MAX;
+
+/// The value of `single_shots` if all further receives are single-shot ones.
+pub(super) const ALL: u8 = u8::MAX;
+
+/// Number of single-shot receives on a new connection to a backend and after a splice. The rest of
+/// a long body is then still in the kernel, where it waits for a slow client or to be spliced; a
+/// multishot receive would have copied it.
+pub(super) const WATCHED: u8 = 8;
+
+/// What a send or a receive that has ended was about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OperationEnd {
+    /// The connection was closed before; received bytes are ignored.
+    AfterClose,
+    /// Plain bytes. `is_first` is true if the other end has sent or taken its first ones, which
+    /// shows that the connection is established.
+    Plain { is_first: bool },
+    /// TLS records.
+    Records,
+}
+
+/// The next step for a role after an operation has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    Nothing,
+    /// The connection has failed, and the kernel reports nothing more about it.
+    Failed(Errno),
+    /// Everything queued has been sent.
+    Flushed,
+    /// A part of its backlog was sent, written or read.
+    BacklogMoved,
+    /// The connection may go to another worker.
+    Left,
+    /// A transfer by splice may continue.
+    Transfer,
+}
+
+/// The transport that carries the bytes of a connection.
+pub(super) enum Transport {
+    Socket(OwnedFd),
+    Tls(Box<TlsSocket>),
+    /// A stream of another connection.
+    Stream(Box<StreamTransport>),
+    /// None: nothing arrives, and what is sent is dropped.
+    Sink,
+}
+
+impl Transport {
+    /// Returns the socket, if the connection has one of its own.
+    #[inline]
+    pub(super) fn socket(&self) -> Option<BorrowedFd<'_>> {
+        match self {
+            Transport::Socket(fd) => Some(fd.as_fd()),
+            Transport::Tls(tls) => Some(tls.socket.as_fd()),
+            Transport::Stream(_) | Transport::Sink => None,
+        }
+    }
+}
+
+/// The role of a connection, which determines the meaning of its bytes.
+pub(crate) enum Role {
+    /// HTTP/2. Each of its streams is a connection whose role is `Client` or `Upstream`.
+    Carrier(Box<Carrier>),
+    /// HTTP/1.1 from a client.
+    Client(Client),
+    /// No role yet, because the PROXY header is incomplete.
+    ProxyHeader(Box<AwaitedHeader>),
+    /// HTTP/3: a UDP socket, or a connection whose streams have the role `Client`.
+    Quic(QuicRole),
+    /// One side of a plain byte relay: a TCP listener, or an upgraded connection.
+    Relay(RelaySide),
+    /// HTTP/1.1 to a backend, in use or pooled.
+    Upstream(Upstream),
+}
+
+/// Whether a connection is in use, or only waits for its last completion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ConnState {
+    Open,
+    /// It goes to another worker after the last completion.
+    Leaving,
+    /// It has failed with this error. After the last completion its request is retried or answered.
+    Failed(Errno),
+    /// It was closed, and is freed after the last completion.
+    Closed,
+}
+
+impl ConnState {
+    /// Whether the connection was closed.
+    #[inline]
+    pub(super) fn is_closed(self) -> bool {
+        self == ConnState::Closed
+    }
+
+    /// Whether the connection was closed or has failed.
+    #[inline]
+    pub(super) fn is_over(self) -> bool {
+        matches!(self, ConnState::Failed(_) | ConnState::Closed)
+    }
+}
+
+/// The half of a connection that sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SendingHalf {
+    Open,
+    /// It is shut down as soon as the queue is empty.
+    Ending,
+    /// Nothing more can be sent.
+    Ended,
+}
+
+/// A connection. An idle one holds no buffer.
+pub(super) struct Conn {
+    pub(super) transport: Transport,
+    /// Segments waiting to be sent.
+    pub(super) out: SendQueue,
+    /// The tick at which the connection times out if nothing happens before.
+    pub(super) deadline: u64,
+    /// The tick of its valid entry in the timer wheel; older entries are ignored.
+    pub(super) fires: u64,
+    /// A transfer of its bytes to another connection by splice.
+    pub(super) splice: Option<Box<Splice>>,
+    /// Unacknowledged bytes when the deadline was last checked.
+    pub(super) unacknowledged: u32,
+    /// Operations pending in the kernel.
+    pub(super) ops: PendingOps,
+    pub(super) wants_input: bool,
+    /// Number of further receives that are single-shot; [`ALL`] after reading was once paused.
+    pub(super) single_shots: u8,
+    /// True if the kernel could not take a whole segment at once: the other end reads slowly.
+    pub(super) slow: bool,
+    /// True if the other end will send nothing more.
+    pub(super) ended: bool,
+    pub(super) sending_half: SendingHalf,
+    /// True if the other end has sent or taken bytes, so the handshake is certainly done.
+    pub(super) established: bool,
+    pub(super) state: ConnState,
+    /// The address of the other end, once looked up or named by a PROXY header.
+    pub(super) peer: Option<Box<Peer>>,
+    pub(super) role: Role,
+}
+
+#[derive(Default)]
+pub(super) struct PendingOps {
+    pub(super) receiving: bool,
+    pub(super) sending: bool,
+    pub(super) polling_in: bool,
+    pub(super) polling_out: bool,
+}
+
+impl Conn {
+    pub(super) fn new(transport: Transport, role: Role) -> Conn {
+        Conn {
+            transport,
+            out: SendQueue::default(),
+            deadline: NEVER,
+            fires: NEVER,
+            splice: None,
+            unacknowledged: u32::MAX,
+            ops: PendingOps::default(),
+            wants_input: true,
+            single_shots: match &role {
+                Role::Upstream(_) => WATCHED,
+                _ => 0,
+            },
+            slow: false,
+            ended: false,
+            sending_half: SendingHalf::Open,
+            established: false,
+            state: ConnState::Open,
+            peer: None,
+            role,
+        }
+    }
+
+    /// Marks the connection as established, because the other end has sent or taken bytes. Returns
+    /// false if it was before.
+    #[inline(always)]
+    pub(super) fn establish(&mut self) -> bool {
+        unlikely(!std::mem::replace(&mut self.established, true))
+    }
+
+    /// Whether nothing is queued or being sent.
+    pub(super) fn is_flushed(&self) -> bool {
+        self.out.is_empty() && !self.ops.sending
+    }
+
+    /// Whether another request can be sent after the present one. It cannot while a spliced body
+    /// waits until the socket takes more: the rest of the present request is still in the pipe.
+    pub(super) fn is_reusable(&self) -> bool {
+        let can_send = self.is_flushed() && !self.ops.polling_out;
+        can_send && !self.ended && self.sending_half != SendingHalf::Ended
+    }
+
+    /// Whether the connection only waits for its deadline.
+    pub(super) fn is_idle(&self) -> bool {
+        let is_quiet = self.is_flushed() && self.splice.is_none();
+        !self.state.is_over() && is_quiet && self.deadline != NEVER
+    }
+
+    /// Returns the number of bytes that were sent and that the other end has not acknowledged.
+    pub(super) fn unacknowledged_bytes(&self, driver: &impl Driver) -> u32 {
+        let socket = self.transport.socket();
+        let count = socket.and_then(|socket| driver.unacknowledged(socket));
+        count.unwrap_or(0)
+    }
+
+    /// Whether the other end will send nothing more. For an HTTP/2 stream, `ended` stays false,
+    /// because a client that has ended its request still waits for the response.
+    #[inline]
+    pub(super) fn has_ended(&self) -> bool {
+        match &self.transport {
+            Transport::Stream(stream) => stream.has_ended(),
+            _ => self.ended,
+        }
+    }
+
+    /// True if, since the last call, the other end has taken some of the bytes sent to it, but not
+    /// all.
+    pub(super) fn has_taken_bytes(&mut self, driver: &impl Driver) -> bool {
+        let is_flushed = self.is_flushed();
+        if let Transport::Stream(stream) = &mut self.transport {
+            return std::mem::take(&mut stream.moved) && !is_flushed;
+        }
+        let now = self.unacknowledged_bytes(driver);
+        let before = std::mem::replace(&mut self.unacknowledged, now);
+        now > 0 && now < before
+    }
+
+    /// Stops reading, so that the connection can go to another worker.
+    pub(super) fn leave(&mut self, key: Key, driver: &mut impl Driver) -> Next {
+        if self.state == ConnState::Open {
+            self.state = ConnState::Leaving;
+        }
+        self.wants_input = false;
+        self.deadline = NEVER;
+        if self.ops.receiving {
+            driver.cancel_receive(key);
+            return Next::Nothing;
+        }
+        Next::Left
+    }
+
+    pub(super) fn cancel_all(&self, key: Key, driver: &mut impl Driver) {
+        let PendingOps {
+            mut receiving,
+            sending,
+            mut polling_in,
+            polling_out,
+        } = self.ops;
+        // Shutting down the input completes a receive faster than a cancel does. To cancel, the
+        // kernel searches one of 256 lists of pending operations, which grow with the number of
+        // connections.
+        if let Some(socket) = self.transport.socket()
+            && self.state.is_closed()
+            && (receiving || polling_in)
+            && driver.finish_receiving(socket)
+        {
+            (receiving, polling_in) = (false, false);
+        }
+        if receiving {
+            driver.cancel_receive(key);
+        }
+        if sending {
+            driver.cancel_send(key);
+        }
+        if polling_in {
+            driver.cancel_poll(key, Readiness::Readable);
+        }
+        if polling_out {
+            driver.cancel_poll(key, Readiness::Writable);
+        }
+    }
+
+    /// Whether the kernel holds no operation of this connection.
+    pub(super) fn is_quiet(&self) -> bool {
+        let PendingOps {
+            receiving,
+            sending,
+            polling_in,
+            polling_out,
+        } = self.ops;
+        !(receiving || sending || polling_in || polling_out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tcp::Relay;
+
+    /// Checks the user memory of an idle connection, which README and tuning/ state. An HTTP
+    /// connection takes one entry of the slab; a TCP relay takes an entry for each side, and their
+    /// shared state.
+    #[test]
+    fn an_idle_connection_is_small() {
+        let entry = size_of::<Conn>() + 8;
+        let relay = 2 * entry + size_of::<Relay>() + 8;
+        eprintln!("{entry} bytes for HTTP, {relay} for TCP");
+        assert!(entry <= 144, "{entry}");
+        assert!(relay <= 528, "{relay}");
+    }
+}

@@ -1,0 +1,764 @@
+//! The connections of a worker: sending, receiving, backpressure, deadlines and closing, the same
+//! for all roles.
+//!
+//! The bytes of a connection are carried by its [`Transport`]. Only this module knows which kind
+//! that is: the roles above see bytes, the end of input, failures and an empty queue.
+//!
+//! Backpressure is one rule: when more than [`HELD_MAX`] bytes wait for one side, the other side is
+//! not read until the queue is empty again. A multishot receive may overshoot by
+//! `RECEIVE_BYTES_MAX` (before Linux 6.17: by all the data the kernel had ready). So once reading
+//! from a connection was paused, it receives one buffer at a time from then on: the overshoot
+//! happens once, and the queue stays within `HELD_MAX + BUFFER_BYTES`.
+//!
+//! A connection that fails or is closed keeps its entry in the slab until the last completion of
+//! its operations. Only then is it known what the kernel took of a request, and no late completion
+//! can be mistaken for one of another connection.
+
+pub(super) mod backlog;
+pub(super) mod carrier;
+pub(crate) mod clock;
+pub(super) mod closing;
+mod conn;
+mod deadlines;
+mod handshakes;
+pub(super) mod peer;
+pub(super) mod quic;
+pub(super) mod quic_sockets;
+pub(crate) mod read_buffer;
+mod send_queue;
+pub(crate) mod spool;
+pub(super) mod streams;
+pub(super) mod tls;
+mod transfer;
+
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use weir_base::cold::unlikely;
+use weir_base::limits::BUFFER_BYTES;
+use weir_base::slab::{Key, Slab};
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::{Completion, Driver, Receive};
+use weir_telemetry::stats::WorkerStats;
+
+use self::clock::Clock;
+use self::spool::space::BufferStore;
+use crate::http::client::Client;
+use crate::tcp::RelaySide;
+use crate::upstreams::Upstream;
+use closing::{after_failure, cancel_all, free_when_idle};
+use conn::{ALL, Conn, ConnState, NEVER, SendingHalf, Transport};
+pub(super) use conn::{Next, OperationEnd, Role};
+use deadlines::Deadlines;
+pub(super) use send_queue::SendQueue;
+use streams::ReadyStreams;
+use tls::{SocketEnd, TlsQueues};
+use transfer::Pipes;
+pub(super) use transfer::{BULK_AFTER, TransferEnd, is_worth_splicing};
+
+/// Number of bytes that may wait for one side before reading from the other pauses.
+pub(super) const HELD_MAX: usize = 4 * BUFFER_BYTES;
+
+/// The connections of a worker, with the driver that moves their bytes.
+pub(super) struct Connections<D> {
+    pub(super) driver: D,
+    pub(super) clock: Clock,
+    conns: Slab<Conn>,
+    deadlines: Deadlines,
+    pipes: Pipes,
+    /// Connections whose transfer by splice can continue at once, without waiting for the kernel.
+    ready: Vec<Key>,
+    tls: TlsQueues,
+    streams: ReadyStreams,
+    pub(super) quic: quic_sockets::QuicSockets,
+    /// The space for buffered bodies.
+    pub(super) store: BufferStore,
+    pub(super) stats: Arc<WorkerStats>,
+}
+
+impl<D: Driver> Connections<D> {
+    pub(super) fn new(driver: D, store: BufferStore, stats: Arc<WorkerStats>) -> Connections<D> {
+        Connections {
+            clock: Clock::new(&driver),
+            driver,
+            conns: Slab::default(),
+            deadlines: Deadlines::default(),
+            pipes: Pipes::default(),
+            ready: Vec::new(),
+            tls: TlsQueues::default(),
+            streams: ReadyStreams::default(),
+            quic: quic_sockets::QuicSockets::default(),
+            store,
+            stats,
+        }
+    }
+
+    /// Adds a connection over a socket and starts receiving. `role` creates its role from its key.
+    pub(super) fn add(&mut self, socket: OwnedFd, role: impl FnOnce(Key) -> Role) -> Key {
+        self.add_over(Transport::Socket(socket), role)
+    }
+
+    fn add_over(&mut self, transport: Transport, role: impl FnOnce(Key) -> Role) -> Key {
+        let key = self
+            .conns
+            .insert_with(|key| Conn::new(transport, role(key)));
+        self.receive_more(key);
+        key
+    }
+
+    /// Resets a connection that was just accepted.
+    pub(super) fn reject(&mut self, socket: OwnedFd) {
+        self.driver.reset_on_close(socket.as_fd());
+        // Closed directly and not through the ring, so that the descriptor is free at once.
+        self.driver.close_now(socket);
+    }
+
+    /// Returns the number of connections that have a socket.
+    pub(super) fn len(&self) -> usize {
+        self.conns.len() - self.streams.count
+    }
+
+    /// Returns all connections, including those that wait for their last completion.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
+        self.conns.keys()
+    }
+
+    /// Returns the connections from the position `first` on.
+    pub(super) fn keys_from(&self, first: u32) -> impl Iterator<Item = Key> + '_ {
+        self.conns.keys_from(first)
+    }
+
+    /// Returns the connections that were not closed.
+    pub(super) fn open_keys(&self) -> impl Iterator<Item = Key> + '_ {
+        self.keys().filter(|key| self.find_role(*key).is_some())
+    }
+
+    #[inline]
+    pub(super) fn role(&self, key: Key) -> Option<&Role> {
+        self.conns.at(key).map(|conn| &conn.role)
+    }
+
+    #[inline]
+    pub(super) fn role_mut(&mut self, key: Key) -> Option<&mut Role> {
+        self.conns.at_mut(key).map(|conn| &mut conn.role)
+    }
+
+    #[inline]
+    pub(super) fn client(&mut self, key: Key) -> Option<&mut Client> {
+        match self.role_mut(key)? {
+            Role::Client(client) => Some(client),
+            _ => {
+                debug_assert!(false, "{key:?} is no client");
+                None
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn upstream(&mut self, key: Key) -> Option<&mut Upstream> {
+        match self.role_mut(key)? {
+            Role::Upstream(upstream) => Some(upstream),
+            _ => {
+                debug_assert!(false, "{key:?} is no connection to a backend");
+                None
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn relay_side(&mut self, key: Key) -> Option<&mut RelaySide> {
+        match self.role_mut(key)? {
+            Role::Relay(side) => Some(side),
+            _ => {
+                debug_assert!(false, "{key:?} is no side of a relay");
+                None
+            }
+        }
+    }
+
+    /// Returns the role of a connection, or `None` if it has been closed.
+    pub(super) fn find_role(&self, key: Key) -> Option<&Role> {
+        let conn = self.conns.find(key).filter(|conn| !conn.state.is_closed());
+        conn.map(|conn| &conn.role)
+    }
+
+    /// Records that bytes were received; `more` is true if the receive continues.
+    #[inline(always)]
+    pub(super) fn received(&mut self, key: Key, more: bool) -> OperationEnd {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return OperationEnd::AfterClose;
+        };
+        conn.ops.receiving = more;
+        if unlikely(conn.state.is_closed()) {
+            // Otherwise a peer that keeps sending would prevent the closed connection from being
+            // freed.
+            if more {
+                self.driver.cancel_receive(key);
+            }
+            free_when_idle(self, key);
+            return OperationEnd::AfterClose;
+        }
+        match &conn.transport {
+            Transport::Tls(_) => OperationEnd::Records,
+            _ => OperationEnd::Plain {
+                is_first: conn.establish(),
+            },
+        }
+    }
+
+    /// Records that a receive ended without bytes: at the end of the input, or with an error.
+    #[cold]
+    pub(super) fn receive_ended(&mut self, key: Key, error: Option<Errno>) -> OperationEnd {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return OperationEnd::AfterClose;
+        };
+        conn.ops.receiving = false;
+        if conn.state.is_closed() {
+            free_when_idle(self, key);
+            return OperationEnd::AfterClose;
+        }
+        let has_ended = !matches!(error, Some(Errno::CANCELED | Errno::NOBUFS));
+        if let Transport::Tls(tls) = &mut conn.transport
+            && has_ended
+        {
+            // Received records may still wait to be decrypted.
+            tls.end = Some(error.map_or(SocketEnd::Closed, SocketEnd::Failed));
+            return OperationEnd::Records;
+        }
+        conn.ended |= has_ended;
+        // If a send has taken the error of a refused connection, the receive ends without one.
+        OperationEnd::Plain {
+            is_first: error.is_none() && !conn.state.is_over() && conn.establish(),
+        }
+    }
+
+    /// Continues with whatever waited for the end of a receive.
+    pub(super) fn after_receive(&mut self, key: Key) -> Next {
+        // The role may have closed the connection when it handled the bytes.
+        let Some(conn) = self.conns.find(key) else {
+            return Next::Nothing;
+        };
+        if unlikely(conn.state.is_over()) {
+            return after_failure(self, key);
+        }
+        if unlikely(conn.state == ConnState::Leaving) {
+            return Next::Left;
+        }
+        if conn.splice.is_some() {
+            return Next::Transfer;
+        }
+        self.receive_more(key);
+        Next::Nothing
+    }
+
+    /// Records that a send ended.
+    #[inline(always)]
+    pub(super) fn sent(&mut self, key: Key) -> OperationEnd {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return OperationEnd::AfterClose;
+        };
+        if unlikely(matches!(conn.transport, Transport::Tls(_))) {
+            return OperationEnd::Records;
+        }
+        conn.ops.sending = false;
+        if unlikely(conn.state.is_closed()) {
+            free_when_idle(self, key);
+            return OperationEnd::AfterClose;
+        }
+        OperationEnd::Plain {
+            is_first: conn.establish(),
+        }
+    }
+
+    /// Puts the rest of `segment` back at the front of the queue after only its first `count` bytes
+    /// were sent.
+    #[cold]
+    pub(super) fn sent_in_part(&mut self, key: Key, mut segment: Segment, count: usize) {
+        segment.advance(count);
+        let Some(conn) = self.conns.at_mut(key) else {
+            return self.give_back(segment);
+        };
+        conn.slow = true;
+        conn.out.push_front(segment);
+    }
+
+    /// Records that a send failed before any byte of `segment` was sent; returns false if the
+    /// connection was closed before.
+    #[cold]
+    pub(super) fn not_sent(&mut self, key: Key, segment: Segment, error: Errno) -> bool {
+        let Some(conn) = self.conns.at_mut(key) else {
+            self.give_back(segment);
+            return false;
+        };
+        if matches!(conn.transport, Transport::Tls(_)) {
+            return tls::not_sent(self, key, segment, error);
+        }
+        conn.ops.sending = false;
+        if conn.state.is_closed() {
+            self.give_back(segment);
+            free_when_idle(self, key);
+            return false;
+        }
+        conn.slow |= error == Errno::AGAIN;
+        conn.out.push_front(segment);
+        true
+    }
+
+    /// Starts the next send, or continues with whatever waited for the end of this one.
+    #[inline(always)]
+    pub(super) fn after_send(&mut self, key: Key) -> Next {
+        let Some(conn) = self.conns.find_mut(key) else {
+            return Next::Nothing;
+        };
+        if unlikely(conn.state.is_over()) {
+            return after_failure(self, key);
+        }
+        if conn.is_flushed() {
+            if unlikely(conn.sending_half == SendingHalf::Ending) {
+                self.finish(key);
+            }
+            return Next::Flushed;
+        }
+        if unlikely(conn.out.has_backlog()) {
+            return backlog::send_next(self, key);
+        }
+        self.send_next(key);
+        Next::Nothing
+    }
+
+    /// Queues a segment and starts sending it if nothing is being sent.
+    pub(super) fn send(&mut self, key: Key, segment: Segment) {
+        self.send_reporting(key, segment, Completion::AtOnce);
+    }
+
+    /// Queues a segment whose completion need not wake the worker. Only for a segment that the
+    /// kernel can take at once, because little was sent before it. Code that does need the
+    /// completion calls [`Driver::expedite_completions`].
+    #[inline(always)]
+    pub(super) fn send_deferred(&mut self, key: Key, segment: Segment) {
+        self.send_reporting(key, segment, Completion::Deferred);
+    }
+
+    /// Queues a message whose `head` was written anew and whose body begins with `body`.
+    #[inline(always)]
+    pub(super) fn send_message(&mut self, key: Key, head: &[u8], mut body: Segment) {
+        if !body.prepend(head) {
+            self.send_bytes(key, head);
+        }
+        self.send_deferred(key, body);
+    }
+
+    #[inline(always)]
+    fn send_reporting(&mut self, key: Key, segment: Segment, completion: Completion) {
+        let Some(conn) = self.conns.at_mut(key).filter(|conn| {
+            !unlikely(
+                conn.state.is_closed()
+                    || conn.sending_half == SendingHalf::Ended
+                    || segment.is_empty(),
+            )
+        }) else {
+            return self.give_back(segment);
+        };
+        if unlikely(conn.ops.sending || !conn.out.is_empty() || conn.state.is_over()) {
+            if conn.out.merge(&segment) {
+                self.give_back(segment);
+            } else {
+                conn.out.push(segment);
+            }
+            return self.driver.expedite_completions();
+        }
+        let completion = if unlikely(!conn.established || conn.slow) {
+            Completion::AtOnce
+        } else {
+            completion
+        };
+        self.start_send(key, segment, completion);
+    }
+
+    /// Queues a copy of `bytes`, filling up the last queued segment first.
+    pub(super) fn send_bytes(&mut self, key: Key, bytes: &[u8]) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        let mut rest = &bytes[conn.out.append(bytes)..];
+        while !rest.is_empty() {
+            let mut segment = self.driver.buffers().empty();
+            rest = &rest[segment.append(rest)..];
+            self.send(key, segment);
+        }
+    }
+
+    /// Sends the next queued segment.
+    pub(super) fn send_next(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if conn.ops.sending || conn.state.is_over() {
+            return;
+        }
+        if let Some(segment) = conn.out.pop() {
+            self.start_send(key, segment, Completion::AtOnce);
+        }
+    }
+
+    #[inline(always)]
+    fn start_send(&mut self, key: Key, segment: Segment, completion: Completion) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return self.give_back(segment);
+        };
+        match &conn.transport {
+            Transport::Socket(fd) => {
+                conn.ops.sending = true;
+                self.driver.send(key, fd.as_raw_fd(), segment, completion);
+            }
+            Transport::Tls(_) => tls::send(self, key, segment, completion),
+            Transport::Stream(_) | Transport::Sink => streams::send(self, key, segment),
+        }
+    }
+
+    /// Starts a receive if bytes are wanted and no receive is pending.
+    pub(super) fn receive_more(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if !conn.wants_input || conn.ops.receiving || conn.ended || conn.state.is_closed() {
+            return;
+        }
+        conn.ops.receiving = true;
+        let receive = match conn.single_shots {
+            0 => Receive::Continuous,
+            ALL => Receive::Once,
+            _ => {
+                conn.single_shots -= 1;
+                Receive::Once
+            }
+        };
+        match &conn.transport {
+            Transport::Socket(fd) => self.driver.receive(key, fd.as_raw_fd(), receive),
+            Transport::Tls(tls) if tls.end.is_some() => conn.ops.receiving = false,
+            Transport::Tls(tls) => self.driver.receive(key, tls.socket.as_raw_fd(), receive),
+            // The connection that carries the stream receives its bytes.
+            Transport::Stream(_) | Transport::Sink => streams::receive(self, key),
+        }
+    }
+
+    #[cold]
+    pub(super) fn pause_reading(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if !conn.wants_input {
+            return;
+        }
+        conn.wants_input = false;
+        conn.single_shots = ALL;
+        if conn.ops.receiving && conn.transport.socket().is_some() {
+            self.driver.cancel_receive(key);
+        }
+    }
+
+    /// Resumes reading after [`Connections::pause_reading`], or continues a transfer that has
+    /// waited for its target.
+    pub(super) fn resume_reading(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if unlikely(conn.splice.is_some()) {
+            self.ready.push(key);
+        } else if unlikely(!conn.wants_input) {
+            conn.wants_input = true;
+            self.receive_more(key);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_paused(&self, key: Key) -> bool {
+        self.conns.at(key).is_some_and(|conn| !conn.wants_input)
+    }
+
+    /// Whether everything queued has been sent.
+    #[inline]
+    pub(super) fn is_flushed(&self, key: Key) -> bool {
+        self.conns.at(key).is_some_and(Conn::is_flushed)
+    }
+
+    /// Whether segments wait behind the one being sent.
+    #[inline]
+    pub(super) fn has_queue(&self, key: Key) -> bool {
+        self.conns.at(key).is_some_and(|conn| !conn.out.is_empty())
+    }
+
+    pub(super) fn queued_bytes(&self, key: Key) -> usize {
+        self.conns.at(key).map_or(0, |conn| conn.out.bytes())
+    }
+
+    /// Whether a send is pending, or a spliced body waits until the socket takes more.
+    pub(super) fn is_sending(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| conn.ops.sending || conn.ops.polling_out)
+    }
+
+    /// Whether another request can be sent after the present one.
+    #[inline]
+    pub(super) fn is_reusable(&self, key: Key) -> bool {
+        self.conns.at(key).is_some_and(Conn::is_reusable)
+    }
+
+    /// Whether the other end has sent or taken bytes.
+    pub(super) fn is_established(&self, key: Key) -> bool {
+        self.conns.at(key).is_some_and(|conn| conn.established)
+    }
+
+    /// Whether the connection is established, TLS included.
+    pub(super) fn is_connected(&self, key: Key) -> bool {
+        self.conns.at(key).is_some_and(|conn| {
+            conn.established
+                || match &conn.transport {
+                    Transport::Socket(socket) => self.driver.is_connected(socket.as_fd()),
+                    Transport::Stream(stream) => carrier::is_connected(self, stream.carrier),
+                    Transport::Tls(_) | Transport::Sink => false,
+                }
+        })
+    }
+
+    /// Marks a connection as established; returns false if it was before.
+    pub(super) fn establish(&mut self, key: Key) -> bool {
+        let conn = self.conns.at_mut(key);
+        conn.is_some_and(Conn::establish)
+    }
+
+    /// Whether the other end will send nothing more; false for a closed connection.
+    #[inline]
+    pub(super) fn has_ended(&self, key: Key) -> bool {
+        let conn = self.conns.find(key);
+        conn.is_some_and(|conn| conn.has_ended() && !conn.state.is_closed())
+    }
+
+    /// Whether nothing more can be sent.
+    pub(super) fn is_finished(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| conn.sending_half == SendingHalf::Ended)
+    }
+
+    pub(super) fn has_failed(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| matches!(conn.state, ConnState::Failed(_)))
+    }
+
+    /// Returns the deadline of a connection on which nothing is in progress.
+    pub(super) fn idle_deadline(&self, key: Key) -> Option<u64> {
+        let conn = self.conns.find(key).filter(|conn| conn.is_idle());
+        conn.map(|conn| conn.deadline)
+    }
+
+    /// Whether so many bytes wait for `key` that reading from its source must pause.
+    pub(super) fn is_congested(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| match &conn.transport {
+            Transport::Stream(stream) => {
+                let held = conn.out.bytes() + stream.unsent_bytes();
+                held > carrier::held_max(self, stream.carrier)
+            }
+            _ => conn.out.bytes() > HELD_MAX,
+        })
+    }
+
+    /// Moves the deadline of a connection to `wait` ticks from now, after activity on it.
+    #[inline(always)]
+    pub(super) fn set_deadline(&mut self, key: Key, wait: u64) {
+        let now = self.clock.now.tick;
+        if let Some(conn) = self.conns.at_mut(key) {
+            conn.unacknowledged = u32::MAX;
+            self.deadlines.set(conn, key, wait, now);
+        }
+    }
+
+    /// Moves the deadline of a connection to `wait` ticks from now, although there was no activity
+    /// on it.
+    pub(super) fn extend_deadline(&mut self, key: Key, wait: u64) {
+        let now = self.clock.now.tick;
+        if let Some(conn) = self.conns.at_mut(key) {
+            self.deadlines.set(conn, key, wait, now);
+        }
+    }
+
+    pub(super) fn clear_deadline(&mut self, key: Key) {
+        if let Some(conn) = self.conns.at_mut(key) {
+            conn.deadline = NEVER;
+        }
+    }
+
+    /// Collects the deadlines that have passed, for [`Connections::next_due`].
+    pub(super) fn collect_due(&mut self) {
+        self.deadlines.collect_due(self.clock.now.tick);
+    }
+
+    /// Returns the next connection whose deadline has passed.
+    pub(super) fn next_due(&mut self) -> Option<Key> {
+        self.deadlines
+            .next_due(&mut self.conns, self.clock.now.tick)
+    }
+
+    /// Returns how long the worker may sleep without missing a deadline, at most `most`.
+    pub(super) fn time_to_next_deadline(&self, most: Duration) -> Duration {
+        if unlikely(tls::has_handshakes(self)) {
+            return Duration::ZERO;
+        }
+        self.deadlines.time_to_next(most, self.clock.now.micros)
+    }
+
+    /// Returns whether the other end has taken bytes since the last call. A send completes only as
+    /// a whole, and the kernel's buffer is large: a slow reader may take long without a completion,
+    /// and must not be treated as dead.
+    pub(super) fn has_taken_bytes(&mut self, key: Key) -> bool {
+        let driver = &self.driver;
+        let conn = self.conns.at_mut(key);
+        conn.is_some_and(|conn| conn.has_taken_bytes(driver))
+    }
+
+    /// Whether the other end will send nothing more, even if not all that it sent has been read.
+    pub(super) fn has_left(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_none_or(|conn| {
+            conn.ended
+                || conn
+                    .transport
+                    .socket()
+                    .is_some_and(|socket| self.driver.has_hung_up(socket))
+        })
+    }
+
+    /// Whether bytes were sent that the other end has not acknowledged.
+    pub(super) fn has_unacknowledged_bytes(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| conn.unacknowledged_bytes(&self.driver) > 0)
+    }
+
+    /// Returns the address of the other end.
+    pub(super) fn address(&self, key: Key) -> Option<SocketAddr> {
+        let conn = self.conns.find(key)?;
+        match (&conn.peer, &conn.transport) {
+            (Some(peer), _) => Some(peer.address),
+            (None, Transport::Stream(stream)) => self.address(stream.carrier),
+            (None, transport) => self.driver.peer_address(transport.socket()?),
+        }
+    }
+
+    /// Returns the address of the other end, and remembers it: the kernel forgets it when the
+    /// connection ends.
+    pub(super) fn remember_address(&mut self, key: Key) -> Option<SocketAddr> {
+        let address = self.address(key)?;
+        let conn = self.conns.at_mut(key)?;
+        conn.peer.get_or_insert_with(|| Box::new(address.into()));
+        Some(address)
+    }
+
+    /// Shuts down the sending half as soon as everything queued has been sent.
+    pub(super) fn finish(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if conn.sending_half == SendingHalf::Ended {
+            return;
+        }
+        conn.sending_half = SendingHalf::Ending;
+        if !conn.is_flushed() {
+            return self.driver.expedite_completions();
+        }
+        // If the connection is still being established, a shutdown would make the kernel abandon
+        // it.
+        if !self.is_connected(key) || !tls::close(self, key) {
+            return;
+        }
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        conn.sending_half = SendingHalf::Ended;
+        if let Some(socket) = conn.transport.socket()
+            && !conn.ended
+        {
+            self.driver.finish_sending(socket);
+        }
+    }
+
+    /// Makes the other end see a reset when the connection is closed.
+    pub(super) fn reset_on_close(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if let Transport::Tls(tls) = &mut conn.transport {
+            tls.aborted = true;
+        }
+        if let Some(socket) = conn.transport.socket() {
+            self.driver.reset_on_close(socket);
+        }
+    }
+
+    /// Cancels all operations of a failed connection. Its role learns of the failure after the last
+    /// completion ([`Next::Failed`]), because only then is it known how many bytes the kernel took.
+    pub(super) fn fail(&mut self, key: Key, error: Errno) -> Next {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return Next::Nothing;
+        };
+        if !conn.state.is_over() {
+            conn.state = ConnState::Failed(error);
+        }
+        conn.wants_input = false;
+        cancel_all(self, key);
+        after_failure(self, key)
+    }
+
+    /// Returns the bytes that were not sent, and sends nothing more.
+    pub(super) fn stop_sending(&mut self, key: Key) -> SendQueue {
+        let conn = self.conns.at_mut(key);
+        conn.map_or_else(SendQueue::default, |conn| {
+            conn.sending_half = SendingHalf::Ended;
+            std::mem::take(&mut conn.out)
+        })
+    }
+
+    /// Stops reading from an idle connection that another worker needs. [`Next::Left`] reports that
+    /// the connection can be moved: it is returned here, or after the last completion.
+    pub(super) fn leave(&mut self, key: Key) -> Next {
+        let conn = self.conns.at_mut(key);
+        conn.map_or(Next::Nothing, |conn| conn.leave(key, &mut self.driver))
+    }
+
+    /// Closes a connection: its operations are cancelled, its buffers return with their
+    /// completions. The counters of its role must have been updated before.
+    pub(super) fn close(&mut self, key: Key) {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return;
+        };
+        if conn.state.is_closed() {
+            return;
+        }
+        conn.state = ConnState::Closed;
+        conn.splice = None;
+        let unsent = std::mem::take(&mut conn.out);
+        self.give_back_all(unsent);
+        cancel_all(self, key);
+        tls::send_close_notify(self, key);
+        free_when_idle(self, key);
+    }
+
+    /// Returns a segment to the pool; its bytes are no longer needed.
+    #[inline]
+    pub(super) fn give_back(&mut self, segment: Segment) {
+        self.driver.buffers().give(segment);
+    }
+
+    pub(super) fn give_back_all(&mut self, queue: SendQueue) {
+        queue.release(&self.store, self.driver.buffers());
+    }
+
+    /// Frees memory that only a burst needed; returns whether a burst has ended.
+    pub(super) fn release_memory(&mut self) -> bool {
+        self.pipes.trim();
+        let is_burst_over = self.driver.buffers().trim();
+        self.conns.is_empty() && self.conns.release_memory() || is_burst_over
+    }
+}

@@ -1,0 +1,234 @@
+//! The space for buffered bodies: what all workers of a node may keep in memory and in files.
+//!
+//! The limits are shared by the workers, because a part for each would be too small for one body on
+//! a machine with many cores. They are checked before a body grows and without a lock, so each body
+//! may exceed them by one receive or one write.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::task::Waker;
+
+use weir_balance::backends::availability::ClientMark;
+use weir_config::BufferConfig;
+use weir_runtime::buffer_files::{FileId, FileJob, FileOperation, FileRequest, JobReply};
+use weir_telemetry::counter::Counter;
+use weir_telemetry::stats::WorkerStats;
+
+/// Number of counters over which client addresses are spread. Those that meet share their limit.
+const CLIENT_BUCKETS: usize = 4096;
+
+/// Once half of the space is in use, a client may have one part in this many. Before that there is
+/// no such limit, because all clients may come from the address of one proxy.
+const CLIENT_SHARE: u64 = 8;
+
+/// Number of bytes that a worker may have on their way to the disk, if `memory_max` is less.
+const PENDING_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
+/// Minimum time between two warnings of a node.
+const WARNING_SECONDS: u64 = 60;
+
+/// The space of a node for buffered bodies.
+pub struct BufferSpace {
+    config: BufferConfig,
+    memory: SpaceBudget,
+    files: SpaceBudget,
+    disk: Sender<FileRequest>,
+    next_file: AtomicU64,
+    /// The time of the last warning, in seconds since 1970.
+    warned: AtomicU64,
+}
+
+impl BufferSpace {
+    /// Creates the space. `disk` leads to the thread that has the files.
+    #[must_use]
+    pub fn new(config: &BufferConfig, disk: Sender<FileRequest>) -> BufferSpace {
+        BufferSpace {
+            config: config.clone(),
+            memory: SpaceBudget::new(config.memory_max.0),
+            files: SpaceBudget::new(config.files_max.0),
+            disk,
+            next_file: AtomicU64::new(0),
+            warned: AtomicU64::new(0),
+        }
+    }
+}
+
+/// The bytes in use of one kind of space.
+struct SpaceBudget {
+    max: u64,
+    used: AtomicU64,
+    by_client: Box<[AtomicU64]>,
+}
+
+impl SpaceBudget {
+    fn new(max: u64) -> SpaceBudget {
+        SpaceBudget {
+            max,
+            used: AtomicU64::new(0),
+            by_client: (0..CLIENT_BUCKETS).map(|_| AtomicU64::new(0)).collect(),
+        }
+    }
+
+    /// Reports whether `client` may take `bytes` more.
+    fn permits(&self, client: ClientMark, bytes: u64) -> bool {
+        let used = self.used.load(Relaxed) + bytes;
+        let own = self.by_client[client.bucket(CLIENT_BUCKETS)].load(Relaxed) + bytes;
+        used <= self.max / 2 || used <= self.max && own <= self.max / CLIENT_SHARE
+    }
+
+    /// Records that a body of `client` has grown or shrunk, also in the `gauge` of its worker.
+    fn resize(&self, client: ClientMark, before: u64, after: u64, gauge: &Counter) {
+        let change = after.wrapping_sub(before);
+        if change != 0 {
+            self.used.fetch_add(change, Relaxed);
+            self.by_client[client.bucket(CLIENT_BUCKETS)].fetch_add(change, Relaxed);
+            gauge.add(change);
+        }
+    }
+}
+
+/// A worker's access to the space of its node.
+pub(crate) struct BufferStore {
+    space: Arc<BufferSpace>,
+    stats: Arc<WorkerStats>,
+    reply: JobReply,
+    results: Receiver<FileJob>,
+    /// Number of bytes in the jobs that have not come back.
+    pending_bytes: u64,
+    /// True while the node is overloaded, so that bodies get no further memory.
+    pub(crate) is_overloaded: bool,
+    /// The reason for the next warning.
+    trouble: Option<SpaceTrouble>,
+}
+
+#[derive(Clone, Copy)]
+enum SpaceTrouble {
+    Full,
+    Disk(rustix::io::Errno),
+}
+
+impl BufferStore {
+    pub(crate) fn new(space: Arc<BufferSpace>, stats: Arc<WorkerStats>, worker: Waker) -> Self {
+        let (sender, results) = mpsc::channel();
+        BufferStore {
+            space,
+            stats,
+            reply: JobReply {
+                results: sender,
+                worker,
+            },
+            results,
+            pending_bytes: 0,
+            is_overloaded: false,
+            trouble: None,
+        }
+    }
+
+    /// Reports whether a body of `client` may grow in memory.
+    pub(crate) fn has_memory(&self, client: ClientMark) -> bool {
+        !self.is_overloaded && self.space.memory.permits(client, 1)
+    }
+
+    /// Reports whether `client` may write to a file that grows by `growth` bytes.
+    pub(crate) fn may_write(&self, client: ClientMark, growth: u64) -> bool {
+        // If the disk hangs, its jobs outlive their bodies, whose limits no longer cover them.
+        let is_moving = self.pending_bytes < self.space.memory.max.max(PENDING_BYTES_MIN);
+        is_moving && (growth == 0 || self.space.files.permits(client, growth))
+    }
+
+    /// Records that the memory of a body has changed.
+    pub(crate) fn resize_memory(&self, client: ClientMark, before: u64, after: u64) {
+        let gauge = &self.stats.buffering.memory_bytes;
+        self.space.memory.resize(client, before, after, gauge);
+    }
+
+    /// Records that the size of a file has changed.
+    pub(crate) fn resize_file(&self, client: ClientMark, before: u64, after: u64) {
+        let gauge = &self.stats.buffering.file_bytes;
+        self.space.files.resize(client, before, after, gauge);
+    }
+
+    pub(crate) fn new_file(&self) -> FileId {
+        FileId(self.space.next_file.fetch_add(1, Relaxed))
+    }
+
+    pub(crate) fn close(&self, file: FileId) {
+        // The thread outlives the workers.
+        let _ = self.space.disk.send(FileRequest::Close(file));
+    }
+
+    pub(crate) fn submit(&mut self, job: FileJob) {
+        self.pending_bytes += job.bytes();
+        let _ = (self.space.disk).send(FileRequest::Job(job, self.reply.clone()));
+    }
+
+    /// Reports whether jobs have not come back yet.
+    #[inline]
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.pending_bytes > 0
+    }
+
+    pub(crate) fn next_finished(&mut self) -> Option<FileJob> {
+        let job = self.results.try_recv().ok()?;
+        self.pending_bytes -= job.bytes();
+        let stats = &self.stats.buffering;
+        if let Some(error) = job.error {
+            stats.file_errors.inc();
+            self.trouble = Some(SpaceTrouble::Disk(error));
+        } else if job.operation == FileOperation::Write {
+            stats.written_bytes.add(job.bytes());
+        }
+        Some(job)
+    }
+
+    /// Counts a body that has found no space.
+    pub(crate) fn count_full(&mut self) {
+        self.stats.buffering.full.inc();
+        self.trouble.get_or_insert(SpaceTrouble::Full);
+    }
+
+    /// Logs what went wrong since the last call, unless the node has just logged such a warning.
+    pub(crate) fn warn(&mut self, unix_seconds: u64) {
+        let Some(trouble) = self.trouble.take() else {
+            return;
+        };
+        let due = self.space.warned.fetch_update(Relaxed, Relaxed, |last| {
+            (unix_seconds.abs_diff(last) >= WARNING_SECONDS).then_some(unix_seconds)
+        });
+        match trouble {
+            _ if due.is_err() => {}
+            SpaceTrouble::Full => tracing::warn!(
+                "no space to buffer bodies, so slow clients occupy backends; raise memory_max or \
+                 files_max in [buffer]"
+            ),
+            SpaceTrouble::Disk(error) => tracing::warn!(
+                "cannot buffer bodies in {}: {error}; check the disk, or set directory in [buffer]",
+                self.space.config.directory.display()
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_client_gets_half_of_the_space_and_each_further_one_an_eighth() {
+        let (budget, gauge) = (SpaceBudget::new(800), Counter::default());
+        let taken = [1, 2, 3, 4, 5, 6].map(|number: u64| {
+            let (client, mut own) = (ClientMark::from(number), 0);
+            while budget.permits(client, 10) {
+                budget.resize(client, own, own + 10, &gauge);
+                own += 10;
+            }
+            own
+        });
+        assert_eq!(taken, [400, 100, 100, 100, 100, 0]);
+        budget.resize(ClientMark::from(1), 400, 0, &gauge);
+        assert_eq!(gauge.read(), 400);
+        assert!(budget.permits(ClientMark::from(6), 100));
+    }
+}

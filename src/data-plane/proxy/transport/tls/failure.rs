@@ -1,0 +1,131 @@
+//! Why TLS has failed.
+
+use rustix::io::Errno;
+use weir_base::slab::Key;
+use weir_http::proxy_protocol::begins_proxy_header;
+use weir_http::{LocalReply, Method, write_local_reply};
+use weir_runtime::driver::Driver;
+use weir_tls::{PeerMistake, TlsError};
+
+use super::{State, is_client_handshaking, tls_of};
+use crate::transport::Connections;
+use crate::transport::conn::{Role, Transport};
+use crate::transport::send_queue::SendQueue;
+use crate::worker::proxy_header::UNEXPECTED;
+
+/// The errors that stand for the mistakes of backends. The kernel returns none of them for sockets.
+const ERRORS: [(PeerMistake, Errno); 7] = [
+    (PeerMistake::CertificateExpired, Errno::KEYEXPIRED),
+    (PeerMistake::CertificateName, Errno::NOKEY),
+    (PeerMistake::CertificateOfAuthority, Errno::KEYREVOKED),
+    (PeerMistake::CertificateUntrusted, Errno::KEYREJECTED),
+    (PeerMistake::CertificateVersion, Errno::NOPKG),
+    (PeerMistake::NotTls, Errno::BADMSG),
+    (PeerMistake::NothingInCommon, Errno::NOTUNIQ),
+];
+
+/// Returns the mistake of a backend for which an error stands.
+pub(crate) fn mistake_of(error: Errno) -> Option<PeerMistake> {
+    let found = ERRORS.iter().find(|(_, of)| *of == error);
+    found.map(|(mistake, _)| *mistake)
+}
+
+pub(super) struct TlsFailure {
+    /// Stands for the reason, for connections to backends.
+    error: Errno,
+    /// The reason in the log, if the other end is a client.
+    reason: &'static str,
+    /// The name that the client has asked for.
+    server_name: Box<str>,
+}
+
+impl TlsFailure {
+    pub(super) fn new(error: &TlsError, server_name: Option<&str>) -> TlsFailure {
+        let mistake = error.peer_mistake();
+        let found = ERRORS.iter().find(|(of, _)| Some(*of) == mistake);
+        TlsFailure {
+            error: found.map_or(Errno::PROTO, |(_, of)| *of),
+            reason: error.client_problem(),
+            server_name: server_name.unwrap_or_default().into(),
+        }
+    }
+}
+
+/// Finds out more about a failed handshake from `bytes`, which the other end has sent.
+#[cold]
+pub(super) fn explain_failure<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &[u8]) {
+    let is_http = Method::at_start(bytes) != Method::Other;
+    if is_http {
+        refuse_plain_http(conns, key);
+    }
+    let Some(State::Failed(failure)) = tls_of(conns, key).map(|tls| &mut tls.state) else {
+        return;
+    };
+    if is_http {
+        failure.reason = "the client sends HTTP without TLS";
+    } else if begins_proxy_header(bytes) {
+        failure.reason = UNEXPECTED;
+    }
+}
+
+/// Replaces the alert for a client that has sent HTTP without TLS by a response in plain text,
+/// which is sent when the connection is closed.
+#[cold]
+fn refuse_plain_http<D: Driver>(conns: &mut Connections<D>, key: Key) {
+    const TEXT: &str = "400 The plain HTTP request was sent to HTTPS port\n";
+    let reply = LocalReply {
+        page: Some(("text/plain", TEXT)),
+        close: true,
+        ..LocalReply::new(400, "")
+    };
+    let mut response = Vec::new();
+    write_local_reply(&mut response, &reply, &conns.clock.date());
+    if let Some(conn) = conns.conns.find_mut(key)
+        && let (Transport::Tls(tls), Role::Client(_)) = (&mut conn.transport, &conn.role)
+    {
+        tls.give_back(conns.driver.buffers());
+        tls.out = SendQueue::of(&response, conns.driver.buffers());
+    }
+}
+
+/// Ends the handshake of a client for this reason. Returns false if none is in progress, also if
+/// the client has sent nothing.
+pub(crate) fn end_handshake<D>(conns: &mut Connections<D>, key: Key, reason: &'static str) -> bool {
+    let is_client = is_client_handshaking(conns, key);
+    let Some(tls) = tls_of(conns, key).filter(|_| is_client) else {
+        return false;
+    };
+    let is_begun = match &tls.state {
+        State::New => !tls.waiting.is_empty(),
+        State::Open(_) => true,
+        State::Failed(_) => return false,
+    };
+    tls.state = State::Failed(TlsFailure {
+        error: Errno::PROTO,
+        reason,
+        server_name: tls.server_name().unwrap_or_default().into(),
+    });
+    is_begun
+}
+
+/// Returns why the handshake of a client has failed, and the name that it has asked for.
+pub(crate) fn failed_handshake<D>(conns: &Connections<D>, key: Key) -> (&'static str, Box<str>) {
+    let failure = failure_of(conns, key);
+    failure.map_or_else(Default::default, |it| (it.reason, it.server_name.clone()))
+}
+
+/// Returns the error that stands for the reason why TLS has failed.
+#[cold]
+pub(crate) fn error_of<D>(conns: &Connections<D>, key: Key) -> Errno {
+    failure_of(conns, key).map_or(Errno::PROTO, |failure| failure.error)
+}
+
+fn failure_of<D>(conns: &Connections<D>, key: Key) -> Option<&TlsFailure> {
+    match &conns.conns.find(key)?.transport {
+        Transport::Tls(tls) => match &tls.state {
+            State::Failed(failure) => Some(failure),
+            State::New | State::Open(_) => None,
+        },
+        _ => None,
+    }
+}

@@ -1,0 +1,362 @@
+//! Failed requests, counted by group, backend and reason; and refused clients, counted by listener
+//! and reason.
+//!
+//! Once a second the counts go to the control thread, which logs them. The worker itself logs none:
+//! writing a line can block, and a group that is down fails thousands of requests a second.
+
+use std::net::SocketAddr;
+
+use rustix::io::Errno;
+use weir_balance::failure::{FailedRequests, FailurePlace, FailureReason};
+use weir_balance::table::Group;
+use weir_base::address::{UNIX, UNIX_CLIENT};
+use weir_base::fault::Fault;
+use weir_base::id::{BackendIndex, ListenerSlot};
+use weir_base::slab::Key;
+use weir_http::RefusalReason;
+use weir_runtime::driver::Driver;
+use weir_telemetry::access_log::AccessRecord;
+use weir_tls::PeerMistake;
+
+use super::placement::Placement;
+use crate::exchange::{Action, Event, Exchange, NextAttempt};
+use crate::http::response::legacy::RefusalCause;
+use crate::journal::record_of_connection;
+use crate::parts::Parts;
+use crate::tcp::Relays;
+use crate::transport::streams::{NOT_HTTP2, REFUSED};
+use crate::transport::{Role, tls};
+
+/// Maximum number of entries between two reports. Further kinds of failures are only in the
+/// metrics.
+const ENTRIES_MAX: usize = 64;
+
+/// Maximum number of bytes that a warning contains of the request of a client.
+const REQUEST_BYTES_MAX: usize = 100;
+
+const NO_RESPONSE: FailureReason = FailureReason::unresponsive("no response in time");
+
+const NO_CLOSE_NOTIFY: FailureReason = FailureReason::harmless(
+    "TLS ended without close_notify; all that had arrived was delivered, but weir cannot tell \
+     whether that is all that was sent",
+);
+
+/// Failed requests since the last report.
+#[derive(Default)]
+pub(crate) struct FailureCounts(Vec<FailedRequests>);
+
+impl FailureCounts {
+    /// Counts a request that has failed at a backend, or found no backend.
+    #[cold]
+    pub(crate) fn add(
+        &mut self,
+        group: &Group,
+        backend: Option<BackendIndex>,
+        fault: Fault,
+        reason: FailureReason,
+    ) {
+        let backend = backend.map(|index| group.backends[index.index()].slot);
+        self.count(FailedRequests {
+            place: FailurePlace::Group(group.slot, backend),
+            fault,
+            reason,
+            count: 1,
+            example: Box::default(),
+        });
+    }
+
+    /// Counts a client that a listener has refused; `request` shows what the client wanted, in
+    /// printable ASCII.
+    #[cold]
+    pub(crate) fn add_client(
+        &mut self,
+        listener: ListenerSlot,
+        fault: Fault,
+        reason: FailureReason,
+        client: Option<SocketAddr>,
+        request: &str,
+    ) {
+        let mut example = match client {
+            Some(UNIX_CLIENT) => UNIX.to_owned(),
+            Some(client) => client.to_string(),
+            None => "an unknown address".to_owned(),
+        };
+        if !request.is_empty() {
+            example += &format!(" ({request:.REQUEST_BYTES_MAX$})");
+        }
+        self.count(FailedRequests {
+            place: FailurePlace::Listener(listener),
+            fault,
+            reason,
+            count: 1,
+            example: example.into(),
+        });
+    }
+
+    /// Adds to the entry of the same backend. If there is no room for a new entry, adds to the
+    /// entry of another backend of the group.
+    fn count(&mut self, new: FailedRequests) {
+        let entries = &mut self.0;
+        let has_room = entries.len() < ENTRIES_MAX;
+        let known = match entries
+            .iter()
+            .position(|it| it.place == new.place && it.is_like(&new))
+        {
+            None if !has_room => entries.iter().position(|it| it.is_like(&new)),
+            known => known,
+        };
+        match known {
+            Some(at) => entries[at].count += new.count,
+            None if has_room => entries.push(new),
+            None => {}
+        }
+    }
+
+    /// Counts the failure of the selected attempt.
+    pub(crate) fn add_attempt(
+        &mut self,
+        placement: &Placement,
+        fault: Fault,
+        reason: FailureReason,
+    ) {
+        if let (Some(group), Some(attempt)) = (placement.group(), &placement.attempt) {
+            self.add(group, Some(attempt.backend), fault, reason);
+        }
+    }
+
+    /// Counts the failed connection of the selected attempt.
+    pub(crate) fn add_error(&mut self, placement: &Placement, fault: Fault, error: Errno) {
+        let is_established = fault == Fault::UpstreamAborted;
+        self.add_attempt(placement, fault, reason_of(error, is_established));
+    }
+
+    /// Counts an attempt that did not respond in time.
+    pub(crate) fn add_silent(&mut self, group: &Group, backend: BackendIndex) {
+        self.add(group, Some(backend), Fault::UpstreamTimeout, NO_RESPONSE);
+    }
+
+    /// Counts a request that ended with `fault`, if that means that its group had no place for it.
+    /// Other warnings report an open circuit breaker, and a node that is overloaded.
+    #[cold]
+    pub(crate) fn add_unplaced(&mut self, placement: &Placement, fault: Fault) {
+        let text = match fault {
+            Fault::NoBackend => "no backend is available",
+            Fault::GroupFull => {
+                "all backends are at their limits, and queue.requests_max or \
+                                 queue.timeout is exceeded"
+            }
+            Fault::BreakerOverflow => "requests_max of its circuit breaker is exceeded",
+            _ => return,
+        };
+        if let Some(group) = placement.group() {
+            self.add(group, None, fault, FailureReason::specific(text, ""));
+        }
+    }
+
+    /// Removes and returns the counts.
+    pub(crate) fn take(&mut self) -> Vec<FailedRequests> {
+        std::mem::take(&mut self.0)
+    }
+}
+
+/// Whether a fault shows that a backend has failed.
+pub(crate) fn is_of_backend(fault: Fault) -> bool {
+    matches!(
+        fault,
+        Fault::ConnectFailed
+            | Fault::ConnectTimeout
+            | Fault::UpstreamAborted
+            | Fault::UpstreamBadResponse
+            | Fault::UpstreamTimeout
+    )
+}
+
+/// Returns why the selected attempt of an exchange has ended with `event`, if its backend has
+/// failed.
+#[cold]
+pub(crate) fn failure_of(
+    exchange: &Exchange,
+    event: Event,
+    action: Action,
+) -> Option<(Fault, FailureReason)> {
+    let fault = match action {
+        Action::Respond(fault, _) | Action::Abort(fault, _) => fault,
+        Action::Retry(NextAttempt::OtherBackend(_), _) | Action::DropAttempt(_) => event.fault(),
+        _ => return None,
+    };
+    let reason = match event {
+        Event::AttemptFailed(failed) if !failed.counted => {
+            reason_of(failed.error, failed.established)
+        }
+        Event::BadResponse | Event::BrokeOff(Fault::UpstreamBadResponse) => {
+            let Some(RefusalCause::Response(reason)) = exchange.refusal else {
+                return None;
+            };
+            let fix = fix_of_response(reason, exchange.placement.group());
+            FailureReason::specific(reason.name(), fix)
+        }
+        Event::BrokeOff(_) => FailureReason::unresponsive("connection closed during a response"),
+        Event::TimedOut(_) if exchange.is_awaiting() => NO_RESPONSE,
+        Event::TimedOut(_) => FailureReason::unresponsive("a response stopped"),
+        _ => return None,
+    };
+    is_of_backend(fault).then_some((fault, reason))
+}
+
+/// Returns what an operator can do about responses of a group that are refused for this reason.
+fn fix_of_response(reason: RefusalReason, group: Option<&Group>) -> &'static str {
+    let accepts_legacy = group.is_some_and(|group| group.legacy_responses);
+    match reason {
+        RefusalReason::HeadTooLarge => "raise limits.head_bytes of its group",
+        _ if reason.is_accepted_as_legacy() && !accepts_legacy => {
+            "legacy_responses = true in its group accepts what old servers send"
+        }
+        _ => "",
+    }
+}
+
+/// Counts and logs a client that was refused before its first request, although it has sent
+/// something. `name` is the server name that it has asked for.
+#[cold]
+pub(crate) fn refuse_connection<D: Driver>(
+    parts: &mut Parts<D>,
+    key: Key,
+    listener: ListenerSlot,
+    began_micros: u64,
+    fault: Fault,
+    reason: FailureReason,
+    name: &str,
+) {
+    let client = parts.conns.address(key);
+    let refused = &mut parts.listeners.refused;
+    let printable = name.escape_default().to_string();
+    refused.add_client(listener, fault, reason, client, &printable);
+    if let Some(client) = client {
+        let epoch = parts.listeners.table(listener).map(|table| table.epoch);
+        let record = AccessRecord {
+            epoch: epoch.unwrap_or_default().0,
+            fault: Some(fault),
+            ..record_of_connection(listener, client, began_micros, parts.conns.clock.now)
+        };
+        parts.journal.record_refused(&record, reason.text, name);
+    }
+}
+
+/// Counts and logs a client whose TLS has failed before its first request.
+#[cold]
+pub(crate) fn handshake_failed<D: Driver>(
+    parts: &mut Parts<D>,
+    key: Key,
+    listener: ListenerSlot,
+    began_micros: u64,
+) {
+    let (reason, name) = tls::failed_handshake(&parts.conns, key);
+    let reason = FailureReason::specific(reason, "");
+    refuse_connection(
+        parts,
+        key,
+        listener,
+        began_micros,
+        Fault::TlsFailed,
+        reason,
+        &name,
+    );
+}
+
+/// Counts a relayed connection with TLS that has ended without close_notify.
+#[cold]
+pub(crate) fn note_unannounced_end<D: Driver>(parts: &mut Parts<D>, relays: &Relays, key: Key) {
+    let Some(Role::Relay(side)) = parts.conns.role(key) else {
+        return;
+    };
+    let Some(relay) = relays.find(side.relay).filter(|relay| relay.lost.is_none()) else {
+        return;
+    };
+    if side.is_client {
+        let client = parts.conns.address(key);
+        let refused = &mut parts.listeners.refused;
+        refused.add_client(
+            relay.listener,
+            Fault::ClientAborted,
+            NO_CLOSE_NOTIFY,
+            client,
+            "",
+        );
+    } else {
+        let failures = &mut parts.upstreams.failures;
+        failures.add_attempt(&relay.placement, Fault::UpstreamAborted, NO_CLOSE_NOTIFY);
+    }
+}
+
+/// Returns the reason for the error of a connection to a backend.
+pub(crate) fn reason_of(error: Errno, is_established: bool) -> FailureReason {
+    let specific = match error {
+        NOT_HTTP2 => "it does not speak HTTP/2, which protocol = \"h2\" of its group requires",
+        Errno::PROTO => "the TLS handshake failed",
+        _ => tls::mistake_of(error).map_or("", PeerMistake::backend_problem),
+    };
+    if !specific.is_empty() {
+        return FailureReason::specific(specific, "");
+    }
+    FailureReason::unresponsive(match error {
+        REFUSED => "it refuses requests (HTTP/2)",
+        Errno::CONNREFUSED => "connection refused",
+        Errno::HOSTUNREACH => "no route to host",
+        Errno::NETUNREACH => "network unreachable",
+        Errno::TIMEDOUT if is_established => "connection timed out",
+        Errno::TIMEDOUT => "no connection in time",
+        Errno::PIPE if is_established => "connection closed without a response",
+        _ if is_established => "connection reset",
+        _ => "connection failed",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use weir_base::id::{BackendSlot, GroupSlot};
+
+    fn refused(group: u32, backend: u32) -> FailedRequests {
+        FailedRequests {
+            place: FailurePlace::Group(GroupSlot(group), Some(BackendSlot(backend))),
+            fault: Fault::ConnectFailed,
+            reason: reason_of(Errno::CONNREFUSED, false),
+            count: 1,
+            example: Box::default(),
+        }
+    }
+
+    #[test]
+    fn ten_thousand_failing_backends_take_the_room_of_a_few() {
+        let mut counts = FailureCounts::default();
+        for number in 0..100_000 {
+            counts.count(refused(1, number % 10_000));
+        }
+        let taken = counts.take();
+        assert_eq!(taken.len(), ENTRIES_MAX);
+        let sum: u64 = taken.iter().map(|failed| failed.count).sum();
+        assert_eq!(sum, 100_000, "all belong to one group, so none is left out");
+        for group in 0..10_000 {
+            counts.count(refused(group, group));
+        }
+        assert_eq!(counts.take().len(), ENTRIES_MAX);
+        assert!(counts.take().is_empty());
+    }
+
+    #[test]
+    fn errors_with_different_reasons_are_counted_apart() {
+        let mut counts = FailureCounts::default();
+        for error in [Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::CONNREFUSED] {
+            counts.count(FailedRequests {
+                reason: reason_of(error, false),
+                ..refused(1, 1)
+            });
+        }
+        let taken = counts.take();
+        let counted: Vec<_> = taken.iter().map(|it| (it.reason.text, it.count)).collect();
+        assert_eq!(
+            counted,
+            [("connection refused", 2), ("no route to host", 1)]
+        );
+    }
+}

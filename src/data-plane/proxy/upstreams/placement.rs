@@ -1,0 +1,323 @@
+//! Where a request or a relayed connection goes: its table, its group, and its attempts there.
+
+use std::time::Duration;
+
+use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
+use weir_balance::backends::breaker::Overflow;
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::queue::{Calls, LineId, Ticket, Waiter};
+use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
+use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::site::RouteLimits;
+use weir_balance::table::{Backend, Group};
+use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
+use weir_base::epoch::Epoch;
+use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
+use weir_base::slab::Key;
+use weir_base::ticks::{Timeout, ticks};
+use weir_http::Method;
+
+use crate::listeners::PinnedTable;
+
+/// The longest time that a request or a connection in a queue does not notice a new table.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time at which a request or a connection has been in a queue for too long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WaitEnd {
+    micros: u64,
+}
+
+impl WaitEnd {
+    pub(crate) fn after(timeout: Duration, now_micros: u64) -> WaitEnd {
+        let timeout = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+        let micros = now_micros.saturating_add(timeout);
+        WaitEnd { micros }
+    }
+
+    /// Returns the number of ticks until the wait ends or must look for a new table; `None` if it
+    /// has ended.
+    pub(crate) fn next_check(self, now_micros: u64) -> Option<u64> {
+        let left = Duration::from_micros(self.micros.saturating_sub(now_micros));
+        (!left.is_zero()).then(|| ticks(left.min(CHECK_INTERVAL)))
+    }
+
+    pub(crate) fn first_check(self, now_micros: u64) -> u64 {
+        self.next_check(now_micros).unwrap_or(0)
+    }
+}
+
+/// The previous owner of a shard key, during a handover.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PreviousOwner {
+    pub(crate) owner: FormerOwner,
+    pub(crate) affinity: Affinity,
+}
+
+/// One attempt of a request or a relayed connection at a backend.
+pub(crate) struct SentAttempt {
+    pub(crate) backend: BackendIndex,
+    /// The connection; `None` after the attempt has ended.
+    pub(crate) upstream: Option<Key>,
+    pub(crate) permits: BackendPermits,
+    pub(crate) reason: SelectionReason,
+    /// True for a hedge, until a response begins.
+    pub(crate) is_hedge: bool,
+    /// The concurrency bucket of the backend when the attempt was sent.
+    pub(crate) bucket: u8,
+    pub(crate) sent_micros: u64,
+    /// Time from the start of the attempt until its connection was established; `None` before that.
+    pub(crate) connect_micros: Option<u32>,
+}
+
+impl SentAttempt {
+    /// Records that the backend has finished with this attempt, and offers the free capacity to
+    /// waiting requests.
+    #[inline(always)]
+    pub(crate) fn end(&mut self, group: &Group, worker: WorkerId) {
+        group.leave(self.backend, worker);
+        // A permit notifies the queue when it is returned. There is no permit if the backend
+        // reports its own capacity, or if the request began before there was a limit.
+        let queue = &group.queue.waiting;
+        if self.permits.request.take().is_none() && unlikely(!queue.is_empty()) {
+            queue.release();
+        }
+    }
+
+    /// Records that its connection was established `micros` after the attempt was sent.
+    pub(crate) fn connected(&mut self, micros: u64) {
+        self.connect_micros = Some(u32::try_from(micros).unwrap_or(u32::MAX));
+    }
+}
+
+/// Where a request or a relayed connection goes: its group, and its attempts there.
+pub(crate) struct Placement {
+    pub(crate) table: PinnedTable,
+    /// The epoch of the table it was routed with.
+    pub(crate) epoch: Epoch,
+    pub(crate) group: Option<GroupIndex>,
+    /// Its preference for a backend of the group.
+    pub(crate) affinity: Affinity,
+    /// The previous owner of the shard key, during a handover.
+    pub(crate) former: Option<Box<PreviousOwner>>,
+    pub(crate) attempts: Attempts,
+    /// The attempt in flight, or the last one.
+    pub(crate) attempt: Option<SentAttempt>,
+    /// Timeouts and retries of its route, which replace those of the group.
+    pub(crate) limits: Option<Box<RouteLimits>>,
+}
+
+impl Placement {
+    pub(crate) fn new(table: PinnedTable) -> Placement {
+        Placement {
+            epoch: table.epoch,
+            table,
+            group: None,
+            affinity: Affinity::default(),
+            former: None,
+            attempts: Attempts::default(),
+            attempt: None,
+            limits: None,
+        }
+    }
+
+    /// Returns the response timeout of its route, if that has one of its own.
+    #[inline]
+    fn own_timeout(&self) -> Option<Timeout> {
+        unlikely(self.limits.as_ref())?.timeouts.response
+    }
+
+    /// Returns how long one attempt may wait for its response.
+    #[inline]
+    pub(crate) fn answer_timeout(&self) -> Option<Timeout> {
+        self.own_timeout()
+            .or_else(|| self.group().map(Group::answer_timeout))
+    }
+
+    /// Returns the longest pause within a response.
+    #[inline]
+    pub(crate) fn response_timeout(&self) -> Option<Timeout> {
+        self.own_timeout()
+            .or_else(|| self.group().map(|group| group.timeouts.response))
+    }
+
+    /// Returns the longest silence on a tunnel.
+    pub(crate) fn tunnel_timeout(&self) -> Option<Timeout> {
+        let own = self
+            .limits
+            .as_ref()
+            .and_then(|limits| limits.timeouts.tunnel);
+        own.or_else(|| self.group().map(|group| group.timeouts.tunnel))
+    }
+
+    /// Whether each attempt has a timeout of its own (`per_try_timeout`).
+    pub(crate) fn limits_attempts(&self) -> bool {
+        let group = self.group().filter(|_| self.own_timeout().is_none());
+        group.is_some_and(|group| group.retry.per_try_timeout.is_some())
+    }
+
+    /// Returns the maximum number of retries: that of the route if it sets one, else that of the
+    /// group.
+    #[inline]
+    pub(crate) fn retries_max(&self, group: &Group) -> u32 {
+        let own = unlikely(self.limits.as_ref()).and_then(|limits| limits.retries);
+        own.unwrap_or(group.retries_max)
+    }
+
+    /// Whether a request with this method may be sent twice: it is idempotent, or the group retries
+    /// all methods.
+    #[inline]
+    pub(crate) fn may_repeat(&self, method: Method) -> bool {
+        method.is_idempotent()
+            || self.group().is_some_and(|group| {
+                group.retry.retries_non_idempotent() && self.retries_max(group) > 0
+            })
+    }
+
+    #[inline]
+    pub(crate) fn group(&self) -> Option<&Group> {
+        self.group.map(|index| self.table.group(index))
+    }
+
+    #[inline]
+    pub(crate) fn backend(&self) -> Option<&Backend> {
+        let attempt = self.attempt.as_ref()?;
+        self.group()?.backends.get(attempt.backend.index())
+    }
+
+    /// The connection of the attempt in flight.
+    #[inline]
+    pub(crate) fn upstream(&self) -> Option<Key> {
+        self.attempt.as_ref()?.upstream
+    }
+
+    /// Ends the attempt in flight, if there is one, and returns its connection.
+    #[inline(always)]
+    pub(crate) fn end_attempt(&mut self, worker: WorkerId) -> Option<Key> {
+        let attempt = self.attempt.as_mut()?;
+        let upstream = attempt.upstream.take()?;
+        attempt.end(self.table.group(self.group?), worker);
+        attempt.permits = BackendPermits::default();
+        Some(upstream)
+    }
+
+    /// Whether a new request must wait because other requests of its group do. `pooled` is false if
+    /// it needs a new connection. A circuit breaker that lacks slots decides by itself how many
+    /// requests may wait.
+    #[inline]
+    pub(crate) fn must_wait(&self, pooled: bool, worker: WorkerId) -> bool {
+        self.group().is_some_and(|group| {
+            let queue = &group.queue.waiting;
+            unlikely(!queue.is_empty())
+                && queue.has_line(line_of(group, !pooled, worker))
+                && !group.breaker.lacks_slots()
+        })
+    }
+
+    /// Takes a place in the queue of its group for the connection of its client.
+    ///
+    /// # Errors
+    /// If the queue is full.
+    pub(crate) fn enter_queue(
+        &mut self,
+        client: Key,
+        pooled: bool,
+        worker: WorkerId,
+        calls: &Calls,
+    ) -> Result<Ticket, LimitReached> {
+        let group = self.group().ok_or(LimitReached)?;
+        let line = line_of(group, !pooled || self.attempts.has_failed(), worker);
+        let queue = &group.queue;
+        let waiter = Waiter::Client(client);
+        let enter = |max| queue.waiting.enter(line, waiter, calls, max);
+        let max = queue.limits.requests_max;
+        match enter(max)
+            .or_else(|full| enter(max.saturating_add(shared_limits::room(group).ok_or(full)?)))
+        {
+            Ok(ticket) => {
+                self.attempts.wait();
+                Ok(ticket)
+            }
+            Err(full) => {
+                group.breaker.overflows.inc(Overflow::Pending);
+                Err(full)
+            }
+        }
+    }
+
+    /// Returns how long it may wait in the queue that it has entered. If it only waits for slots,
+    /// that is long enough for them to arrive.
+    pub(crate) fn queue_timeout(&self) -> Duration {
+        self.group().map_or(Duration::ZERO, |group| {
+            let queue = &group.queue;
+            let is_too_short = queue.limits.timeout < SLOTS_MOVE_WITHIN
+                && shared_limits::room(group).is_some_and(|room| queue.waiting() <= room);
+            if is_too_short {
+                SLOTS_MOVE_WITHIN
+            } else {
+                queue.limits.timeout
+            }
+        })
+    }
+
+    /// Returns whether it may stay in the queue after a call has found no capacity. Places beyond
+    /// the size of the queue last only while slots can still arrive.
+    pub(crate) fn keeps_place(&self) -> bool {
+        self.group().is_some_and(|group| {
+            let queue = &group.queue;
+            let is_lost = queue.waiting() > queue.limits.requests_max
+                && shared_limits::room(group) == Some(0);
+            if is_lost {
+                group.breaker.overflows.inc(Overflow::Pending);
+            }
+            !is_lost
+        })
+    }
+
+    /// Takes over what has happened at the backends of `previous`, the placement before the request
+    /// was routed again. Returns whether both wait in the same line of the same queue.
+    #[cold]
+    pub(crate) fn inherit(&mut self, mut previous: Placement) -> bool {
+        let mut attempts = std::mem::take(&mut previous.attempts);
+        let attempt = previous.attempt.take();
+        let groups = previous.group().zip(self.group());
+        let groups = groups.filter(|(before, now)| before.slot == now.slot);
+        let find = |index: BackendIndex| {
+            let (before, now) = groups?;
+            let slot = before.backends[index.index()].slot;
+            let position = now.backends.iter().position(|backend| backend.slot == slot);
+            position.map(|position| BackendIndex(position as u32))
+        };
+        attempts.move_to(find);
+        let attempt = attempt.and_then(|attempt| {
+            let backend = find(attempt.backend)?;
+            Some(SentAttempt { backend, ..attempt })
+        });
+        let is_same_line =
+            groups.is_some_and(|(before, now)| before.http2.is_some() == now.http2.is_some());
+        self.attempts = attempts;
+        self.attempt = attempt;
+        is_same_line
+    }
+
+    /// Switches to the group that owned the key before, which is possible once. Returns false if
+    /// there is no such group.
+    pub(crate) fn turn_to_previous_owner(&mut self, worker: WorkerId) -> bool {
+        let Some(former) = unlikely(self.former.take()) else {
+            return false;
+        };
+        self.table.shard(former.owner.rule).count_former(worker);
+        self.group = Some(former.owner.group);
+        self.affinity = former.affinity;
+        self.attempts = Attempts::default();
+        self.attempt = None;
+        true
+    }
+}
+
+/// Returns the line of the queue in which a request waits. With HTTP/2 each worker has its own
+/// line, because only that worker can use its connections.
+fn line_of(group: &Group, needs_new: bool, worker: WorkerId) -> LineId {
+    (group.slot, needs_new, group.http2.map(|_| worker))
+}

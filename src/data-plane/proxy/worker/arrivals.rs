@@ -1,0 +1,239 @@
+//! New clients: from the socket of their listener to the protocol that serves them.
+
+use std::os::fd::{AsFd, OwnedFd};
+
+use rustix::io::Errno;
+use weir_balance::admission::overload::Admission;
+use weir_balance::backends::limit::Permit;
+use weir_balance::backends::queue::Call;
+use weir_balance::table::{Listener, Protocol};
+use weir_base::cold::unlikely;
+use weir_base::id::ListenerSlot;
+use weir_base::slab::Key;
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
+use weir_telemetry::overload::Shed;
+
+use super::data_plane::DataPlane;
+use super::eviction::relieve_pressure;
+use super::proxy_header;
+use crate::http::client::{ClientState, close_idle_client};
+use crate::http::route::client_access;
+use crate::listeners::PinnedTable;
+use crate::listeners::pressure::is_local_resource_error;
+use crate::transport::peer::Arrival;
+use crate::transport::{Role, carrier, tls};
+
+/// Maximum number of connections that are reset at one time when there are no descriptors for them.
+const RESET_MAX: usize = 256;
+
+impl<D: Driver> DataPlane<D> {
+    /// Handles a connection accepted on the socket at `at`: serves it, or keeps it until the limit
+    /// of its listener permits that.
+    pub(super) fn accepted(&mut self, at: usize, socket: OwnedFd) {
+        let parts = &mut self.parts;
+        let Some(slot) = parts.listeners.of_socket(at) else {
+            return parts.conns.driver.close(socket);
+        };
+        let (calls, driver) = (&parts.upstreams.calls, &mut parts.conns.driver);
+        if let Some((socket, permit)) = parts.listeners.admit(slot, socket, calls, driver) {
+            self.serve(slot, socket, permit);
+        }
+    }
+
+    /// Serves a connection that was accepted before, if the limit of its listener permits it now.
+    pub(super) fn serve_accepted(&mut self, slot: ListenerSlot, call: &Call) {
+        let parts = &mut self.parts;
+        let (calls, driver) = (&parts.upstreams.calls, &mut parts.conns.driver);
+        if let Some((socket, permit)) = parts.listeners.capacity_freed(slot, call, calls, driver) {
+            self.serve(slot, socket, permit);
+        }
+    }
+
+    /// Serves a new connection, which has a permit of its listener.
+    fn serve(&mut self, slot: ListenerSlot, socket: OwnedFd, permit: Permit) {
+        let table = self.parts.listeners.table(slot).map(PinnedTable::clone);
+        let Some(table) = table else {
+            return self.parts.conns.driver.close(socket);
+        };
+        let Some(listener) = table.listener(slot) else {
+            return self.parts.conns.driver.close(socket);
+        };
+        let is_relay = listener.config.protocol == Protocol::Tcp;
+        if self.parts.pressure.is_room_used(self.parts.conns.len()) {
+            relieve_pressure(&mut self.parts, &mut self.relays);
+        }
+        let admission = self.parts.pressure.admission();
+        let is_rejected = match admission {
+            Admission::Admitted => false,
+            Admission::Answered => is_relay || listener.tls.is_some(),
+            Admission::Reset => true,
+        };
+        let tls = listener.tls.as_ref();
+        if is_rejected
+            || tls.is_some_and(|tls| tls::is_behind(&self.parts.conns, tls.handshake_timeout))
+        {
+            return self.reject(slot, socket);
+        }
+        self.parts.listeners.opened(slot, permit);
+        // The listener may have been renamed while the client waited for its permit.
+        let current = self.parts.listeners.current(slot);
+        let proxies = &current
+            .map_or(&**listener, |(_, current)| current)
+            .proxy_protocol_from;
+        if unlikely(!proxies.is_empty()) {
+            let peer = self.parts.conns.driver.peer_address(socket.as_fd());
+            // A connection that has already ended has no address.
+            if peer.is_none_or(|peer| proxies.contains(peer.ip())) {
+                return proxy_header::await_header(&mut self.parts, listener, socket);
+            }
+        }
+        self.serve_client(&table, listener, socket.into(), admission);
+    }
+
+    pub(super) fn serve_client(
+        &mut self,
+        table: &PinnedTable,
+        listener: &Listener,
+        arrival: Arrival,
+        admission: Admission,
+    ) {
+        let parts = &mut self.parts;
+        let arrival = if listener.checks_connections() {
+            client_access::check(parts, listener, arrival)
+        } else {
+            Some(arrival)
+        };
+        let Some(arrival) = arrival else { return };
+        match listener.config.protocol {
+            Protocol::Tcp => self.relays.accepted(parts, table, listener, arrival),
+            Protocol::Http => self.http.accepted(parts, listener, arrival, admission),
+        }
+    }
+
+    /// Handles bytes of a connection that must begin with a PROXY header.
+    #[cold]
+    pub(super) fn proxy_header_bytes(&mut self, key: Key, mut segment: Segment) {
+        let parts = &mut self.parts;
+        let Some(slot) = proxy_header::header_bytes(parts, key, &mut segment) else {
+            return parts.conns.give_back(segment);
+        };
+        let table = parts.listeners.table(slot).map(PinnedTable::clone);
+        let admission = parts.pressure.admission();
+        match table
+            .as_ref()
+            .and_then(|table| Some((table, table.listener(slot)?)))
+        {
+            Some((table, listener)) => {
+                self.serve_client(table, listener, Arrival::Named(key), admission);
+            }
+            None => proxy_header::close(parts, key, None),
+        }
+        if segment.is_empty() || self.parts.conns.find_role(key).is_none() {
+            self.parts.conns.give_back(segment);
+        } else if tls::is_client_handshaking(&self.parts.conns, key) {
+            self.records_received(key, segment);
+        } else {
+            self.bytes(key, segment);
+        }
+    }
+
+    /// Resets a connection that was just accepted.
+    pub(super) fn reject(&mut self, slot: ListenerSlot, socket: OwnedFd) {
+        self.parts.conns.reject(socket);
+        self.parts.pressure.count_shed(Shed::Reset);
+        self.parts.listeners.rejected(slot);
+    }
+
+    /// Handles the end of accepting on the socket at `at`, after a cancellation or an error.
+    pub(super) fn accept_ended(&mut self, at: usize, error: Errno) {
+        let parts = &mut self.parts;
+        let (tick, driver) = (parts.conns.clock.now.tick, &mut parts.conns.driver);
+        if parts.listeners.accept_ended(at, error, tick, driver) {
+            self.close_socket(at);
+        } else if is_local_resource_error(error) {
+            self.parts.pressure.exhausted(error, tick);
+            self.reset_backlog(at);
+        }
+    }
+
+    /// Permanently stops accepting on one listener, or on all if `only` is `None`. Asks the HTTP/2
+    /// clients of these listeners to send no more requests.
+    pub(super) fn stop_accepting(&mut self, only: Option<ListenerSlot>) {
+        let parts = &mut self.parts;
+        let conns = &parts.conns;
+        let carriers: Vec<Key> = conns
+            .open_keys()
+            .filter(|key| match conns.role(*key) {
+                Some(Role::Carrier(carrier)) => carrier
+                    .listener()
+                    .is_some_and(|listener| only.is_none_or(|slot| slot == listener)),
+                _ => false,
+            })
+            .collect();
+        for key in carriers {
+            carrier::leave(&mut parts.conns, key);
+        }
+        for at in parts
+            .listeners
+            .stop_accepting(only, &mut parts.conns.driver)
+        {
+            self.close_socket(at);
+        }
+    }
+
+    /// Serves the connections left in the backlog, then closes the socket: closing it first would
+    /// reset them.
+    pub(super) fn close_socket(&mut self, at: usize) {
+        while let Some(socket) = self.next_waiting(at) {
+            self.accepted(at, socket);
+        }
+        let parts = &mut self.parts;
+        parts.listeners.close_socket(at, &mut parts.conns.driver);
+    }
+
+    fn next_waiting(&self, at: usize) -> Option<OwnedFd> {
+        self.parts
+            .listeners
+            .next_waiting(at, &self.parts.conns.driver)
+    }
+
+    /// Resets connections in a listener's backlog for which there are no descriptors.
+    fn reset_backlog(&mut self, at: usize) {
+        let Some(slot) = self.parts.listeners.of_socket(at) else {
+            return;
+        };
+        let table = self.parts.pressure.table();
+        if table.is_none_or(|table| table.overload.reject_at.is_none()) {
+            return;
+        }
+        for _ in 0..RESET_MAX {
+            self.parts.pressure.give_spare();
+            let Some(socket) = self.next_waiting(at) else {
+                break;
+            };
+            self.reject(slot, socket);
+        }
+        self.parts.pressure.take_spare(&self.parts.conns.driver);
+    }
+
+    /// Closes idle HTTP clients, of one listener or of all.
+    pub(super) fn close_idle_clients(&mut self, only: Option<ListenerSlot>) {
+        let conns = &self.parts.conns;
+        let idle: Vec<Key> = conns
+            .open_keys()
+            .filter(|key| match conns.role(*key) {
+                Some(Role::Client(client)) => {
+                    // A new stream is idle until its request is read at the end of the iteration.
+                    client.state() == ClientState::Idle
+                        && !client.is_stream
+                        && only.is_none_or(|slot| slot == client.listener)
+                }
+                _ => false,
+            })
+            .collect();
+        for key in idle {
+            close_idle_client(&mut self.parts, key);
+        }
+    }
+}

@@ -1,0 +1,603 @@
+//! The data plane of a worker: each completion is led to the role of its connection.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use weir_balance::backends::queue::Waiter;
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_runtime::buffers::Segment;
+use weir_runtime::driver::{Driver, Event, Readiness};
+
+use super::{http3, proxy_header};
+use crate::http::client::await_request;
+use crate::http::dispatch::{events, keep_copy};
+use crate::http::response::slow_clients;
+use crate::http::route::authentication;
+use crate::http::{Http, buffering};
+use crate::parts::Parts;
+use crate::tcp::Relays;
+use crate::tcp::named_handshake::continue_handshake;
+use crate::transport::quic::{self, QuicRole};
+use crate::transport::tls::{self, InputEnd, Progress};
+use crate::transport::{Next, OperationEnd, Role, TransferEnd, carrier, quic_sockets, streams};
+use crate::upstreams::failures::{handshake_failed, note_unannounced_end};
+
+/// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
+/// slow one can exceed it.
+pub(super) const HANDSHAKES_TIME: Duration = Duration::from_micros(250);
+
+/// Why the handshake of a client has failed, if TLS does not tell.
+const CLOSED: &str = "the client has closed the connection";
+const LATE: &str = "the client did not complete its handshake within handshake_timeout";
+
+/// The connections of a worker, and the protocols that use them.
+pub(crate) struct DataPlane<D> {
+    pub(crate) parts: Parts<D>,
+    pub(crate) http: Http,
+    pub(crate) relays: Relays,
+}
+
+impl<D: Driver> DataPlane<D> {
+    /// Returns how long the worker may sleep without being late for anything, at most `most`.
+    pub(super) fn time_to_next_task(&mut self, mut most: Duration) -> Duration {
+        if unlikely(!self.parts.conns.quic.open.is_empty()) {
+            most = quic_sockets::time_to_next_task(&mut self.parts.conns, most);
+        }
+        let parts = &self.parts;
+        let is_idle = !parts.authentications.has_results()
+            && !parts.compressor.has_work()
+            && parts.upstreams.calls.may_sleep();
+        let most = if is_idle { most } else { Duration::ZERO };
+        let to_deadline = parts.conns.time_to_next_deadline(most);
+        let (http, now) = (&mut self.http, parts.conns.clock.now.micros);
+        let to_check = (http.slow_clients).time_to_next(&mut http.exchanges, now, to_deadline);
+        events::time_to_next_hedge(http, now, to_check)
+    }
+
+    /// Handles all completions, and then everything else that is due.
+    #[inline(always)]
+    pub(crate) fn run_once(&mut self) {
+        let mut completions = 0;
+        while let Some(event) = self.parts.conns.driver.next() {
+            completions += 1;
+            self.handle(event);
+        }
+        let stats = &self.parts.conns.stats;
+        stats.turns.inc();
+        stats.completions.add(completions);
+        stats.batches.record(completions);
+        self.parts.conns.collect_due();
+        while let Some(key) = self.parts.conns.next_due() {
+            self.due(key);
+        }
+        if unlikely(self.parts.upstreams.has_requests()) {
+            self.yield_connections();
+        }
+        if unlikely(self.parts.upstreams.calls.are_expected()) {
+            self.serve_waiting();
+        }
+        if unlikely(self.parts.authentications.is_waiting()) {
+            authentication::take_results(&mut self.http, &mut self.parts);
+        }
+        if unlikely(self.parts.conns.store.has_jobs()) {
+            self.take_file_jobs();
+        }
+        if unlikely(!self.http.slow_clients.is_empty()) {
+            slow_clients::check_clients(&mut self.http, &mut self.parts);
+        }
+        events::send_hedges(&mut self.http, &mut self.parts);
+        while let Some((key, next)) = self.parts.conns.next_ready() {
+            self.continue_with(key, next);
+        }
+        if unlikely(tls::has_handshakes(&self.parts.conns)) {
+            self.continue_handshakes();
+        }
+    }
+
+    /// Continues the buffered bodies whose files have been written or read.
+    #[cold]
+    fn take_file_jobs(&mut self) {
+        while let Some(job) = self.parts.conns.store.next_finished() {
+            let step = buffering::job_finished(&mut self.http, &mut self.parts, job);
+            if let Some((client, next)) = step {
+                self.continue_with(client, next);
+            }
+        }
+    }
+
+    /// Gives idle connections to other workers that may not open new ones.
+    #[cold]
+    fn yield_connections(&mut self) {
+        let parts = &mut self.parts;
+        if let Some(table) = parts.pressure.table() {
+            parts.upstreams.yield_connections(table, &mut parts.conns);
+        }
+    }
+
+    /// Closes all connections at once.
+    #[cold]
+    pub(super) fn close_all(&mut self) {
+        let keys: Vec<Key> = self.parts.conns.open_keys().collect();
+        for key in keys {
+            let parts = &mut self.parts;
+            // The other side of a relay may have been closed with it.
+            match parts.conns.find_role(key) {
+                Some(Role::Client(client)) => match client.exchange {
+                    Some(id) => self.http.abort(parts, id, Fault::Shutdown),
+                    None => parts.close_client(key, None),
+                },
+                Some(Role::Relay(side)) => {
+                    let relay = side.relay;
+                    self.relays.close(parts, relay, Fault::Shutdown);
+                }
+                Some(Role::Upstream(_)) => parts.upstreams.close_now(&mut parts.conns, key),
+                Some(Role::Carrier(_)) => parts.close_client(key, None),
+                Some(Role::ProxyHeader(_)) => proxy_header::close(parts, key, None),
+                Some(Role::Quic(_)) | None => {}
+            }
+        }
+        http3::close_all(&mut self.parts);
+    }
+
+    #[inline(always)]
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Accepted { listener, fd } => self.accepted(listener as usize, fd),
+            Event::AcceptEnded { listener, error } => self.accept_ended(listener as usize, error),
+            Event::Kicked => {}
+            Event::Received { key, segment, more } => self.received(key, segment, more),
+            Event::ReceiveEnded { key, error } => self.receive_ended(key, error),
+            Event::Sent {
+                key,
+                segment,
+                count,
+            } => self.sent(key, segment, count),
+            Event::SendFailed {
+                key,
+                segment,
+                error,
+            } => {
+                if self.parts.conns.not_sent(key, segment, error) {
+                    if !matches!(error, Errno::AGAIN | Errno::CANCELED) {
+                        self.send_failed(key, error);
+                    }
+                    let next = self.parts.conns.after_send(key);
+                    self.continue_with(key, next);
+                }
+            }
+            Event::Ready { key, readiness } => self.ready(key, readiness),
+        }
+    }
+
+    #[inline(always)]
+    fn received(&mut self, key: Key, segment: Segment, more: bool) {
+        match self.parts.conns.received(key, more) {
+            OperationEnd::AfterClose => return self.parts.conns.give_back(segment),
+            OperationEnd::Records => self.records_received(key, segment),
+            OperationEnd::Plain { is_first } => {
+                if unlikely(is_first) {
+                    self.connected(key);
+                }
+                self.bytes(key, segment);
+            }
+        }
+        if unlikely(!more) {
+            let next = self.parts.conns.after_receive(key);
+            self.continue_with(key, next);
+        }
+    }
+
+    /// Handles plain bytes.
+    #[inline(always)]
+    pub(super) fn bytes(&mut self, key: Key, segment: Segment) {
+        let parts = &mut self.parts;
+        match parts.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_bytes(parts, key, segment),
+            Some(Role::Carrier(_)) => {
+                let step = carrier::received(&mut parts.conns, key, segment.bytes());
+                parts.conns.give_back(segment);
+                parts.carrier_step(key, step);
+            }
+            Some(Role::Upstream(_)) => {
+                if let Some(tunnel) = unlikely(self.http.upstream_bytes(parts, key, segment)) {
+                    tunnel.open(&mut self.relays, parts);
+                }
+            }
+            Some(Role::Relay(_)) => self.relays.bytes(parts, key, segment),
+            Some(Role::ProxyHeader(_)) => self.proxy_header_bytes(key, segment),
+            Some(Role::Quic(_)) | None => parts.conns.give_back(segment),
+        }
+    }
+
+    /// Handles records of a connection with TLS.
+    #[inline(never)]
+    pub(super) fn records_received(&mut self, key: Key, records: Segment) {
+        if let Some(Role::ProxyHeader(_)) = self.parts.conns.role(key) {
+            return self.proxy_header_bytes(key, records);
+        }
+        let progress = tls::received(&mut self.parts.conns, key, records);
+        self.tls_progress(key, progress);
+    }
+
+    /// Handles the result of processing records.
+    fn tls_progress(&mut self, key: Key, progress: Progress) {
+        if progress.established {
+            self.secured(key);
+        }
+        while let Some(segment) = tls::next_plain(&mut self.parts.conns) {
+            // Earlier bytes may have closed the connection.
+            match self.parts.conns.find_role(key) {
+                Some(_) => self.bytes(key, segment),
+                None => self.parts.conns.give_back(segment),
+            }
+        }
+        match tls::end_of_input(&mut self.parts.conns, key) {
+            _ if progress.failed => self.tls_failed(key),
+            Some(InputEnd::Closed) => self.ended(key),
+            Some(InputEnd::Failed(error)) => self.receive_failed(key, error),
+            Some(InputEnd::Unannounced) => {
+                note_unannounced_end(&mut self.parts, &self.relays, key);
+                self.ended(key);
+            }
+            None => {}
+        }
+        tls::flush(&mut self.parts.conns, key);
+    }
+
+    /// Continues handshakes, the longest waiting first, until [`HANDSHAKES_TIME`] is used up.
+    /// Alternates with relayed clients whose certificates must be verified again, because the
+    /// settings of their listener have changed.
+    #[cold]
+    fn continue_handshakes(&mut self) {
+        let began = self.parts.conns.driver.now();
+        let mut last = began;
+        while last - began < HANDSHAKES_TIME && tls::has_handshakes(&self.parts.conns) {
+            if let Some(client) = tls::next_unverified(&mut self.parts.conns) {
+                self.relays.verify_client(&mut self.parts, client);
+            }
+            if let Some(key) = tls::next_handshake(&mut self.parts.conns) {
+                let progress = continue_handshake(&mut self.parts, &mut self.relays, key);
+                self.tls_progress(key, progress);
+            }
+            let now = self.parts.conns.driver.now();
+            tls::processed(&mut self.parts.conns, now - last);
+            last = now;
+        }
+    }
+
+    /// Handles a completed handshake.
+    fn secured(&mut self, key: Key) {
+        if self.parts.conns.establish(key) {
+            self.connected(key);
+        }
+        match self.parts.conns.role(key) {
+            Some(Role::Client(_)) => await_request(&mut self.parts, key),
+            Some(Role::Relay(_)) => self.relays.secured(&mut self.parts, key),
+            Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            | None => {}
+        }
+        self.parts.conns.send_next(key);
+    }
+
+    /// Handles a connection whose TLS has failed.
+    #[cold]
+    fn tls_failed(&mut self, key: Key) {
+        let conns = &self.parts.conns;
+        match conns.find_role(key) {
+            Some(Role::Client(client)) if client.exchange.is_none() => {
+                let now = conns.clock.now.micros;
+                let began = client.began_micros.map_or(now, NonZeroU64::get);
+                let listener = client.listener;
+                handshake_failed(&mut self.parts, key, listener, began);
+                self.parts.close_client(key, Some(Fault::TlsFailed));
+            }
+            Some(Role::Relay(side)) if side.is_client && !conns.is_established(key) => {
+                let relay = side.relay;
+                self.relays
+                    .end(&mut self.parts, relay, Some(Fault::TlsFailed));
+            }
+            Some(_) => self.receive_failed(key, tls::error_of(&self.parts.conns, key)),
+            None => {}
+        }
+    }
+
+    /// Handles a receive that ended without bytes.
+    #[cold]
+    fn receive_ended(&mut self, key: Key, error: Option<Errno>) {
+        match self.parts.conns.receive_ended(key, error) {
+            OperationEnd::AfterClose => return,
+            OperationEnd::Records => self.tls_progress(key, Progress::default()),
+            OperationEnd::Plain { is_first } => {
+                if is_first {
+                    self.connected(key);
+                }
+                match error {
+                    None => self.ended(key),
+                    Some(Errno::CANCELED) => {}
+                    Some(Errno::NOBUFS) => self.parts.conns.stats.buffer_starved.inc(),
+                    Some(error) => self.receive_failed(key, error),
+                }
+            }
+        }
+        let next = self.parts.conns.after_receive(key);
+        self.continue_with(key, next);
+    }
+
+    #[inline(always)]
+    fn sent(&mut self, key: Key, segment: Segment, count: usize) {
+        let parts = &mut self.parts;
+        match parts.conns.sent(key) {
+            OperationEnd::AfterClose => return parts.conns.give_back(segment),
+            OperationEnd::Records => self.records_sent(key, segment, count),
+            OperationEnd::Plain { is_first } => {
+                self.segment_sent(key, segment, count);
+                if unlikely(is_first) {
+                    self.connected(key);
+                }
+            }
+        }
+        let next = self.parts.conns.after_send(key);
+        self.continue_with(key, next);
+    }
+
+    /// Handles a completed send of TLS records.
+    #[inline(never)]
+    fn records_sent(&mut self, key: Key, records: Segment, count: usize) {
+        if let Some(segment) = tls::sent(&mut self.parts.conns, key, records, count) {
+            let count = segment.len();
+            self.segment_sent(key, segment, count);
+        }
+    }
+
+    /// Handles a plain segment of which `count` bytes were sent.
+    #[inline(always)]
+    fn segment_sent(&mut self, key: Key, segment: Segment, count: usize) {
+        let parts = &mut self.parts;
+        let (mut is_first, mut is_stream) = (false, false);
+        if let Some(Role::Upstream(upstream)) = parts.conns.role_mut(key) {
+            is_first = std::mem::replace(&mut upstream.untouched, false);
+            is_stream = upstream.is_stream;
+            if let Some(stats) = parts.upstreams.stats(upstream.slot) {
+                stats.bytes_sent.add(count as u64);
+            }
+        }
+        if unlikely(count < segment.len()) {
+            parts.conns.sent_in_part(key, segment, count);
+        } else if is_first || unlikely(is_stream) {
+            keep_copy(&mut self.http.exchanges, parts, key, segment, is_first);
+        } else {
+            parts.conns.give_back(segment);
+        }
+    }
+
+    /// Does what is due on a connection after an operation has ended.
+    #[inline(always)]
+    fn continue_with(&mut self, key: Key, next: Next) {
+        match next {
+            Next::Nothing => {}
+            Next::Flushed => self.flushed(key),
+            Next::BacklogMoved => {
+                slow_clients::backlog_moved(&mut self.http, &mut self.parts, key);
+            }
+            Next::Failed(error) => self.lost(key, error),
+            Next::Left => self.parts.upstreams.share(&mut self.parts.conns, key),
+            Next::Transfer => self.transfer(key),
+        }
+    }
+
+    /// Records that a connection is established: the other end has sent or taken bytes.
+    #[cold]
+    fn connected(&mut self, key: Key) {
+        match self.parts.conns.role(key) {
+            Some(Role::Upstream(_)) => {
+                events::upstream_connected(&mut self.http, &mut self.parts, key)
+            }
+            Some(Role::Relay(_)) => self.relays.connected(&mut self.parts, key),
+            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            | None => {}
+        }
+    }
+
+    /// Handles a connection whose other end will send nothing more.
+    fn ended(&mut self, key: Key) {
+        // The end of a transfer may have closed the connection.
+        match self.parts.conns.find_role(key) {
+            Some(Role::Client(_)) => self.http.client_ended(&mut self.parts, key),
+            Some(Role::Carrier(_)) => {
+                let step = carrier::ended(&mut self.parts.conns, key);
+                self.parts.carrier_step(key, step);
+            }
+            Some(Role::Upstream(_)) => events::upstream_ended(&mut self.http, &mut self.parts, key),
+            Some(Role::Relay(_)) => self.relays.ended(&mut self.parts, key),
+            Some(Role::ProxyHeader(_)) => {
+                proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
+            }
+            Some(Role::Quic(_)) | None => {}
+        }
+    }
+
+    #[cold]
+    fn receive_failed(&mut self, key: Key, error: Errno) {
+        tracing::trace!(%error, "receive failed");
+        if tls::end_handshake(&mut self.parts.conns, key, CLOSED) {
+            return self.tls_failed(key);
+        }
+        match self.parts.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_failed(&mut self.parts, key),
+            Some(Role::Carrier(_)) => self.parts.close_carrier(key, error),
+            Some(Role::Upstream(_)) => {
+                events::upstream_failed(&mut self.http, &mut self.parts, key, error)
+            }
+            Some(Role::Relay(_)) => self.relays.failed(&mut self.parts, key, error),
+            Some(Role::ProxyHeader(_)) => {
+                proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
+            }
+            Some(Role::Quic(_)) | None => {}
+        }
+    }
+
+    #[cold]
+    fn send_failed(&mut self, key: Key, error: Errno) {
+        match self.parts.conns.role(key) {
+            Some(Role::Upstream(_)) => {
+                events::upstream_send_failed(&mut self.http, &mut self.parts, key, error);
+            }
+            _ => self.receive_failed(key, error),
+        }
+    }
+
+    /// Continues after everything queued for a connection has been sent.
+    #[inline(always)]
+    fn flushed(&mut self, key: Key) {
+        match self.parts.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_flushed(&mut self.parts, key),
+            Some(Role::Carrier(_)) => carrier::queue(&mut self.parts.conns, key),
+            Some(Role::Upstream(_)) => {
+                events::upstream_flushed(&mut self.http, &mut self.parts, key)
+            }
+            Some(Role::Relay(_)) => self.relays.flushed(&mut self.parts, key),
+            Some(Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
+        }
+    }
+
+    /// Handles the last completion of a failed connection to a backend.
+    #[cold]
+    fn lost(&mut self, key: Key, error: Errno) {
+        match self.parts.conns.role(key) {
+            Some(Role::Upstream(_)) => {
+                events::upstream_lost(&mut self.http, &mut self.parts, key, error)
+            }
+            Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.parts, key, error),
+            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            | None => {}
+        }
+    }
+
+    /// Handles a passed deadline.
+    fn due(&mut self, key: Key) {
+        if tls::is_client_handshaking(&self.parts.conns, key) {
+            tls::end_handshake(&mut self.parts.conns, key, LATE);
+            return self.tls_failed(key);
+        }
+        match self.parts.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_due(&mut self.parts, key),
+            Some(Role::Carrier(_)) => {
+                let step = carrier::due(&mut self.parts.conns, key);
+                self.parts.carrier_step(key, step);
+            }
+            Some(Role::Upstream(_)) => events::upstream_due(&mut self.http, &mut self.parts, key),
+            Some(Role::Relay(_)) => self.relays.due(&mut self.parts, key),
+            Some(Role::ProxyHeader(_)) => {
+                proxy_header::close(&mut self.parts, key, Some(Fault::ClientTimeout));
+            }
+            Some(Role::Quic(_)) => {
+                let is_over = quic::due(&mut self.parts.conns, key);
+                if is_over {
+                    self.parts.close_client(key, None);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Handles the end of a wait for readiness.
+    fn ready(&mut self, key: Key, readiness: Readiness) {
+        if let Some(&Role::Quic(QuicRole::Socket(socket))) = self.parts.conns.role(key) {
+            return quic_sockets::ready(&mut self.parts.conns, socket, readiness);
+        }
+        let next = self.parts.conns.ready(key, readiness);
+        match (next, readiness) {
+            // `key` is the target. The connections of a pair are each other's targets, so this
+            // returns the source.
+            (Next::Transfer, Readiness::Writable) => {
+                if let Some((source, _)) = self.transfer_target(key) {
+                    self.transfer(source);
+                }
+            }
+            (next, _) => self.continue_with(key, next),
+        }
+    }
+
+    /// Serves waiting requests and connections for which there may be capacity now.
+    #[cold]
+    fn serve_waiting(&mut self) {
+        while let Some(call) = self.parts.upstreams.calls.pop() {
+            let client = match call.waiter {
+                Waiter::Client(client) => client,
+                Waiter::Listener(slot) => {
+                    self.serve_accepted(slot, &call);
+                    continue;
+                }
+            };
+            match self.parts.conns.find_role(client) {
+                Some(Role::Client(client)) => {
+                    if let Some(id) = client.exchange {
+                        self.http.capacity_freed(&mut self.parts, id, &call);
+                    }
+                }
+                Some(Role::Relay(side)) => {
+                    let relay = side.relay;
+                    self.relays.capacity_freed(&mut self.parts, relay, &call);
+                }
+                Some(
+                    Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_),
+                )
+                | None => {}
+            }
+        }
+    }
+
+    /// Returns where the bytes of a transfer from `source` go, and how many may still be moved.
+    fn transfer_target(&mut self, source: Key) -> Option<(Key, u64)> {
+        match self.parts.conns.role(source)? {
+            Role::Relay(_) => self.relays.transfer_target(&self.parts, source),
+            Role::Client(_) | Role::Upstream(_) => self.http.transfer_target(&self.parts, source),
+            Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
+        }
+    }
+
+    /// Moves the bytes of a transfer that are available.
+    #[cold]
+    fn transfer(&mut self, source: Key) {
+        let Some((target, left)) = self.transfer_target(source) else {
+            return self.parts.conns.cancel_transfer(source);
+        };
+        let (moved, end) = self.parts.conns.transfer(source, target, left);
+        let is_over = matches!(end, Some(TransferEnd::Done | TransferEnd::SourceEnded));
+        if moved > 0 || is_over {
+            match self.parts.conns.role(source) {
+                Some(Role::Relay(_)) => {
+                    self.relays
+                        .transferred(&mut self.parts, source, moved, is_over);
+                }
+                _ => self
+                    .http
+                    .transferred(&mut self.parts, source, moved, is_over),
+            }
+        }
+        match end {
+            None => {}
+            Some(TransferEnd::Done) => self.parts.conns.receive_again(source),
+            Some(TransferEnd::SourceEnded) => self.ended(source),
+            Some(TransferEnd::SourceFailed(error)) => self.receive_failed(source, error),
+            Some(TransferEnd::TargetFailed(error)) => self.send_failed(target, error),
+        }
+    }
+
+    /// Handles the events of streams, then sends the frames of their carriers.
+    #[cold]
+    pub(super) fn serve_streams(&mut self) {
+        loop {
+            if let Some(event) = streams::next_event(&mut self.parts.conns) {
+                self.handle(event);
+            } else if let Some((key, step)) = carrier::next_carrier(&mut self.parts.conns) {
+                self.parts.carrier_step(key, step);
+            } else {
+                return;
+            }
+        }
+    }
+}

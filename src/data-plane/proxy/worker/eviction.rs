@@ -1,0 +1,163 @@
+//! Closes idle connections when the node is close to its limits.
+
+use std::time::Duration;
+
+use rustix::io::Errno;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_base::ticks::ticks;
+use weir_runtime::driver::Driver;
+use weir_telemetry::overload::Shed;
+
+use crate::listeners::{Listeners, PinnedTable};
+use crate::parts::Parts;
+use crate::tcp::{Origin, Relays};
+use crate::transport::quic::QuicRole;
+use crate::transport::{Connections, Role, streams};
+
+/// A connection that was idle during the walk, with the tick of its deadline at that time.
+/// Connections are closed in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct IdleConnection {
+    pub(crate) kind: IdleKind,
+    /// The tick since which it is idle.
+    pub(crate) since: u64,
+    pub(crate) deadline: u64,
+    pub(crate) key: Key,
+}
+
+/// The kinds of idle connections, in the order in which they are closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IdleKind {
+    Upstream,
+    Client,
+    Relay,
+}
+
+impl IdleConnection {
+    /// Returns an idle connection with the time since which it has been idle, derived from its
+    /// deadline.
+    fn of<D: Driver>(
+        conns: &Connections<D>,
+        listeners: &Listeners,
+        relays: &Relays,
+        key: Key,
+    ) -> Option<IdleConnection> {
+        let deadline = conns.idle_deadline(key)?;
+        let (kind, since) = match conns.role(key)? {
+            Role::Client(client) if client.is_evictable() => {
+                let timeouts = listeners.timeouts(client.listener)?;
+                let timeout = client.silence_max(&timeouts);
+                (IdleKind::Client, deadline.saturating_sub(timeout.ticks()))
+            }
+            Role::Carrier(carrier) if carrier.stream_count() == 0 => match carrier.listener() {
+                None => (IdleKind::Upstream, deadline.min(conns.clock.now.tick)),
+                Some(_) => {
+                    let idle = carrier.options.idle.ticks();
+                    (IdleKind::Client, deadline.saturating_sub(idle))
+                }
+            },
+            Role::Quic(QuicRole::Carrier(carrier)) => (IdleKind::Client, carrier.idle_since),
+            Role::Relay(side) if side.is_client => {
+                let relay = relays.at(side.relay)?;
+                if matches!(relay.origin, Origin::Tunnel(_) | Origin::Queued(_)) {
+                    return None;
+                }
+                (IdleKind::Relay, deadline.saturating_sub(relay.idle()))
+            }
+            // Pooled connections are compared only with each other, so their deadlines suffice.
+            Role::Upstream(upstream) if upstream.exchange.is_none() => {
+                (IdleKind::Upstream, deadline.min(conns.clock.now.tick))
+            }
+            _ => return None,
+        };
+        Some(IdleConnection {
+            kind,
+            since,
+            deadline,
+            key,
+        })
+    }
+
+    /// Closes the connection; returns the number of descriptors that become free.
+    fn close<D: Driver>(self, parts: &mut Parts<D>, relays: &mut Relays) -> usize {
+        match (self.kind, parts.conns.role(self.key)) {
+            (IdleKind::Client, _) => {
+                parts.pressure.count_shed(Shed::ClosedClient);
+                parts.close_client(self.key, Some(Fault::Overload));
+                1
+            }
+            (IdleKind::Relay, Some(Role::Relay(side))) => {
+                let relay = side.relay;
+                parts.pressure.count_shed(Shed::ClosedRelay);
+                relays.reset(parts, relay, Fault::Overload);
+                2
+            }
+            (IdleKind::Upstream, role) => {
+                let is_shared = matches!(role, Some(Role::Carrier(_)));
+                parts.pressure.count_shed(Shed::ClosedUpstream);
+                if is_shared {
+                    parts.close_carrier(self.key, Errno::CONNRESET);
+                } else {
+                    parts.upstreams.close(&mut parts.conns, self.key);
+                }
+                1
+            }
+            (IdleKind::Relay, _) => 0,
+        }
+    }
+}
+
+/// Checks how close the node is to its limits, and closes idle connections if necessary.
+pub(super) fn relieve_pressure<D: Driver>(parts: &mut Parts<D>, relays: &mut Relays) {
+    let Some(table) = parts.pressure.table().map(PinnedTable::clone) else {
+        return;
+    };
+    if parts.listeners.is_draining() {
+        return;
+    }
+    let (tick, conns) = (parts.conns.clock.now.tick, parts.conns.len());
+    let count = parts.pressure.check(&table, tick, conns);
+    streams::limit_windows(&parts.conns, parts.pressure.ends_keep_alive());
+    parts.conns.store.is_overloaded = parts.pressure.ends_keep_alive();
+    if count > 0 {
+        let freed = close_longest_idle(parts, relays, count, table.overload.idle_min);
+        let conns = parts.conns.len();
+        parts.pressure.freed(&table, tick, freed, conns);
+    }
+}
+
+/// Closes `count` connections that have been idle for `idle_min`, the longest idle first; returns
+/// the number of descriptors that become free.
+fn close_longest_idle<D: Driver>(
+    parts: &mut Parts<D>,
+    relays: &mut Relays,
+    count: usize,
+    idle_min: Duration,
+) -> usize {
+    let mut has_searched = false;
+    let mut freed = 0;
+    while freed < count {
+        let Parts {
+            conns,
+            listeners,
+            pressure,
+            ..
+        } = parts;
+        if let Some(idle) = pressure.next_idle() {
+            let now = IdleConnection::of(conns, listeners, relays, idle.key);
+            if now.is_some_and(|now| now.deadline == idle.deadline) {
+                freed += idle.close(parts, relays);
+            }
+        } else if std::mem::replace(&mut has_searched, true) {
+            return freed;
+        } else {
+            let latest = conns.clock.now.tick.saturating_sub(ticks(idle_min) - 1);
+            let found = conns
+                .keys()
+                .filter_map(|key| IdleConnection::of(conns, listeners, relays, key));
+            pressure.remember_idle(found.filter(|idle| idle.since <= latest));
+        }
+    }
+    freed
+}

@@ -1,0 +1,232 @@
+//! What the connection of a client is doing: in the terms by which operators list and select it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weir_base::address::{UNIX, UNIX_CLIENT};
+use weir_base::id::ListenerSlot;
+use weir_base::slab::Key;
+use weir_http::masked_target;
+use weir_link::connection_dump::{ConnectionId, RequestFilter, WaitingPlace};
+use weir_runtime::driver::Driver;
+use weir_state::{RequestInProgress, RequestPhase};
+
+use crate::exchange::{Exchange, Phase, RequestLabel};
+use crate::http::client::{Client, ClientState};
+use crate::http::dispatch::mirror::NO_LISTENER;
+use crate::parts::Parts;
+use crate::tcp::{Origin, Relay};
+use crate::transport::{Role, quic};
+use crate::upstreams::placement::Placement;
+use crate::worker::data_plane::DataPlane;
+
+pub(super) struct Activity<'p, D> {
+    parts: &'p Parts<D>,
+    key: Key,
+    listener: ListenerSlot,
+    /// `None` for an idle connection, and for one whose streams have the requests.
+    pub(super) phase: Option<RequestPhase>,
+    pub(super) age_micros: u64,
+    label: &'p RequestLabel,
+    placement: Option<&'p Placement>,
+}
+
+impl<'p, D: Driver> Activity<'p, D> {
+    /// Returns `None` for a connection that is closed, or not one of a client.
+    pub(super) fn of(plane: &'p DataPlane<D>, key: Key) -> Option<Self> {
+        let idle = |listener| Activity {
+            parts: &plane.parts,
+            key,
+            listener,
+            phase: None,
+            age_micros: 0,
+            label: &RequestLabel::EMPTY,
+            placement: None,
+        };
+        Some(match plane.parts.conns.find_role(key)? {
+            Role::Client(client) if client.listener == NO_LISTENER => return None,
+            Role::Client(client) => match client.exchange {
+                Some(id) => idle(client.listener).with_exchange(plane.http.exchanges.peek(id)?),
+                None => idle(client.listener).before_exchange(client),
+            },
+            Role::Relay(side) if side.is_client => {
+                let relay = plane.relays.find(side.relay)?;
+                idle(relay.listener).with_relay(relay)
+            }
+            Role::Carrier(carrier) => idle(carrier.listener()?),
+            Role::Quic(_) => idle(quic::carrier(&plane.parts.conns, key)?.listener),
+            Role::ProxyHeader(awaited) => idle(awaited.listener),
+            Role::Relay(_) | Role::Upstream(_) => return None,
+        })
+    }
+
+    fn in_phase(self, phase: RequestPhase, began_micros: u64) -> Self {
+        let now = self.parts.conns.clock.now.micros;
+        Activity {
+            phase: Some(phase),
+            age_micros: now.saturating_sub(began_micros),
+            ..self
+        }
+    }
+
+    fn before_exchange(self, client: &Client) -> Self {
+        let phase = match client.state() {
+            _ if client.waits_for_authentication().is_some() => RequestPhase::Auth,
+            ClientState::Head => RequestPhase::Head,
+            ClientState::Exchange | ClientState::Idle | ClientState::Lingering => return self,
+        };
+        self.in_phase(phase, client.began_micros.map_or(u64::MAX, Into::into))
+    }
+
+    fn with_exchange(self, exchange: &'p Exchange) -> Self {
+        let phase = match exchange.phase {
+            Phase::Buffering => RequestPhase::Upload,
+            Phase::Queued(_) => RequestPhase::Queue,
+            Phase::Awaiting if self.is_connecting(&exchange.placement) => RequestPhase::Connect,
+            Phase::Awaiting if !exchange.has_request() => RequestPhase::Upload,
+            Phase::Awaiting => RequestPhase::Wait,
+            Phase::Relaying | Phase::Done => RequestPhase::Download,
+        };
+        Activity {
+            label: &exchange.label,
+            placement: Some(&exchange.placement),
+            ..self.in_phase(phase, exchange.times.started)
+        }
+    }
+
+    fn with_relay(self, relay: &'p Relay) -> Self {
+        let (phase, label) = match &relay.origin {
+            Origin::Tunnel(upgraded) => (RequestPhase::Tunnel, &upgraded.exchange.label),
+            Origin::Queued(_) => (RequestPhase::Queue, self.label),
+            _ if relay.placement.attempt.is_none() => (RequestPhase::Head, self.label),
+            _ if self.is_connecting(&relay.placement) => (RequestPhase::Connect, self.label),
+            _ => (RequestPhase::Tunnel, self.label),
+        };
+        Activity {
+            label,
+            placement: Some(&relay.placement),
+            ..self.in_phase(phase, relay.started_micros)
+        }
+    }
+
+    /// A connection on which nothing was sent or received yet may be established or not; only the
+    /// kernel knows.
+    fn is_connecting(&self, placement: &Placement) -> bool {
+        let is_known = placement
+            .attempt
+            .as_ref()
+            .is_some_and(|it| it.connect_micros.is_some());
+        let upstream = placement.upstream();
+        !is_known && upstream.is_some_and(|key| !self.parts.conns.is_connected(key))
+    }
+
+    fn client(&self) -> Option<SocketAddr> {
+        (self.label.client).or_else(|| self.parts.conns.address(self.key))
+    }
+
+    fn id(&self) -> ConnectionId {
+        ConnectionId {
+            worker: self.parts.worker,
+            key: self.key,
+        }
+    }
+
+    fn listener_name(&self) -> &str {
+        let listener = self.parts.listeners.listener(self.listener);
+        listener.map_or("", |listener| &listener.config.name)
+    }
+
+    fn group(&self) -> Option<&Arc<str>> {
+        Some(&self.placement?.group()?.name)
+    }
+
+    /// Returns the backend that serves the request. A request in a queue has left its last one.
+    fn backend(&self) -> Option<&Arc<str>> {
+        let backend = self.placement?.backend()?;
+        (self.phase != Some(RequestPhase::Queue)).then_some(&backend.id)
+    }
+
+    /// Returns the names of its group and its backend.
+    pub(super) fn place(&self) -> Option<WaitingPlace> {
+        Some((Arc::clone(self.group()?), self.backend().cloned()))
+    }
+
+    /// Returns for how long it has waited for a backend, if that is what it does.
+    pub(super) fn waited_micros(&self) -> Option<u64> {
+        match self.phase? {
+            RequestPhase::Queue | RequestPhase::Connect | RequestPhase::Wait => {
+                Some(self.age_micros)
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn matches(&self, filter: &RequestFilter) -> bool {
+        let [_, host, target] = self.label.texts();
+        filter.id.is_none_or(|id| id == self.id())
+            && filter.phase.is_none_or(|phase| Some(phase) == self.phase)
+            && self.age_micros >= filter.age_min_micros
+            && (filter.group.as_deref()).is_none_or(|it| self.has_group(it))
+            && (filter.backend.as_deref()).is_none_or(|it| self.has_backend(it))
+            && (filter.listener.as_deref()).is_none_or(|it| it == self.listener_name())
+            && (filter.host.as_ref()).is_none_or(|it| host.eq_ignore_ascii_case(it.as_bytes()))
+            && (filter.path.as_ref()).is_none_or(|it| target.starts_with(it.as_bytes()))
+            && (filter.client.as_ref())
+                .is_none_or(|clients| self.client().is_some_and(|it| clients.contains(it.ip())))
+    }
+
+    /// Tunnels are old by design, and would hide the requests that hang. So they are listed only
+    /// if the filter names their phase.
+    pub(super) fn is_hidden_by(&self, filter: &RequestFilter) -> bool {
+        self.phase == Some(RequestPhase::Tunnel) && filter.phase.is_none()
+    }
+
+    /// An order to close by age is about the requests in the list, not about every tunnel.
+    pub(super) fn is_to_be_closed(&self, filter: &RequestFilter) -> bool {
+        self.matches(filter) && (filter.age_min_micros == 0 || !self.is_hidden_by(filter))
+    }
+
+    fn has_group(&self, name: &str) -> bool {
+        self.group().is_some_and(|group| **group == *name)
+    }
+
+    /// Accepts `ID` and `GROUP/ID`. An id may have slashes itself, such as `unix:/run/app.sock`.
+    fn has_backend(&self, name: &str) -> bool {
+        let id = match name.split_once('/') {
+            Some((group, id)) if self.has_group(group) => id,
+            _ => name,
+        };
+        self.backend().is_some_and(|backend| **backend == *id)
+    }
+
+    pub(super) fn to_row(&self) -> Option<RequestInProgress> {
+        let [method, host, target] = self.label.texts();
+        Some(RequestInProgress {
+            id: self.id().to_string(),
+            age_ms: self.age_micros / 1000,
+            phase: self.phase?,
+            client: client_text(self.client()),
+            listener: self.listener_name().to_owned(),
+            method: lossy(method),
+            host: lossy(host),
+            target: masked_target(target),
+            group: self.group().map(ToString::to_string),
+            backend: self.backend().map(ToString::to_string),
+            retries: self.placement.map_or(0, |it| it.attempts.retries()),
+        })
+    }
+}
+
+pub(crate) fn lossy(text: &[u8]) -> String {
+    String::from_utf8_lossy(text).into_owned()
+}
+
+/// Formats the address of a client, with its port if that is known.
+pub(crate) fn client_text(client: Option<SocketAddr>) -> String {
+    match client {
+        None => String::new(),
+        Some(UNIX_CLIENT) => UNIX.to_owned(),
+        Some(client) if client.port() == 0 => client.ip().to_canonical().to_string(),
+        Some(client) => SocketAddr::new(client.ip().to_canonical(), client.port()).to_string(),
+    }
+}

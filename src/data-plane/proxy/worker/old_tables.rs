@@ -1,0 +1,248 @@
+//! Moves long connections from replaced tables to the present one.
+//!
+//! A request or a relayed connection is routed and retried by the table it began with. A download
+//! or a session may last for days, though, and discovery may replace the table every second, so the
+//! memory of a node would grow for as long as they last. Once no other backend can be needed, the
+//! connection uses the present table instead, provided that this has the same backend. Its log
+//! record still has the epoch by which it was routed. An upload that is being buffered has no
+//! backend yet, and is routed again instead.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::Table;
+use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, ListenerSlot, WorkerId};
+use weir_base::slab::Key;
+use weir_runtime::driver::Driver;
+
+use crate::exchange::{Exchange, Phase};
+use crate::http::Http;
+use crate::http::route::reroute;
+use crate::listeners::PinnedTable;
+use crate::parts::Parts;
+use crate::tcp::{Origin, Relay, Relays};
+use crate::transport::{Connections, Role};
+use crate::upstreams::placement::Placement;
+
+/// Maximum number of connections that are checked in one round of housekeeping. This takes about a
+/// millisecond.
+const ROUND_MAX: usize = 8192;
+
+/// Goes through the connections of a worker, some in each round.
+#[derive(Default)]
+pub(super) struct OldTables {
+    /// Position of the connection with which the next round begins.
+    next: u32,
+}
+
+impl OldTables {
+    /// Moves the next connections to the present `table` where that is possible.
+    pub(super) fn leave<D: Driver>(
+        &mut self,
+        table: &PinnedTable,
+        parts: &mut Parts<D>,
+        http: &mut Http,
+        relays: &mut Relays,
+    ) {
+        let conns = &parts.conns;
+        let mut present = Present::new(table, parts.worker);
+        let mut visited = 0;
+        let mut buffering = Vec::new();
+        for key in conns.keys_from(self.next).take(ROUND_MAX) {
+            visited += 1;
+            self.next = key.index() + 1;
+            match conns.find_role(key) {
+                Some(Role::Client(client)) => {
+                    let exchange = client.exchange.and_then(|id| http.exchanges.find(id));
+                    let Some(exchange) = exchange else { continue };
+                    if matches!(exchange.phase, Phase::Buffering) {
+                        buffering.push(exchange.id);
+                    } else if needs_no_other(exchange, conns) {
+                        move_exchange(exchange, &mut present);
+                    }
+                }
+                Some(Role::Relay(side)) if side.is_client => {
+                    if let Some(relay) = relays.find_mut(side.relay) {
+                        move_relay(relay, &mut present, conns);
+                    }
+                }
+                _ => {}
+            }
+        }
+        if visited < ROUND_MAX {
+            self.next = 0;
+        }
+        for id in buffering {
+            reroute::follow_table(http, parts, id);
+        }
+    }
+}
+
+/// Whether a request can no longer be sent to another backend.
+fn needs_no_other<D: Driver>(exchange: &Exchange, conns: &Connections<D>) -> bool {
+    if exchange.other.is_some() || exchange.copy.is_some() || exchange.buffered.is_some() {
+        return false;
+    }
+    match exchange.placement.upstream() {
+        Some(upstream) => has_taken(upstream, conns),
+        None => matches!(exchange.phase, Phase::Relaying | Phase::Done),
+    }
+}
+
+/// Whether a backend has taken a part of the bytes sent to it.
+fn has_taken<D: Driver>(upstream: Key, conns: &Connections<D>) -> bool {
+    let is_untouched = match conns.find_role(upstream) {
+        Some(Role::Upstream(upstream)) => upstream.untouched,
+        Some(_) => false,
+        None => return false,
+    };
+    conns.is_established(upstream) && !is_untouched
+}
+
+fn move_exchange(exchange: &mut Exchange, present: &mut Present<'_>) {
+    if PinnedTable::ptr_eq(&exchange.placement.table, present.table) {
+        return;
+    }
+    let Some(listener) = present.table.listener(exchange.listener) else {
+        return;
+    };
+    let before = exchange.listener().zip(exchange.route);
+    let route = before.and_then(|(before, at)| {
+        listener.position_of(before.site(at).name(), &before.route(at).name)
+    });
+    if route.is_some() == exchange.route.is_some() && present.take(&mut exchange.placement) {
+        exchange.route = route;
+    }
+}
+
+fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &Connections<D>) {
+    let is_old = !PinnedTable::ptr_eq(&relay.placement.table, present.table);
+    let upstream = relay.placement.upstream();
+    if !is_old || !upstream.is_some_and(|upstream| has_taken(upstream, conns)) {
+        return;
+    }
+    match &mut relay.origin {
+        Origin::Tunnel(upgraded) => {
+            let exchange = &mut upgraded.exchange;
+            // The placement of a tunnel is with the relay, its route is with the exchange.
+            std::mem::swap(&mut exchange.placement, &mut relay.placement);
+            move_exchange(exchange, present);
+            std::mem::swap(&mut exchange.placement, &mut relay.placement);
+            exchange.placement = Placement::new(PinnedTable::clone(&relay.placement.table));
+        }
+        Origin::Tcp(name) => {
+            let Some(listener) = present.table.listener(relay.listener) else {
+                return;
+            };
+            let before = relay.placement.table.listener(relay.listener);
+            let former = name.as_ref().and_then(|name| name.site);
+            let site = before.zip(former).and_then(|(before, at)| {
+                listener.position_of(before.site(at).name(), &before.route(at).name)
+            });
+            let names = [
+                shard_name(&relay.placement.table, relay.listener, former),
+                shard_name(present.table, relay.listener, site),
+            ];
+            if site.is_some() == former.is_some()
+                && names[0] == names[1]
+                && present.take(&mut relay.placement)
+                && let Some(name) = name
+            {
+                name.site = site;
+            }
+        }
+        Origin::Queued(_) | Origin::Unrouted(_) => {}
+    }
+}
+
+/// Returns the name of the shard rule that routes the relayed connections of a site, or those of a
+/// TCP listener that belong to no site.
+pub(crate) fn shard_name(
+    table: &Table,
+    listener: ListenerSlot,
+    site: Option<RoutePosition>,
+) -> Option<&Arc<str>> {
+    let listener = table.listener(listener)?;
+    match site.map_or(listener.relay_to, |at| listener.route(at).destination)? {
+        Destination::Shard(shard) => Some(&table.shard(shard).name),
+        Destination::Group(_) | Destination::Local => None,
+    }
+}
+
+/// The present table, with the positions of its groups and of the backends looked up so far.
+struct Present<'t> {
+    table: &'t PinnedTable,
+    worker: WorkerId,
+    /// Filled once a group has moved to another position.
+    groups: HashMap<GroupSlot, GroupIndex>,
+    backends: HashMap<GroupIndex, HashMap<BackendSlot, BackendIndex>>,
+}
+
+impl<'t> Present<'t> {
+    fn new(table: &'t PinnedTable, worker: WorkerId) -> Present<'t> {
+        Present {
+            table,
+            worker,
+            groups: HashMap::new(),
+            backends: HashMap::new(),
+        }
+    }
+
+    /// Returns the present position of a group that was at `former`.
+    fn position(&mut self, slot: GroupSlot, former: GroupIndex) -> Option<GroupIndex> {
+        let groups = &self.table.groups;
+        if groups.get(former.index()).is_some_and(|it| it.slot == slot) {
+            return Some(former);
+        }
+        if self.groups.is_empty() {
+            let groups = (0..).map(GroupIndex).zip(groups);
+            self.groups = groups.map(|(index, it)| (it.slot, index)).collect();
+        }
+        self.groups.get(&slot).copied()
+    }
+
+    fn find(&mut self, group: GroupIndex, backend: BackendSlot) -> Option<BackendIndex> {
+        let positions = self.backends.entry(group).or_insert_with(|| {
+            let backends = (0..)
+                .map(BackendIndex)
+                .zip(&self.table.group(group).backends);
+            backends.map(|(index, it)| (it.slot, index)).collect()
+        });
+        positions.get(&backend).copied()
+    }
+
+    /// Moves a placement to this table; returns false if its group or backend is gone.
+    fn take(&mut self, placement: &mut Placement) -> bool {
+        let replaced = PinnedTable::clone(&placement.table);
+        if let Some(index) = placement.group {
+            let before = replaced.group(index);
+            let Some(index) = self.position(before.slot, index) else {
+                return false;
+            };
+            let mut find = |former: BackendIndex| {
+                let backend = before.backends.get(former.index())?;
+                self.find(index, backend.slot)
+            };
+            let preferred = placement.affinity.preferred.and_then(&mut find);
+            if let Some(attempt) = &mut placement.attempt {
+                let Some(backend) = find(attempt.backend) else {
+                    return false;
+                };
+                if attempt.upstream.is_some() {
+                    // The request is counted anew, because the backend may now belong to other
+                    // subsets of the group.
+                    before.leave(attempt.backend, self.worker);
+                    self.table.group(index).enter(backend, self.worker);
+                }
+                attempt.backend = backend;
+            }
+            placement.affinity.preferred = preferred;
+            placement.group = Some(index);
+        }
+        placement.former = None;
+        placement.table = PinnedTable::clone(self.table);
+        true
+    }
+}
