@@ -14,7 +14,7 @@ mod source;
 
 use source::{
     Source, declared, declared_type, foreign_types, functions, has_tuple_parameter, has_word,
-    implemented, imports, module_line, parts, public_type,
+    implemented, imports, module_line, parts, public_type, root_imports,
 };
 
 /// The folders of `src` with their layers. A crate imports only from its own folder and from lower
@@ -70,6 +70,27 @@ const NEVER: [(&[&str], &[&str], &str); 2] = [
         "logic does not depend on crates that do I/O",
     ),
 ];
+
+/// The folder of the crate `proxy`.
+const PROXY: &str = "src/data-plane/proxy/";
+
+/// The modules of `proxy` with their floors. A module imports only from lower floors, so `http` and
+/// `tcp` do not know each other.
+const PROXY_FLOORS: [(&str, u32); 9] = [
+    ("worker", 7),
+    ("http", 6),
+    ("tcp", 6),
+    ("parts", 5),
+    ("journal", 4),
+    ("exchange", 3),
+    ("listeners", 2),
+    ("upstreams", 1),
+    ("transport", 0),
+];
+
+/// The one file of `proxy` that imports from higher floors: a connection contains the state of its
+/// role.
+const PROXY_ROLES: &str = "transport/role.rs";
 
 /// The one file of the simulator that reads and writes files.
 const SIM_COMMAND: &str = "src/tools/sim/command.rs";
@@ -303,6 +324,36 @@ fn crates_import_only_from_lower_layers() {
         }
     }
     report(&breaches, "a crate may import only from lower layers");
+}
+
+#[test]
+fn modules_of_proxy_import_only_from_lower_floors() {
+    let floors = BTreeMap::from(PROXY_FLOORS);
+    let mut breaches = Vec::new();
+    for source in sources().iter().filter(|source| !source.is_tests()) {
+        let path = source.path.strip_prefix(PROXY);
+        let Some(path) = path.filter(|path| !["lib.rs", PROXY_ROLES].contains(path)) else {
+            continue;
+        };
+        let module = path.split(['/', '.']).next().unwrap_or(path);
+        let Some(floor) = floors.get(module) else {
+            breaches.push(format!("{}: not in a module of PROXY_FLOORS", source.path));
+            continue;
+        };
+        let depth = path.trim_end_matches("/mod.rs").split('/').count();
+        for (at, imported) in root_imports(source, depth) {
+            let is_above = floors.get(&*imported).is_some_and(|other| other >= floor);
+            if imported.is_empty() {
+                breaches.push(format!("{}: import one module per line", source.place(at)));
+            } else if imported != module && is_above {
+                breaches.push(format!("{}: imports `{imported}`", source.place(at)));
+            }
+        }
+    }
+    report(
+        &breaches,
+        "a module of proxy may import only from lower floors",
+    );
 }
 
 #[test]

@@ -58,6 +58,19 @@ pub(crate) fn imports(source: &Source) -> Vec<(usize, String)> {
         .collect()
 }
 
+/// Returns what a file takes from the root of its own crate, with the positions in its code. The
+/// file is `depth` modules below that root. The name is empty for a list such as `crate::{a, b}`.
+/// Unit tests at the end of the file do not count.
+pub(crate) fn root_imports(source: &Source, depth: usize) -> Vec<(usize, String)> {
+    let tests = source.code.find("#[cfg(test)]\nmod tests {");
+    let code = &source.code[..tests.unwrap_or(source.code.len())];
+    let upwards = "super::".repeat(depth);
+    code.match_indices("crate::")
+        .chain(code.match_indices(&upwards))
+        .map(|(at, prefix)| (at, identifier(&code[at + prefix.len()..])))
+        .collect()
+}
+
 /// Returns the types of other modules that a file names, with their modules.
 pub(crate) fn foreign_types(source: &Source) -> Vec<(String, String)> {
     let is_path = |c: char| c.is_alphanumeric() || c.is_whitespace() || "_:{},".contains(c);
@@ -299,6 +312,15 @@ fn imports_are_found_in_every_form() {
         imports(&source).into_iter().map(|(_, name)| name).collect()
     };
     assert_eq!(names("src/a/b.rs", "use weir_x::y; crate::z()"), ["x"]);
+}
+
+#[test]
+fn imports_from_the_root_of_a_crate_are_found_in_every_form() {
+    let text = "use crate::a::b; use super::c; super::super::d::e(); use crate::{f, g};";
+    let source = Source::new("src/x/y/z.rs".to_owned(), text.to_owned());
+    let found = root_imports(&source, 2);
+    let names: Vec<&str> = found.iter().map(|(_, name)| &**name).collect();
+    assert_eq!(names, ["a", "", "d"]);
 }
 
 #[test]

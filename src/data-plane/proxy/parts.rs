@@ -10,18 +10,16 @@ use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_http::{MaskedHead, RefusalReason, masked_target};
 use weir_runtime::driver::Driver;
+use weir_telemetry::access_log::AccessRecord;
 
 use crate::exchange::Exchange;
-use crate::http::compressor::Compressor;
-use crate::http::response::legacy::RefusalCause;
-use crate::http::route::authentication::Authentications;
-use crate::journal::Journal;
+use crate::exchange::outcome::RefusalCause;
+use crate::journal::{Journal, record_of_connection};
 use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;
-use crate::tcp::{Origin, Relay};
 use crate::transport::carrier::{self, CarrierStep};
 use crate::transport::{Connections, Role, quic, tls};
-use crate::upstreams::failures::{handshake_failed, is_of_backend};
+use crate::upstreams::failures::is_of_backend;
 use crate::upstreams::{Upstreams, private};
 
 /// The parts of a worker that HTTP and TCP both use.
@@ -32,8 +30,6 @@ pub(super) struct Parts<D> {
     pub(super) upstreams: Upstreams,
     pub(super) journal: Journal,
     pub(super) pressure: Pressure,
-    pub(super) authentications: Authentications,
-    pub(super) compressor: Compressor,
 }
 
 impl<D: Driver> Parts<D> {
@@ -73,34 +69,6 @@ impl<D: Driver> Parts<D> {
         self.journal.record(exchange, conns.clock.now, || {
             (conns.address(key), tls::suite(conns, key))
         });
-    }
-
-    /// Counts and logs a finished relay, with the bytes received from client and backend.
-    pub(super) fn record_relay(&mut self, relay: Relay, bytes: [u64; 2], fault: Option<Fault>) {
-        let (conns, client) = (&self.conns, relay.client);
-        let address = conns.address(client);
-        let (now, tls) = (conns.clock.now, tls::suite(conns, client));
-        match relay.origin {
-            Origin::Tunnel(upgraded) => {
-                let mut exchange = upgraded.exchange;
-                exchange.fault = fault;
-                exchange.bytes_sent += bytes[1];
-                exchange.placement = relay.placement;
-                self.record(&mut exchange);
-            }
-            Origin::Tcp(_) if fault == Some(Fault::TlsFailed) => {
-                handshake_failed(self, client, relay.listener, relay.started_micros);
-            }
-            Origin::Queued(_) | Origin::Tcp(_) | Origin::Unrouted(_) => {
-                if let Some(fault) = fault {
-                    self.upstreams
-                        .failures
-                        .add_unplaced(&relay.placement, fault);
-                }
-                self.journal
-                    .record_relay(&relay, bytes, fault, now, address, tls);
-            }
-        }
     }
 
     /// Counts a failed exchange for the log, and adds to its record why something was refused.
@@ -150,6 +118,41 @@ impl<D: Driver> Parts<D> {
             }
         }
         exchange.record.refuse(refusal.text());
+    }
+
+    /// Counts and logs a client that was refused before its first request, although it has sent
+    /// something. `name` is the server name that it has asked for.
+    #[cold]
+    pub(crate) fn refuse_connection(
+        &mut self,
+        key: Key,
+        listener: ListenerSlot,
+        began_micros: u64,
+        fault: Fault,
+        reason: FailureReason,
+        name: &str,
+    ) {
+        let client = self.conns.address(key);
+        let refused = &mut self.listeners.refused;
+        let printable = name.escape_default().to_string();
+        refused.add_client(listener, fault, reason, client, &printable);
+        if let Some(client) = client {
+            let epoch = self.listeners.table(listener).map(|table| table.epoch);
+            let record = AccessRecord {
+                epoch: epoch.unwrap_or_default().0,
+                fault: Some(fault),
+                ..record_of_connection(listener, client, began_micros, self.conns.clock.now)
+            };
+            self.journal.record_refused(&record, reason.text, name);
+        }
+    }
+
+    /// Counts and logs a client whose TLS has failed before its first request.
+    #[cold]
+    pub(crate) fn handshake_failed(&mut self, key: Key, listener: ListenerSlot, began_micros: u64) {
+        let (reason, name) = tls::failed_handshake(&self.conns, key);
+        let reason = FailureReason::specific(reason, "");
+        self.refuse_connection(key, listener, began_micros, Fault::TlsFailed, reason, &name);
     }
 
     /// Closes an HTTP client's connection that has no exchange.

@@ -5,24 +5,18 @@
 //! rule's limit. When no further key is needed, the request is routed and forwarded as it was
 //! collected. The limit applies to the content, whatever the chunks in which it arrives; the chunk
 //! sizes may take as much again. So memory is bounded by twice the limit, the head and one receive.
-//! Meanwhile the site's `timeouts.body` applies, and a client that waits for 100 (Continue)
-//! gets it from weir.
 
 use std::cell::RefCell;
 
 use weir_balance::route::shard::body::{BodyKey, BodyScanner};
 use weir_balance::route::shard::json::Scan;
 use weir_balance::route::shard::key::{Extracted, KeyRoom};
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::Listener;
 use weir_base::ticks::Timeout;
-use weir_http::{Body, BodyFraming, BodyLimits, Framing, Refusal};
-use weir_runtime::driver::Driver;
+use weir_http::{Body, BodyFraming, BodyLimits, Framing, Refusal, RequestHead};
 
 use crate::exchange::request_limits;
-use crate::http::route::incoming_request::{HeadView, IncomingRequest};
-use crate::http::route::{
-    FoundRoute, MatchedBy, RouteDecision, Routed, ShardedRoute, follow_rules,
-};
-use crate::parts::Parts;
 
 pub(crate) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
@@ -61,14 +55,19 @@ struct KeySearch {
 }
 
 impl BodyKeyScan {
-    fn new(request: &IncomingRequest<'_, '_, '_>, start: ShardedRoute) -> BodyKeyScan {
+    pub(crate) fn new(
+        head: &RequestHead<'_, '_>,
+        listener: &Listener,
+        route: Option<RoutePosition>,
+        routed_micros: u64,
+    ) -> BodyKeyScan {
         BodyKeyScan {
-            routed_micros: request.routed_micros,
+            routed_micros,
             continued: false,
-            head_len: request.head.head_len(),
-            framing: request.head.framing(),
-            limits: request_limits(request.listener.body_bytes_max(start.route)),
-            body_timeout: request.listener.body_timeout(start.route),
+            head_len: head.head_len(),
+            framing: head.framing(),
+            limits: request_limits(listener.body_bytes_max(route)),
+            body_timeout: listener.body_timeout(route),
             searches: RefCell::default(),
         }
     }
@@ -116,39 +115,6 @@ impl BodyKeyScan {
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.searches.borrow().last()?.refusal
     }
-}
-
-/// Routes a request by shard keys in its body; `received` is the request as far as it has arrived.
-/// Returns `None` if more of the body is needed. The state of the search stays with the client.
-#[cold]
-pub(crate) fn route_by_body<D: Driver>(
-    parts: &mut Parts<D>,
-    request: &IncomingRequest<'_, '_, '_>,
-    start: ShardedRoute,
-    received: &[u8],
-) -> Option<Routed> {
-    let begun = parts.conns.client(request.client)?.scan.take();
-    let mut scan = begun.unwrap_or_else(|| Box::new(BodyKeyScan::new(request, start)));
-    let view = HeadView::new(request, &parts.conns).with_body(&scan, received);
-    let found = follow_rules(request.table, start, &view, parts.conns.clock.now);
-    let routed = match (found, scan.refusal()) {
-        (FoundRoute::Decided(decision, matched), _) => Some(Routed { decision, matched }),
-        (FoundRoute::NeedsBody(_), Some(refusal)) => Some(Routed {
-            decision: RouteDecision::Broken(refusal),
-            matched: MatchedBy {
-                route: start.route,
-                shard: Some(start.rule),
-                former: None,
-            },
-        }),
-        (FoundRoute::NeedsBody(_), None) => None,
-    };
-    if routed.is_none() && request.head.expects_continue() && !scan.continued {
-        scan.continued = true;
-        parts.conns.send_bytes(request.client, CONTINUE);
-    }
-    parts.conns.client(request.client)?.scan = Some(scan);
-    routed
 }
 
 impl KeySearch {

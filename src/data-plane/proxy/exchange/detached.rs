@@ -10,18 +10,14 @@
 //! one from the client that holds the most.
 
 use std::cell::RefCell;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::rc::Rc;
 
 use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
-use weir_base::fault::Fault;
 use weir_base::limits::{ABANDONED_MAX, DROPPED_RESPONSE_BYTES_MAX, MIRRORED_MAX};
-use weir_runtime::driver::Driver;
 
-use crate::exchange::{Event, Exchange, ExchangeId};
-use crate::http::Http;
-use crate::http::dispatch::events::on_event;
-use crate::parts::Parts;
+use crate::exchange::Exchange;
+use crate::transport::ExchangeId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DetachedKind {
@@ -71,6 +67,18 @@ impl DetachedCounts {
         self.permits(kind).0.borrow().admits(client)
     }
 
+    /// Takes the permit for an exchange to go on without a client. If none was free, also returns
+    /// the exchange that has lost its own.
+    pub(crate) fn take(
+        &self,
+        kind: DetachedKind,
+        client: Option<IpAddr>,
+        id: ExchangeId,
+    ) -> (Detached, Option<ExchangeId>) {
+        let (_permit, displaced) = self.permits(kind).take(client, id);
+        (Detached { kind, _permit }, displaced)
+    }
+
     pub(crate) fn has_abandoned(&self) -> bool {
         !self.abandoned.0.borrow().is_empty()
     }
@@ -107,37 +115,6 @@ impl Drop for ExchangePermit {
     }
 }
 
-/// Gives an exchange the permit to go on without a client, and aborts the one that it displaces.
-pub(crate) fn detach<D: Driver>(
-    http: &mut Http,
-    parts: &mut Parts<D>,
-    id: ExchangeId,
-    kind: DetachedKind,
-    client: Option<IpAddr>,
-) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
-    let (permit, displaced) = http.detached.permits(kind).take(client, id);
-    exchange.detached = Some(Detached {
-        kind,
-        _permit: permit,
-    });
-    if let Some(displaced) = displaced.filter(|id| http.exchanges.peek(*id).is_some()) {
-        on_event(http, parts, displaced, Event::ClientFailed);
-    }
-}
-
-/// Returns the address of the client that has sent a request.
-pub(crate) fn client_address<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &Exchange,
-) -> Option<SocketAddr> {
-    exchange
-        .named_client
-        .or_else(|| parts.conns.remember_address(exchange.client))
-}
-
 /// Returns whether a request goes on if its client leaves now.
 pub(crate) fn outlives_client(exchange: &Exchange) -> bool {
     let route = exchange.matched_route();
@@ -150,30 +127,6 @@ pub(crate) fn outlives_client(exchange: &Exchange) -> bool {
 pub(crate) fn is_mirrored(exchange: &Exchange) -> bool {
     let detached = exchange.detached.as_ref();
     detached.is_some_and(|it| it.kind == DetachedKind::Mirrored)
-}
-
-/// Lets an exchange go on although the connection of its client has failed. Returns false if it
-/// must end instead.
-#[cold]
-pub(crate) fn abandon<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) -> bool {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return false;
-    };
-    if exchange.detached.is_none() && exchange.is_awaiting() && outlives_client(exchange) {
-        let client = client_address(parts, exchange).map(|address| address.ip());
-        if http.detached.admits(DetachedKind::Abandoned, client) {
-            detach(http, parts, id, DetachedKind::Abandoned, client);
-        }
-    }
-    let exchange = http.exchanges.at(id);
-    let Some(exchange) = exchange.filter(|exchange| exchange.detached.is_some()) else {
-        return false;
-    };
-    exchange.fault = Some(Fault::ClientAborted);
-    exchange.persistence.end();
-    let unsent = parts.conns.stop_sending(exchange.client);
-    parts.conns.give_back_all(unsent);
-    true
 }
 
 /// Returns whether the rest of a response that is dropped is not worth reading. It may be endless.

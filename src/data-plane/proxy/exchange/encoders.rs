@@ -16,7 +16,7 @@ use zlib_rs::{Deflate, DeflateFlush};
 use zstd_safe::zstd_sys::ZSTD_EndDirective;
 use zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer, ResetDirective};
 
-use crate::exchange::ExchangeId;
+use crate::transport::ExchangeId;
 
 /// Level 6 takes 1.7 times the CPU, for a result that is smaller by 2 % of the input.
 const GZIP_LEVEL: i32 = 2;

@@ -5,16 +5,8 @@ use weir_base::id::ListenerSlot;
 use weir_base::slab::{Key, Slab};
 
 use super::Exchange;
-use crate::listeners::PinnedTable;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ExchangeId(Key);
-
-impl Default for ExchangeId {
-    fn default() -> ExchangeId {
-        ExchangeId(Key::new(0, 0))
-    }
-}
+use crate::transport::ExchangeId;
+use crate::upstreams::placement::PinnedTable;
 
 /// Maximum number of finished exchanges whose memory is kept: 128 KB, and 256 KB of record buffers
 /// with an access log. An exchange is hundreds of bytes, and more of them are in flight than the

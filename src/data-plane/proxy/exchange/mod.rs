@@ -32,12 +32,20 @@
 //! only dropped; a 5xx counts as a failure then.
 
 pub(crate) mod body_key;
-mod body_limits;
+
+pub(crate) mod attempts;
 pub(crate) mod detached;
 pub(crate) mod encoders;
+pub(crate) mod events;
 mod exchanges;
+pub(crate) mod facts;
 pub(crate) mod grpc;
 mod label;
+mod limits;
+pub(crate) mod outcome;
+pub(crate) mod request_body;
+pub(crate) mod response_body;
+
 mod original;
 mod persistence;
 mod times;
@@ -62,23 +70,22 @@ use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
+use self::attempts::Pause;
 use self::detached::{Detached, outlives_client};
+use self::facts::RequestFacts;
 use self::grpc::GrpcCall;
-use crate::http::buffering::BufferedRequest;
-use crate::http::dispatch::mirror::MirrorCopy;
-use crate::http::dispatch::restart::Pause;
-use crate::http::response::filter::ChangedBody;
-use crate::http::response::legacy::RefusalCause;
-use crate::http::rules::RequestFacts;
-use crate::listeners::PinnedTable;
+use self::outcome::RefusalCause;
+use self::request_body::{BufferedRequest, MirrorCopy};
+use self::response_body::ChangedBody;
 use crate::transport::clock::LoopTime;
-use crate::transport::{SendQueue, is_worth_splicing};
-use crate::upstreams::placement::{Placement, SentAttempt, WaitEnd};
+use crate::transport::read_buffer::ReadBuffer;
+use crate::transport::{ExchangeId, SendQueue, is_worth_splicing};
+use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt, WaitEnd};
 use crate::upstreams::{FailedAttempt, private};
-use body_limits::empty_body;
-pub(super) use body_limits::{request_limits, response_limits};
-pub(super) use exchanges::{ExchangeId, Exchanges};
+pub(super) use exchanges::Exchanges;
 pub(super) use label::RequestLabel;
+use limits::empty_body;
+pub(super) use limits::{head_limits, request_limits, response_head_limits, response_limits};
 pub(super) use original::OriginalRequest;
 pub(super) use persistence::Persistence;
 pub(super) use times::Silence;
@@ -181,6 +188,18 @@ pub(super) struct Exchange {
     /// Its access log record; the texts are filled in once the head was parsed.
     pub(super) record: RecordBuilder,
     pub(super) label: RequestLabel,
+}
+
+/// Two connections that are a tunnel from now on.
+pub(crate) struct Switched {
+    pub(crate) client: Key,
+    pub(crate) upstream: Key,
+    /// The request that opened it, which is counted and logged at its end.
+    pub(crate) exchange: Box<Exchange>,
+    /// Bytes that came behind the head of the request.
+    pub(crate) ahead: ReadBuffer,
+    /// Bytes that came behind the head of the response.
+    pub(crate) early: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,6 @@
 use weir_base::epoch::Epoch;
 
 use super::body_key::BodyKeyScan;
-use crate::http::route::incoming_request::IncomingRequest;
 
 /// Maximum size in bytes of a buffer that is kept for the next exchange.
 const SPARE_BYTES_MAX: usize = 2048;
@@ -27,13 +26,14 @@ impl OriginalRequest {
     #[inline(always)]
     pub(crate) fn keep(
         &mut self,
-        request: &IncomingRequest<'_, '_, '_>,
         head: &[u8],
+        routed_micros: u64,
+        epoch: Epoch,
         scan: Option<Box<BodyKeyScan>>,
     ) {
         self.head.extend_from_slice(head);
-        self.routed_micros = request.routed_micros;
-        self.epoch = request.table.epoch;
+        self.routed_micros = routed_micros;
+        self.epoch = epoch;
         self.scan = scan;
     }
 

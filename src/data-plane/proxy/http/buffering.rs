@@ -22,51 +22,22 @@ use weir_runtime::driver::Driver;
 
 use super::Http;
 use super::client::{keep_rest, request_progress, resume_client, take_body};
+use super::reply::Reply;
+use super::request::{with_proxy_header, write_head};
 use super::route::incoming_request::IncomingRequest;
-use super::route::{Reply, reroute, write_head};
+use super::route::reroute;
 use crate::exchange::body_key::CONTINUE;
-use crate::exchange::{DispatchReason, Exchange, ExchangeId, Phase};
+use crate::exchange::request_body::{BufferedFraming, BufferedRequest};
+use crate::exchange::{DispatchReason, Exchange, Phase};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::backlog::{self, send_now};
 use crate::transport::read_buffer::Input;
 use crate::transport::spool::{BodyBuffer, BodyGrowth};
-use crate::transport::{Next, Role};
-use crate::worker::proxy_header::with_proxy_header;
+use crate::transport::{ExchangeId, Next, Role, Roles};
 
 /// Maximum number of blocks in one system call, after which other connections are served.
 const BLOCKS_AT_ONCE: usize = 32;
-
-/// A request with the part of its body that has arrived.
-pub(crate) struct BufferedRequest {
-    /// The head as backends get it.
-    head: Vec<u8>,
-    pub(super) body: BodyBuffer,
-    /// How the head must announce the body, once that is known.
-    framing: Option<BufferedFraming>,
-    /// The length of the body at which a backend is chosen in any case.
-    limit: u64,
-    /// The connection to which it is being sent; `None` until the next attempt.
-    upstream: Option<Key>,
-}
-
-/// The framing with which backends get a buffered body.
-#[derive(Clone, Copy)]
-enum BufferedFraming {
-    /// The client has declared the length.
-    Declared,
-    /// A chunked body is complete, and has this length.
-    Length(u64),
-    /// This many bytes of a chunked body are here, and become its first chunk.
-    FirstChunk(u64),
-}
-
-impl BufferedRequest {
-    /// Reports whether an attempt has got all that is here.
-    pub(crate) fn is_sent(&self) -> bool {
-        self.upstream.is_some() && self.body.is_sent()
-    }
-}
 
 /// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
 /// at once. `received` bytes have arrived, including the head.

@@ -25,18 +25,14 @@ use super::dispatch::drop_copy;
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
-use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, response_limits};
+use crate::exchange::{Exchange, Persistence, Phase, response_limits};
 use crate::parts::Parts;
 use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::transport::read_buffer::{Input, ReadBuffer};
-use crate::transport::tls;
+use crate::transport::{ExchangeId, LINGER, Roles, tls};
 
 /// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
 const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
-
-/// Time for which a connection is read after its last response, so that a reset does not destroy
-/// that response (RFC 9112 section 9.6).
-pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
 /// The first line of a client that speaks HTTP/2 without having negotiated it.
 pub(crate) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";

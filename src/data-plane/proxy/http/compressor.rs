@@ -8,24 +8,21 @@
 use std::collections::VecDeque;
 
 use weir_balance::rules::compression::DIGESTS;
-use weir_balance::rules::head::add_field;
 use weir_base::fault::Fault;
 use weir_base::limits::{COMPRESSION_BACKLOG_BYTES, COMPRESSION_TURN_BYTES};
 use weir_config::ContentCoding;
-use weir_http::{Body, Refusal, write_chunk};
+use weir_http::{Body, write_chunk};
 use weir_runtime::driver::Driver;
 use weir_telemetry::stats::CompressionStats;
 
 use super::Http;
-use super::response::filter::{ChangedBody, compressed};
+use super::response::filter::compressed;
 use super::response::response_queued;
-use crate::exchange::encoders::{Encoder, Encoders};
-use crate::exchange::{Exchange, ExchangeId};
+use crate::exchange::Exchange;
+use crate::exchange::encoders::Encoders;
+use crate::exchange::response_body::{ChangedBody, CompressedBody, CompressionStage};
 use crate::parts::Parts;
-use crate::transport::HELD_MAX;
-
-/// The least that a turn counts as, in bytes: it takes time however little it compresses.
-const TURN_BYTES_MIN: usize = 2048;
+use crate::transport::ExchangeId;
 
 /// Compresses the responses of a worker.
 #[derive(Default)]
@@ -39,27 +36,6 @@ pub(crate) struct Compressor {
     encoders: Encoders,
     /// The bytes of the present turn, as the client gets them.
     out: Vec<u8>,
-}
-
-/// The body of a response that is being compressed.
-pub(crate) struct CompressedBody {
-    stage: CompressionStage,
-    /// Content that waits for a turn.
-    content: Vec<u8>,
-    /// The number of the turn for which it waits.
-    turn: Option<u64>,
-    bytes_sent: u64,
-}
-
-enum CompressionStage {
-    /// The head waits for the first turn, so that a short response takes one send. The algorithm is
-    /// chosen then, from those that the client accepts.
-    Head {
-        head: Vec<u8>,
-        codings: Vec<ContentCoding>,
-    },
-    Body(Encoder),
-    Complete,
 }
 
 impl Compressor {
@@ -138,61 +114,12 @@ impl Compressor {
     }
 }
 
-impl CompressedBody {
-    /// Creates a body for a client that accepts these algorithms, the best first.
-    pub(crate) fn new(codings: Vec<ContentCoding>) -> CompressedBody {
-        let head = Vec::new();
-        CompressedBody {
-            stage: CompressionStage::Head { head, codings },
-            content: Vec::new(),
-            turn: None,
-            bytes_sent: 0,
-        }
-    }
-
-    /// Adds Content-Encoding to a head.
-    pub(crate) fn name_coding(head: &mut Vec<u8>, coding: ContentCoding) {
-        add_field(head, "Content-Encoding", coding.name().as_bytes());
-    }
-
-    /// Keeps the content in `input`, and the `head` if that is not empty. Returns how many bytes of
-    /// `input` belong to the body.
-    pub(crate) fn receive(
-        &mut self,
-        head: Vec<u8>,
-        source: &mut Body,
-        input: &[u8],
-    ) -> Result<usize, Refusal> {
-        if let CompressionStage::Head { head: kept, .. } = &mut self.stage
-            && kept.is_empty()
-        {
-            *kept = head;
-        }
-        source.transcode(input, &mut self.content)
-    }
-
-    /// Whether so much content waits that reading from the backend must pause.
-    pub(crate) fn is_full(&self) -> bool {
-        self.content.len() > HELD_MAX
-    }
-
-    pub(crate) fn bytes_sent(&self) -> u64 {
-        self.bytes_sent
-    }
-
-    /// Returns what its next turn counts as, in bytes.
-    fn work(&self) -> usize {
-        let length = self.content.len();
-        length.clamp(TURN_BYTES_MIN, COMPRESSION_TURN_BYTES)
-    }
-}
-
 /// Gives turns to the bodies that have waited longest, until the budget of an iteration is used up.
 #[inline(never)]
 pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
     let mut spent = 0;
     while spent < COMPRESSION_TURN_BYTES
-        && let Some(id) = parts.compressor.next()
+        && let Some(id) = http.compressor.next()
     {
         let Some(exchange) = http.exchanges.find(id) else {
             continue;
@@ -203,7 +130,7 @@ pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
         spent += body.work();
         body.turn = None;
         let is_first = matches!(body.stage, CompressionStage::Head { .. });
-        let (compressor, stats) = (&mut parts.compressor, &parts.conns.stats.compression);
+        let (compressor, stats) = (&mut http.compressor, &parts.conns.stats.compression);
         let written = compressor.write_turn(id, body, &mut exchange.response, stats);
         if written.is_none() {
             http.abort(parts, id, Fault::Overload);
@@ -214,7 +141,7 @@ pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
         }
         let is_complete = matches!(body.stage, CompressionStage::Complete);
         let is_full = body.is_full();
-        send_turn(parts, exchange, is_first);
+        send_turn(parts, exchange, &compressor.out, is_first);
         if is_complete {
             if response_queued(parts, exchange) {
                 http.finish(parts, id);
@@ -230,8 +157,12 @@ pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
 }
 
 /// Queues the bytes of a turn for the client.
-fn send_turn<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, is_first: bool) {
-    let mut out = &parts.compressor.out[..];
+fn send_turn<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    mut out: &[u8],
+    is_first: bool,
+) {
     exchange.count_sent(out.len() as u64, parts.worker);
     if is_first {
         let mut segment = parts.conns.driver.buffers().empty();
@@ -243,12 +174,16 @@ fn send_turn<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, is_first:
 
 /// Handles the end of a backend's response. Returns true if a turn has yet to send the end of it.
 #[inline(never)]
-pub(crate) fn content_ended<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+pub(crate) fn content_ended<D: Driver>(
+    parts: &mut Parts<D>,
+    compressor: &mut Compressor,
+    exchange: &mut Exchange,
+) -> bool {
     let id = exchange.id;
     let Some(body) = compressed(exchange) else {
         return false;
     };
-    parts.compressor.enqueue(id, body);
+    compressor.enqueue(id, body);
     exchange.discards_request = true;
     let timeout = exchange.client_timeout();
     parts.conns.set_deadline(exchange.client, timeout);

@@ -11,7 +11,11 @@ pub(crate) mod buffering;
 pub(crate) mod client;
 pub(crate) mod compressor;
 mod connection_age;
+mod detached;
 pub(crate) mod dispatch;
+mod grpc;
+mod reply;
+mod request;
 pub(crate) mod response;
 pub(crate) mod route;
 pub(crate) mod rules;
@@ -21,7 +25,6 @@ use std::time::Duration;
 
 use weir_balance::admission::overload::Admission;
 use weir_balance::backends::queue::Call;
-use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -29,32 +32,29 @@ use weir_base::slab::Key;
 use weir_http::{FieldStorage, MaskedHead, NoHead, Refusal};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
-use weir_telemetry::overload::Shed;
 
 use self::client::{
-    Client, announce_end_if_due, begin_http2, buffer, close_idle_client, keep_partial, keep_rest,
-    note_handshake, request_progress, resume_client, take_body,
+    Client, begin_http2, buffer, close_idle_client, keep_partial, keep_rest, request_progress,
+    resume_client, take_body,
 };
-use self::connection_age::retire_if_old;
+use self::compressor::Compressor;
+use self::detached::abandon;
 use self::dispatch::events::{exchange_due, on_event};
 use self::dispatch::{Dispatcher, mirror};
+use self::reply::{NO_LONGER_SERVED, Reply, refusal_of};
+use self::request::{apply_route, begin_exchange, parse_head, with_proxy_header, write_head};
 use self::response::filter::compressed;
 use self::response::slow_clients::SlowClientChecks;
+use self::route::authentication::{self, Authentications};
 use self::route::incoming_request::{IncomingRequest, RequestSource};
-use self::route::{
-    MatchedBy, NO_LONGER_SERVED, Reply, RouteDecision, Routed, TOO_LARGE, assign, authentication,
-    head_limits, parse_head, reroute, route_request, write_head,
-};
-use self::rules::{RequestFacts, keeps_facts};
-use crate::exchange::detached::{DetachedCounts, abandon, outlives_client};
-use crate::exchange::{DispatchReason, Event, Exchange, ExchangeId, Exchanges, Persistence, Phase};
-use crate::journal::trace::Trace;
-use crate::listeners::PinnedTable;
+use self::route::{RouteDecision, Routed, reroute, route_request};
+use crate::exchange::detached::{DetachedCounts, outlives_client};
+use crate::exchange::{DispatchReason, Event, Exchanges, Phase, head_limits};
 use crate::parts::Parts;
 use crate::transport::peer::{Arrival, admit};
 use crate::transport::read_buffer::Input;
-use crate::transport::{Role, carrier, streams};
-use crate::worker::proxy_header::with_proxy_header;
+use crate::transport::{ExchangeId, Role, Roles, carrier, streams};
+use crate::upstreams::placement::PinnedTable;
 
 /// Time for the request of a client that will get 503 because of overload.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
@@ -85,15 +85,19 @@ pub(super) struct Http {
     pub(super) dispatcher: Dispatcher,
     pub(super) detached: DetachedCounts,
     pub(super) slow_clients: SlowClientChecks,
+    pub(super) authentications: Authentications,
+    pub(super) compressor: Compressor,
 }
 
 impl Http {
-    pub(super) fn new() -> Http {
+    pub(super) fn new(authentications: Authentications) -> Http {
         Http {
             exchanges: Exchanges::new(),
             dispatcher: Dispatcher::default(),
             detached: DetachedCounts::default(),
             slow_clients: SlowClientChecks::default(),
+            authentications,
+            compressor: Compressor::default(),
         }
     }
 
@@ -267,7 +271,7 @@ impl Http {
                     routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
                     authenticated_by: None,
                 };
-                match route_request(parts, &request, bytes) {
+                match route_request(parts, &mut self.authentications, &request, bytes) {
                     Some(routed) => self.begin(parts, &request, routed, bytes),
                     None => HeadOutcome::Partial,
                 }
@@ -303,7 +307,12 @@ impl Http {
             return HeadOutcome::Answered(received);
         };
         let id = exchange.id;
-        exchange.original.keep(request, &bytes[..received], scan);
+        exchange.original.keep(
+            &bytes[..received],
+            request.routed_micros,
+            request.table.epoch,
+            scan,
+        );
         let trace = apply_route(parts, exchange, request, routed);
         if parts.journal.is_reportable(exchange.readers) {
             // The address is looked up now, because the kernel may have forgotten it when the
@@ -559,110 +568,4 @@ impl Http {
             self.respond(parts, id, Reply::from(fault));
         }
     }
-}
-
-/// Begins the exchange of a request, and stores what the exchange needs to know of the request.
-#[inline(always)]
-fn begin_exchange<'e, D: Driver>(
-    exchanges: &'e mut Exchanges,
-    parts: &mut Parts<D>,
-    request: &IncomingRequest<'_, '_, '_>,
-    route: Option<RoutePosition>,
-) -> Option<&'e mut Exchange> {
-    let IncomingRequest { listener, head, .. } = *request;
-    let limits = &listener.config.limits;
-    let now = parts.conns.clock.now.micros;
-    let client = parts.conns.client(request.client)?;
-    let is_last = client.requests.saturating_add(1) >= limits.requests_max();
-    let began = client.take_head_start(now);
-    let accepted_by = client.listener;
-    let table = PinnedTable::clone(request.table);
-    let id = exchanges.begin(request.client, table, listener.slot, began, now);
-    client.exchange = Some(id);
-    let exchange = exchanges.at(id)?;
-    exchange.describe(head, listener.body_bytes_max(route));
-    let closes = announce_end_if_due(parts, accepted_by, request.client, head.keeps_alive());
-    let is_old = unlikely(limits.age_max)
-        .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
-    if !head.keeps_alive() {
-        exchange.persistence = Persistence::ClientCloses;
-    } else if is_last || closes || is_old {
-        exchange.persistence = Persistence::WeirCloses;
-    }
-    exchange.label.copy_from(head);
-    Some(exchange)
-}
-
-/// Stores all that follows from the route of a request in its exchange, which has the table of the
-/// request. Returns its trace.
-#[inline(always)]
-pub(super) fn apply_route<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &mut Exchange,
-    request: &IncomingRequest<'_, '_, '_>,
-    routed: Routed,
-) -> Option<Trace> {
-    let Routed { decision, matched } = routed;
-    let listener = request.listener;
-    exchange.route = matched.route;
-    exchange.named_client = request.source.client;
-    let named = request.source.client;
-    exchange.label.client = named.or_else(|| parts.conns.address(request.client));
-    let limits = matched.route.and_then(|at| listener.route(at).limits);
-    exchange.placement.limits = limits.map(Box::new);
-    if unlikely(listener.tls.is_some()) {
-        note_handshake(parts, exchange, listener);
-    }
-    if let RouteDecision::Group(group) = decision {
-        assign(parts, exchange, request, group, matched.former);
-    }
-    keep_facts(parts, exchange, request, matched);
-    parts.journal.begin(exchange, request, matched)
-}
-
-/// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.
-#[inline(always)]
-fn keep_facts<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &mut Exchange,
-    request: &IncomingRequest<'_, '_, '_>,
-    matched: MatchedBy,
-) {
-    if unlikely(keeps_facts(request, exchange)) {
-        let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
-        exchange.facts = Some(RequestFacts::of(parts, request, exchange, shard));
-    }
-    if let Some(client) = parts.conns.client(request.client) {
-        // The route may have lost its authentication while the request waited for the result.
-        client.forget_authentication();
-    }
-    if unlikely(exchange.facts.is_some() || !request.listener.trusted_proxies.is_empty()) {
-        exchange.request.drop_trailers();
-    }
-}
-
-/// Returns the response to a request that is not sent to a backend because of this decision, or
-/// because its body is too long.
-#[cold]
-pub(super) fn refusal_of<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &Exchange,
-    table: &PinnedTable,
-    decision: RouteDecision,
-) -> Reply {
-    let reply = Reply::to_unrouted(decision, table);
-    match decision {
-        RouteDecision::Shed => parts.pressure.count_shed(Shed::Answered),
-        RouteDecision::Denied(_) => {}
-        RouteDecision::Unauthenticated(_) => {
-            let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
-            return Reply {
-                status: refusal.map_or(reply.status, |refusal| refusal.status),
-                ..reply
-            };
-        }
-        _ if exchange.request.is_oversized() => return TOO_LARGE,
-        _ => {}
-    }
-    reply
 }

@@ -4,10 +4,8 @@
 //! the properties of the request that they may use. It also keeps them if a trusted proxy has given
 //! the request an id, which is then used everywhere instead of our own.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weir_balance::admission::authentication::{AuthGrant, AuthRefusal, AuthResult};
 use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::head::{HeadText, copy_request};
@@ -20,98 +18,50 @@ use weir_runtime::driver::Driver;
 
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::exchange::Exchange;
+use crate::exchange::facts::RequestFacts;
 use crate::parts::Parts;
+use crate::transport::Roles;
 
 /// Maximum length of an id from a trusted proxy.
 const ID_BYTES_MAX: usize = 100;
 
-/// The properties of a request that rules may refer to.
-pub(crate) struct RequestFacts {
-    client: Option<SocketAddr>,
-    host: Box<[u8]>,
-    scheme: &'static str,
-    /// A copy of its head; empty unless something needs it.
-    head: Vec<u8>,
-    /// True if it is a preflight of CORS to which weir responds.
-    is_preflight: bool,
-    /// The name and not the index, because the table may be replaced before the response begins.
-    shard: Option<Arc<str>>,
-    /// The result of its authentication, if its route has one.
-    authentication: Option<AuthResult>,
-    /// The id that a trusted proxy has given it.
-    pub(crate) request_id: Option<Box<[u8]>>,
-    /// True while the head of its response is incomplete: the rules for responses apply later.
-    pub(crate) defers_response_rules: bool,
-}
-
-impl RequestFacts {
-    /// Collects what is known of a request; takes the result of its authentication.
-    #[cold]
-    pub(crate) fn of<D: Driver>(
-        parts: &mut Parts<D>,
-        request: &IncomingRequest<'_, '_, '_>,
-        exchange: &Exchange,
-        shard: Option<&Arc<str>>,
-    ) -> Box<RequestFacts> {
-        let IncomingRequest { source, head, .. } = *request;
-        let peer = parts.conns.remember_address(request.client);
-        let client = parts.conns.client(request.client);
-        let authentication = client.and_then(|client| client.authentication.take());
-        let route = route_of(exchange);
-        // Without a site, the error pages of the defaults may need it.
-        let needs_head = route.is_none_or(|route| route.responses.needs_request)
-            || levels_of(exchange)
-                .iter()
-                .flatten()
-                .any(|it| it.needs_request);
-        let view = HeadView::new(request, &parts.conns);
-        Box::new(RequestFacts {
-            head: if needs_head {
-                copy_request(head.target(), head.authority(), head.fields())
-            } else {
-                Vec::new()
-            },
-            is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),
-            client: source.client.or(peer),
-            host: head.host().into(),
-            scheme: source.scheme(head),
-            shard: shard.cloned(),
-            authentication: authentication
-                .zip(route.and_then(|route| route.authentication.as_ref()))
-                .and_then(|(begun, rules)| begun.into_result_of(rules)),
-            request_id: trusted_id(source, head).map(Box::from),
-            defers_response_rules: false,
-        })
-    }
-
-    /// Takes over the result of the authentication from the facts that the request had before it
-    /// was routed again, unless it has a new result.
-    pub(crate) fn inherit_authentication(&mut self, previous: RequestFacts) {
-        self.authentication = self.authentication.take().or(previous.authentication);
-    }
-
-    /// Keeps the head of the request, because the rules of a further group refer to it.
-    pub(crate) fn keep_head(&mut self, head: &RequestHead<'_, '_>) {
-        if self.head.is_empty() {
-            self.head = copy_request(head.target(), head.authority(), head.fields());
-        }
-    }
-
-    /// Returns what the authentication has found out about a client that may pass.
-    pub(crate) fn grant(&self) -> Option<&AuthGrant> {
-        match &self.authentication {
-            Some(AuthResult::Admitted(grant)) => Some(grant),
-            _ => None,
-        }
-    }
-
-    /// Returns the response to a client that is not authenticated.
-    pub(crate) fn refusal(&self) -> Option<&AuthRefusal> {
-        match &self.authentication {
-            Some(AuthResult::Refused(refusal)) => Some(refusal),
-            _ => None,
-        }
-    }
+/// Collects what is known of a request; takes the result of its authentication.
+#[cold]
+pub(crate) fn collect_facts<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    exchange: &Exchange,
+    shard: Option<&Arc<str>>,
+) -> Box<RequestFacts> {
+    let IncomingRequest { source, head, .. } = *request;
+    let peer = parts.conns.remember_address(request.client);
+    let client = parts.conns.client(request.client);
+    let authentication = client.and_then(|client| client.authentication.take());
+    let route = route_of(exchange);
+    // Without a site, the error pages of the defaults may need it.
+    let needs_head = route.is_none_or(|route| route.responses.needs_request)
+        || levels_of(exchange)
+            .iter()
+            .flatten()
+            .any(|it| it.needs_request);
+    let view = HeadView::new(request, &parts.conns);
+    Box::new(RequestFacts {
+        head: if needs_head {
+            copy_request(head.target(), head.authority(), head.fields())
+        } else {
+            Vec::new()
+        },
+        is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),
+        client: source.client.or(peer),
+        host: head.host().into(),
+        scheme: source.scheme(head),
+        shard: shard.cloned(),
+        authentication: authentication
+            .zip(route.and_then(|route| route.authentication.as_ref()))
+            .and_then(|(begun, rules)| begun.into_result_of(rules)),
+        request_id: trusted_id(source, head).map(Box::from),
+        defers_response_rules: false,
+    })
 }
 
 /// Reports whether the exchange of a request keeps its properties.

@@ -8,13 +8,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weir_balance::admission::access::DeniedBy;
+use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
-use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::tls_suite::TlsSuite;
 use weir_config::CertificateField;
-use weir_http::{Method, ResponseHead, UnreadableRequest, Version};
+use weir_http::{Method, RequestHead, ResponseHead, UnreadableRequest, Version};
 use weir_state::RequestSums;
 use weir_telemetry::access_log::frame::RecordTexts;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
@@ -29,14 +29,10 @@ use self::refusals::RecentRefusals;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
 use crate::exchange::Exchange;
-use crate::http::response::filter;
-use crate::http::route::MatchedBy;
-use crate::http::route::incoming_request::IncomingRequest;
-use crate::http::rules::RequestFacts;
-use crate::tcp::{Origin, Relay};
+use crate::exchange::facts::RequestFacts;
+use crate::exchange::response_body::bytes_sent;
 use crate::transport::clock::{IterationSample, LoopTime};
 use crate::upstreams::placement::Placement;
-use crate::worker::old_tables::shard_name;
 
 /// Numbers of messages that a worker has passed on.
 #[derive(Clone, Copy, Default)]
@@ -111,22 +107,24 @@ impl Journal {
     }
 
     /// Begins the record of a request: its number, its trace, and the texts of its head.
+    /// `is_trusted` is true if it comes from a trusted proxy; `shard` is the rule that routed it.
     #[inline(always)]
     pub(super) fn begin(
         &mut self,
         exchange: &mut Exchange,
-        request: &IncomingRequest<'_, '_, '_>,
-        matched: MatchedBy,
+        listener: &Listener,
+        head: &RequestHead<'_, '_>,
+        is_trusted: bool,
+        shard: Option<&str>,
     ) -> Option<Trace> {
-        let IncomingRequest { listener, head, .. } = *request;
         let trace = self.traces.as_mut().map(|traces| {
-            let may_decide = request.source.is_trusted || listener.trusted_proxies.is_empty();
+            let may_decide = is_trusted || listener.trusted_proxies.is_empty();
             traces.of(head, may_decide)
         });
         let sampled = trace.filter(|trace| trace.context.is_sampled());
         let readers = Readers {
             spans: sampled.is_some(),
-            log: matched
+            log: exchange
                 .route
                 .map_or(SiteLog::Shared, |at| listener.site(at).log),
             ..Readers::default()
@@ -144,8 +142,9 @@ impl Journal {
         if is_reportable {
             let client = exchange.certificate.as_deref();
             let facts = exchange.facts.as_deref();
+            let route = exchange.route.map(|at| &*listener.route(at).name);
             let record = &mut exchange.record;
-            write_texts(record, request, matched, client, facts, sampled);
+            write_texts(record, head, route, shard, client, facts, sampled);
             for name in self.log.iter().flat_map(|log| &log.captured().request) {
                 record.capture(head.field(name).unwrap_or_default());
             }
@@ -266,7 +265,12 @@ impl Journal {
 
     /// Counts a request or a TCP connection for its client and its backend.
     #[inline(always)]
-    fn count_ends(&mut self, client: Option<SocketAddr>, placement: &Placement, sums: RequestSums) {
+    pub(super) fn count_ends(
+        &mut self,
+        client: Option<SocketAddr>,
+        placement: &Placement,
+        sums: RequestSums,
+    ) {
         if let Some(client) = client {
             self.top.count_client(client.ip(), sums);
         }
@@ -298,67 +302,7 @@ impl Journal {
         self.push(record, &mut texts);
     }
 
-    /// Counts and logs a finished TCP connection, with status 0.
-    pub(super) fn record_relay(
-        &mut self,
-        relay: &Relay,
-        [bytes_received, bytes_sent]: [u64; 2],
-        fault: Option<Fault>,
-        now: LoopTime,
-        client: Option<SocketAddr>,
-        tls: Option<TlsSuite>,
-    ) {
-        let sums = RequestSums {
-            requests: 1,
-            errors: u64::from(fault.is_some()),
-            bytes: bytes_received + bytes_sent,
-            micros: 0,
-        };
-        self.count_ends(client, &relay.placement, sums);
-        let (Some(client), true) = (client, self.is_logging()) else {
-            return;
-        };
-        let placement = &relay.placement;
-        let backend = placement.backend().map(|backend| backend.slot);
-        let attempt = placement.attempt.as_ref();
-        let connect_micros = attempt.and_then(|it| it.connect_micros).map(u64::from);
-        let record = AccessRecord {
-            backend,
-            tls,
-            retries: placement.attempts.retries(),
-            bytes_received,
-            bytes_sent,
-            body_bytes_sent: bytes_sent,
-            queue_micros: relay.queue_micros.into(),
-            connect_micros,
-            reached: match (fault, backend, connect_micros) {
-                (None, ..) => Reached::End,
-                (Some(_), None, _) if relay.queue_micros > 0 => Reached::Queue,
-                (Some(_), None, _) => Reached::Head,
-                (Some(_), Some(_), None) => Reached::Connect,
-                (Some(_), Some(_), Some(_)) => Reached::Body,
-            },
-            epoch: placement.epoch.0,
-            fault,
-            ..record_of_connection(relay.listener, client, relay.started_micros, now)
-        };
-        let mut texts = RecordBuilder::default();
-        let name = match &relay.origin {
-            Origin::Tcp(Some(name)) => &name.text[..],
-            _ => b"",
-        };
-        let shard = shard_name(&placement.table, relay.listener, relay.site());
-        if shard.is_some() || !name.is_empty() {
-            texts.write(&RecordTexts {
-                host: name,
-                shard: shard.map_or(b"", |shard| shard.as_bytes()),
-                ..RecordTexts::default()
-            });
-        }
-        self.push(&record, &mut texts);
-    }
-
-    fn push(&mut self, record: &AccessRecord, texts: &mut RecordBuilder) {
+    pub(super) fn push(&mut self, record: &AccessRecord, texts: &mut RecordBuilder) {
         let Some(log) = self.log.as_mut() else { return };
         if !log.push(record, texts) {
             self.stats.log_dropped.inc();
@@ -393,7 +337,7 @@ impl Exchange {
             retries: self.placement.attempts.retries(),
             bytes_received: self.bytes_received,
             bytes_sent: self.bytes_sent,
-            body_bytes_sent: filter::bytes_sent(self),
+            body_bytes_sent: bytes_sent(self),
             duration_micros,
             upstream_micros: match self.times.answered {
                 // The backend has not responded.
@@ -480,20 +424,15 @@ pub(super) fn record_of_connection(
 
 fn write_texts(
     record: &mut RecordBuilder,
-    request: &IncomingRequest<'_, '_, '_>,
-    matched: MatchedBy,
+    head: &RequestHead<'_, '_>,
+    route: Option<&str>,
+    shard: Option<&str>,
     client: Option<&ClientCertificate>,
     facts: Option<&RequestFacts>,
     trace: Option<Trace>,
 ) {
-    let IncomingRequest {
-        table,
-        listener,
-        head,
-        ..
-    } = *request;
     let trace = trace.map(|trace| trace.context.to_raw());
-    let route = matched.route.map(|at| &listener.route(at).name);
+
     let id = facts.and_then(|facts| facts.request_id.as_deref());
     let grant = facts.and_then(RequestFacts::grant);
     record.write(&RecordTexts {
@@ -502,10 +441,8 @@ fn write_texts(
         host: head.host(),
         user_agent: head.field("user-agent").unwrap_or_default(),
         referer: head.field("referer").unwrap_or_default(),
-        route: route.map_or(b"", |name| name.as_bytes()),
-        shard: matched
-            .shard
-            .map_or(b"", |shard| table.shard(shard).name.as_bytes()),
+        route: route.unwrap_or_default().as_bytes(),
+        shard: shard.unwrap_or_default().as_bytes(),
         trace: trace.as_ref().map_or(b"", |raw| &raw[..]),
         client_subject: certificate_text(client, CertificateField::Subject),
         client_fingerprint: certificate_text(client, CertificateField::Fingerprint),

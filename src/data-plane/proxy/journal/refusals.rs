@@ -1,15 +1,16 @@
 //! The last requests that each listener has refused, and the last responses that each group has.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 
+use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::limits::REFUSED_KEPT_MAX;
 use weir_http::{MaskedHead, masked_target};
 use weir_state::RefusedMessage;
 
 use crate::exchange::Exchange;
-use crate::http::response::legacy::RefusalCause;
+use crate::exchange::outcome::RefusalCause;
 use crate::transport::clock::LoopTime;
-use crate::worker::inspection::{client_text, lossy};
 
 /// Maximum number of messages of all listeners and groups together; most have less than 1 KB.
 const MESSAGES_MAX: usize = 128;
@@ -63,5 +64,19 @@ impl RecentRefusals {
 
     pub(crate) fn to_vec(&self) -> Vec<RefusedMessage> {
         self.0.iter().cloned().collect()
+    }
+}
+
+pub(crate) fn lossy(text: &[u8]) -> String {
+    String::from_utf8_lossy(text).into_owned()
+}
+
+/// Formats the address of a client, with its port if that is known.
+pub(crate) fn client_text(client: Option<SocketAddr>) -> String {
+    match client {
+        None => String::new(),
+        Some(UNIX_CLIENT) => UNIX.to_owned(),
+        Some(client) if client.port() == 0 => client.ip().to_canonical().to_string(),
+        Some(client) => SocketAddr::new(client.ip().to_canonical(), client.port()).to_string(),
     }
 }

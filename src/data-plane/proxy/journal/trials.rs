@@ -1,5 +1,4 @@
-//! Routes the requests of clients on trial by the changed site, and counts the requests of both
-//! kinds of clients for the judge. Nothing here runs on a listener without a site on trial.
+//! Counts the requests of a site on trial for the judge, for both kinds of clients.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -8,13 +7,9 @@ use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_config::{is_trial_name, original_name};
 use weir_http::RequestHead;
-use weir_runtime::driver::Driver;
 use weir_trial::{JudgedRequest, LiveTrial, RequestResult};
 
 use crate::exchange::Exchange;
-use crate::http::route::incoming_request::{HeadView, IncomingRequest};
-use crate::http::route::{FoundRoute, follow_route};
-use crate::parts::Parts;
 
 /// Number of requests on trial whose lines a worker keeps.
 const LINES_MAX: usize = 1024;
@@ -28,33 +23,6 @@ const LINE_BYTES_MAX: usize = 160;
 pub(crate) struct TrialRequests {
     /// Each with the connection of its client, whose index decides the position.
     lines: Vec<(Option<Key>, Vec<u8>)>,
-}
-
-/// Returns the route that a request has instead of the one that was `found`, if its client is on
-/// trial.
-#[cold]
-pub(crate) fn route_on_trial<D: Driver>(
-    parts: &mut Parts<D>,
-    request: &IncomingRequest<'_, '_, '_>,
-    found: &FoundRoute,
-) -> Option<FoundRoute> {
-    let listener = request.listener;
-    let trial = listener.trial.as_ref()?;
-    let present = match found {
-        FoundRoute::Decided(_, matched) => matched.route,
-        FoundRoute::NeedsBody(start) => start.route,
-    };
-    let present = present.filter(|at| trial.positions.contains_key(&at.site))?;
-    // The address is needed again when the request is counted.
-    let peer = parts.conns.remember_address(request.client);
-    let site = trial.site_for(present.site, request.source.client.or(peer)?.ip())?;
-    if !trial.live.is_open() {
-        return None;
-    }
-    (parts.journal.trial_requests).remember(request.client, request.head);
-    let (view, now) = (HeadView::new(request, &parts.conns), parts.conns.clock.now);
-    let route = listener.choose_in(site, &view);
-    Some(follow_route(request.table, listener, route, &view, now))
 }
 
 impl TrialRequests {
@@ -90,7 +58,7 @@ impl TrialRequests {
     }
 
     /// Keeps the line of a request, without its query, which may have secrets.
-    fn remember(&mut self, client: Key, head: &RequestHead<'_, '_>) {
+    pub(crate) fn remember(&mut self, client: Key, head: &RequestHead<'_, '_>) {
         self.lines.resize_with(LINES_MAX, Default::default);
         let (owner, line) = &mut self.lines[client.index() as usize % LINES_MAX];
         *owner = Some(client);

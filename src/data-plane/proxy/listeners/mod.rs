@@ -31,17 +31,14 @@ use weir_base::fault::Fault;
 use weir_base::id::{GroupSlot, ListenerSlot, WorkerId};
 use weir_base::ticks::{TICK_MILLIS, ticks};
 use weir_config::{Steering, TcpKeepalive};
-use weir_link::{DrainLimits, ListenSocket, worker_side};
+use weir_link::{DrainLimits, ListenSocket};
 use weir_runtime::driver::{Driver, SystemCalls};
 
-use crate::exchange::detached::DetachedCounts;
 use crate::upstreams::failures::FailureCounts;
+use crate::upstreams::placement::PinnedTable;
 
 /// Number of ticks until accepting is retried after a failure.
 const ACCEPT_PAUSE_TICKS: u64 = 100 / TICK_MILLIS;
-
-/// A table in use by this worker.
-pub(super) type PinnedTable = worker_side::Pinned<Arc<Table>>;
 
 struct ListenerState {
     /// The latest table that contains this listener.
@@ -584,8 +581,14 @@ impl Listeners {
         draining.idle_tick = idle.min(deadline).min(draining.idle_tick);
     }
 
+    /// Returns what a drain has to do now. `has_abandoned` reports whether requests go on whose
+    /// clients have left.
     #[inline]
-    pub(super) fn drain_step(&mut self, tick: u64, detached: &DetachedCounts) -> DrainStep {
+    pub(super) fn drain_step(
+        &mut self,
+        tick: u64,
+        has_abandoned: impl FnOnce() -> bool,
+    ) -> DrainStep {
         let Some(draining) = unlikely(self.draining.as_mut()) else {
             return DrainStep::Wait;
         };
@@ -596,7 +599,7 @@ impl Listeners {
         let is_accepting = self.sockets.iter().any(|socket| socket.accepting);
         if is_late {
             DrainStep::Stop
-        } else if self.connection_count() == 0 && !is_accepting && !detached.has_abandoned() {
+        } else if self.connection_count() == 0 && !is_accepting && !has_abandoned() {
             DrainStep::Done
         } else {
             DrainStep::Wait

@@ -21,6 +21,7 @@ use weir_balance::admission::overload::{
 };
 use weir_balance::table::Table;
 use weir_base::id::WorkerId;
+use weir_base::slab::Key;
 use weir_base::ticks::TICK_MILLIS;
 use weir_runtime::driver::SystemCalls;
 use weir_runtime::resource_usage::ResourceSampler;
@@ -28,12 +29,13 @@ use weir_telemetry::overload::{OverloadStats, Resource, Shed};
 use weir_telemetry::stats::WorkerStats;
 
 use super::resource_usage::ResourceUsage;
-use crate::listeners::PinnedTable;
-use crate::worker::HOUSEKEEPING_TICKS;
-use crate::worker::eviction::IdleConnection;
+use crate::upstreams::placement::PinnedTable;
 
 /// Number of ticks between two checks of a worker with traffic.
 const LOOK_TICKS: u64 = 100 / TICK_MILLIS;
+
+/// Number of ticks between two rounds of housekeeping.
+pub(crate) const HOUSEKEEPING_TICKS: u64 = 1000 / TICK_MILLIS;
 
 /// Pressure, in thousandths, from which a worker measures the use of descriptors and memory itself
 /// at every check.
@@ -72,14 +74,6 @@ pub(crate) struct Pressure {
     idle: Vec<IdleConnection>,
     /// Closed to free a descriptor for a connection that could not be accepted otherwise.
     spare: Option<OwnedFd>,
-}
-
-/// Whether a call failed for lack of a resource of this node, whatever its destination.
-pub(crate) fn is_local_resource_error(error: Errno) -> bool {
-    matches!(
-        error,
-        Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM | Errno::ADDRNOTAVAIL
-    )
 }
 
 impl Pressure {
@@ -286,4 +280,23 @@ fn connections_of(table: &Table) -> u64 {
     let each = listeners.flat_map(|listener| listener.stats.iter());
     each.map(|stats| u64::from(stats.connections_open.read()))
         .sum()
+}
+
+/// A connection that was idle during the walk, with the tick of its deadline at that time.
+/// Connections are closed in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct IdleConnection {
+    pub(crate) kind: IdleKind,
+    /// The tick since which it is idle.
+    pub(crate) since: u64,
+    pub(crate) deadline: u64,
+    pub(crate) key: Key,
+}
+
+/// The kinds of idle connections, in the order in which they are closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum IdleKind {
+    Upstream,
+    Client,
+    Relay,
 }

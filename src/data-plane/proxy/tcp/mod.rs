@@ -9,6 +9,7 @@
 
 mod lost;
 pub(crate) mod named_handshake;
+pub(crate) mod record;
 mod route;
 mod side;
 mod tunnel;
@@ -31,19 +32,19 @@ use weir_base::slab::{Key, Slab};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
+use self::record::record_relay;
 use self::route::QueuedRelay;
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::transport::closing::wind_down;
 use crate::transport::peer::{Arrival, admit};
+use crate::transport::pooling::hold;
 use crate::transport::read_buffer::ReadBuffer;
-use crate::transport::{BULK_AFTER, Next, Role, tls};
-use crate::upstreams::hold;
-use crate::upstreams::placement::{Placement, SentAttempt};
+use crate::transport::{BULK_AFTER, Next, Role, Roles, tls};
+use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};
 use lost::LostSide;
 pub(super) use side::RelaySide;
-pub(super) use tunnel::Tunnel;
 use tunnel::UpgradedRequest;
+pub(super) use tunnel::open_tunnel;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RelayId(Key);
@@ -537,7 +538,7 @@ impl Relays {
         });
         let client = relay.client;
         let listener = relay.accepted_by;
-        parts.record_relay(relay, bytes, fault);
+        record_relay(parts, relay, bytes, fault);
         for key in [Some(client), upstream].into_iter().flatten() {
             parts.conns.close(key);
         }

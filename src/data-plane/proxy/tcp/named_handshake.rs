@@ -11,10 +11,10 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::Relays;
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::transport::Role;
 use crate::transport::tls::{self, Progress};
+use crate::upstreams::placement::PinnedTable;
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 22;

@@ -30,14 +30,12 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
 use super::{ConnectionName, Origin, Relay, RelayId, Relays};
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
 use crate::transport::peer::{Arrival, endpoints};
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{Role, SendQueue, tls};
-use crate::upstreams::AttemptConnection;
-use crate::upstreams::placement::{Placement, PreviousOwner, WaitEnd};
-use crate::worker::proxy_header::header_for;
+use crate::upstreams::placement::{PinnedTable, Placement, PreviousOwner, WaitEnd};
+use crate::upstreams::{AttemptConnection, header_for};
 
 /// A TCP connection, as seen by shard rules.
 struct ConnectionView<'v> {

@@ -1,7 +1,7 @@
 //! The role of each of the two connections of a relay.
 
 use super::RelayId;
-use crate::upstreams::HeldPermits;
+use crate::transport::pooling::HeldPermits;
 
 pub(crate) struct RelaySide {
     pub(crate) relay: RelayId,

@@ -1,29 +1,13 @@
 //! The relay that follows an upgraded request.
 
-use weir_base::slab::Key;
-use weir_http::FieldStorage;
+use weir_http::{FieldStorage, parse_request};
 use weir_runtime::driver::Driver;
 
 use super::{Origin, Relay, RelayId, RelaySide, Relays};
-use crate::exchange::Exchange;
-use crate::http::route::parse_head;
-use crate::listeners::PinnedTable;
+use crate::exchange::{Exchange, Switched, head_limits};
 use crate::parts::Parts;
-use crate::transport::Role;
-use crate::transport::read_buffer::ReadBuffer;
-use crate::upstreams::placement::Placement;
-
-/// Two connections that are a tunnel from now on.
-pub(crate) struct Tunnel {
-    pub(crate) client: Key,
-    pub(crate) upstream: Key,
-    /// The request that opened it, which is counted and logged at its end.
-    pub(crate) exchange: Box<Exchange>,
-    /// Bytes that came behind the head of the request.
-    pub(crate) ahead: ReadBuffer,
-    /// Bytes that came behind the head of the response.
-    pub(crate) early: Vec<u8>,
-}
+use crate::transport::{Role, Roles};
+use crate::upstreams::placement::{PinnedTable, Placement};
 
 /// The request that has opened a tunnel.
 pub(crate) struct UpgradedRequest {
@@ -38,7 +22,12 @@ impl UpgradedRequest {
         let original = std::mem::take(&mut exchange.original);
         let mut storage = FieldStorage::new();
         let head = exchange.listener().and_then(|listener| {
-            parse_head(original.head(), &listener.config.limits, None, &mut storage).ok()
+            parse_request(
+                original.head(),
+                &head_limits(&listener.config.limits),
+                &mut storage,
+            )
+            .ok()
         });
         let host = head.as_ref().map_or(&[][..], |head| head.host());
         let host = String::from_utf8_lossy(host).into();
@@ -46,66 +35,68 @@ impl UpgradedRequest {
     }
 }
 
-impl Tunnel {
-    /// Makes both connections the sides of a relay.
-    #[cold]
-    pub(crate) fn open<D: Driver>(self, relays: &mut Relays, parts: &mut Parts<D>) {
-        let Tunnel {
-            client,
-            upstream,
-            mut exchange,
-            ahead,
-            early,
-        } = self;
-        let listener = exchange.listener;
-        let accepted_by = parts
-            .conns
-            .client(client)
-            .map_or(listener, |client| client.listener);
-        let table = PinnedTable::clone(&exchange.placement.table);
-        let placement = std::mem::replace(&mut exchange.placement, Placement::new(table));
-        let timeout = placement.tunnel_timeout();
-        let id = RelayId(relays.0.insert_with(|_| Relay {
-            client,
-            accepted_by,
-            listener,
-            placement,
-            started_micros: exchange.times.started,
-            queue_micros: 0,
-            idle: timeout.map_or(0, |timeout| timeout.few_ticks()),
-            lost: None,
-            origin: Origin::Tunnel(Box::new(UpgradedRequest::new(*exchange))),
-        }));
-        if let Some(role) = parts.conns.role_mut(client) {
-            *role = Role::Relay(RelaySide::client(id));
-        }
-        if let Some(role) = parts.conns.role_mut(upstream) {
-            let permits = match role {
-                Role::Upstream(upstream) => std::mem::take(&mut upstream.permits),
-                Role::Carrier(_)
-                | Role::Client(_)
-                | Role::Relay(_)
-                | Role::ProxyHeader(_)
-                | Role::Quic(_) => None,
-            };
-            *role = Role::Relay(RelaySide::upstream(id, permits));
-        }
-        parts.conns.clear_deadline(upstream);
-        // The TLS settings may have changed since the request was sent.
-        if !relays.verify(parts, id) {
-            return;
-        }
-        if let Some(relay) = relays.at_mut(id) {
-            relay.moved(parts, false, early.len() as u64);
-            relay.moved(parts, true, ahead.len() as u64);
-        }
-        parts.conns.send_bytes(client, &early);
-        parts.conns.send_bytes(upstream, ahead.bytes());
-        for key in [client, upstream] {
-            parts.conns.resume_reading(key);
-            if parts.conns.has_ended(key) {
-                relays.ended(parts, key);
-            }
+/// Makes both connections the sides of a relay.
+#[cold]
+pub(crate) fn open_tunnel<D: Driver>(
+    relays: &mut Relays,
+    parts: &mut Parts<D>,
+    switched: Switched,
+) {
+    let Switched {
+        client,
+        upstream,
+        mut exchange,
+        ahead,
+        early,
+    } = switched;
+    let listener = exchange.listener;
+    let accepted_by = parts
+        .conns
+        .client(client)
+        .map_or(listener, |client| client.listener);
+    let table = PinnedTable::clone(&exchange.placement.table);
+    let placement = std::mem::replace(&mut exchange.placement, Placement::new(table));
+    let timeout = placement.tunnel_timeout();
+    let id = RelayId(relays.0.insert_with(|_| Relay {
+        client,
+        accepted_by,
+        listener,
+        placement,
+        started_micros: exchange.times.started,
+        queue_micros: 0,
+        idle: timeout.map_or(0, |timeout| timeout.few_ticks()),
+        lost: None,
+        origin: Origin::Tunnel(Box::new(UpgradedRequest::new(*exchange))),
+    }));
+    if let Some(role) = parts.conns.role_mut(client) {
+        *role = Role::Relay(RelaySide::client(id));
+    }
+    if let Some(role) = parts.conns.role_mut(upstream) {
+        let permits = match role {
+            Role::Upstream(upstream) => std::mem::take(&mut upstream.permits),
+            Role::Carrier(_)
+            | Role::Client(_)
+            | Role::Relay(_)
+            | Role::ProxyHeader(_)
+            | Role::Quic(_) => None,
+        };
+        *role = Role::Relay(RelaySide::upstream(id, permits));
+    }
+    parts.conns.clear_deadline(upstream);
+    // The TLS settings may have changed since the request was sent.
+    if !relays.verify(parts, id) {
+        return;
+    }
+    if let Some(relay) = relays.at_mut(id) {
+        relay.moved(parts, false, early.len() as u64);
+        relay.moved(parts, true, ahead.len() as u64);
+    }
+    parts.conns.send_bytes(client, &early);
+    parts.conns.send_bytes(upstream, ahead.bytes());
+    for key in [client, upstream] {
+        parts.conns.resume_reading(key);
+        if parts.conns.has_ended(key) {
+            relays.ended(parts, key);
         }
     }
 }

@@ -13,8 +13,9 @@ use weir_runtime::buffer_files::FileJob;
 use weir_runtime::driver::Driver;
 
 use super::Connections;
-use super::conn::{Next, Role, SendingHalf, Transport};
+use super::conn::{Next, SendingHalf, Transport};
 use super::quic::QuicRole;
+use super::role::Role;
 use super::spool::{BodyBuffer, BodyGrowth};
 use super::streams::carrier_key;
 use super::transfer::Splice;

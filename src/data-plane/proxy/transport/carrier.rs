@@ -20,12 +20,12 @@ use weir_http::h2::{
 use weir_runtime::driver::Driver;
 use weir_telemetry::stats::{BackendStats, Http2Stats, PerWorker};
 
-use super::conn::{Role, Transport};
+use super::conn::Transport;
+use super::pooling::{HeldPermits, PoolGeneration};
 use super::quic::{self, QuicRole};
+use super::role::Role;
 use super::streams::{self, NOT_HTTP2};
-use super::{Connections, HELD_MAX};
-use crate::http::client::LINGER;
-use crate::upstreams::{HeldPermits, PoolGeneration};
+use super::{Connections, HELD_MAX, LINGER};
 
 /// Number of bytes that may wait for all streams of a carrier together before reading from their
 /// sources pauses.

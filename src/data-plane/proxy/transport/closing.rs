@@ -6,7 +6,8 @@ use std::os::fd::OwnedFd;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
-use super::conn::{Conn, ConnState, Next, Role, Transport};
+use super::conn::{Conn, ConnState, Next, Transport};
+use super::role::Role;
 use super::{Connections, streams};
 
 /// Removes a connection that moves to another worker; returns its socket and its role.

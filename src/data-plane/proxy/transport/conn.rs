@@ -7,17 +7,12 @@ use weir_base::cold::unlikely;
 use weir_base::slab::Key;
 use weir_runtime::driver::{Driver, Readiness};
 
-use super::carrier::Carrier;
 use super::peer::Peer;
-use super::quic::QuicRole;
+use super::role::Role;
 use super::send_queue::SendQueue;
 use super::streams::StreamTransport;
 use super::tls::TlsSocket;
 use super::transfer::Splice;
-use crate::http::client::Client;
-use crate::tcp::RelaySide;
-use crate::upstreams::Upstream;
-use crate::worker::proxy_header::AwaitedHeader;
 
 /// The `deadline` of a connection that has none.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -78,22 +73,6 @@ impl Transport {
             Transport::Stream(_) | Transport::Sink => None,
         }
     }
-}
-
-/// The role of a connection, which determines the meaning of its bytes.
-pub(crate) enum Role {
-    /// HTTP/2. Each of its streams is a connection whose role is `Client` or `Upstream`.
-    Carrier(Box<Carrier>),
-    /// HTTP/1.1 from a client.
-    Client(Client),
-    /// No role yet, because the PROXY header is incomplete.
-    ProxyHeader(Box<AwaitedHeader>),
-    /// HTTP/3: a UDP socket, or a connection whose streams have the role `Client`.
-    Quic(QuicRole),
-    /// One side of a plain byte relay: a TCP listener, or an upgraded connection.
-    Relay(RelaySide),
-    /// HTTP/1.1 to a backend, in use or pooled.
-    Upstream(Upstream),
 }
 
 /// Whether a connection is in use, or only waits for its last completion.

@@ -22,9 +22,11 @@ mod conn;
 mod deadlines;
 mod handshakes;
 pub(super) mod peer;
+pub(super) mod pooling;
 pub(super) mod quic;
 pub(super) mod quic_sockets;
 pub(crate) mod read_buffer;
+mod role;
 mod send_queue;
 pub(crate) mod spool;
 pub(super) mod streams;
@@ -46,13 +48,11 @@ use weir_telemetry::stats::WorkerStats;
 
 use self::clock::Clock;
 use self::spool::space::BufferStore;
-use crate::http::client::Client;
-use crate::tcp::RelaySide;
-use crate::upstreams::Upstream;
 use closing::{after_failure, cancel_all, free_when_idle};
 use conn::{ALL, Conn, ConnState, NEVER, SendingHalf, Transport};
-pub(super) use conn::{Next, OperationEnd, Role};
+pub(super) use conn::{Next, OperationEnd};
 use deadlines::Deadlines;
+pub(super) use role::{ExchangeId, Role, Roles};
 pub(super) use send_queue::SendQueue;
 use streams::ReadyStreams;
 use tls::{SocketEnd, TlsQueues};
@@ -61,6 +61,14 @@ pub(super) use transfer::{BULK_AFTER, TransferEnd, is_worth_splicing};
 
 /// Number of bytes that may wait for one side before reading from the other pauses.
 pub(super) const HELD_MAX: usize = 4 * BUFFER_BYTES;
+
+/// Time for which a connection is read after its last response, so that a reset does not destroy
+/// that response (RFC 9112 section 9.6).
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
+
+/// Why a client is refused that sends a PROXY header without being asked for one.
+pub(crate) const UNEXPECTED_PROXY_HEADER: &str =
+    "PROXY header from an address that is not in proxy_protocol_from";
 
 /// The connections of a worker, with the driver that moves their bytes.
 pub(super) struct Connections<D> {
@@ -144,39 +152,6 @@ impl<D: Driver> Connections<D> {
     #[inline]
     pub(super) fn role_mut(&mut self, key: Key) -> Option<&mut Role> {
         self.conns.at_mut(key).map(|conn| &mut conn.role)
-    }
-
-    #[inline]
-    pub(super) fn client(&mut self, key: Key) -> Option<&mut Client> {
-        match self.role_mut(key)? {
-            Role::Client(client) => Some(client),
-            _ => {
-                debug_assert!(false, "{key:?} is no client");
-                None
-            }
-        }
-    }
-
-    #[inline]
-    pub(super) fn upstream(&mut self, key: Key) -> Option<&mut Upstream> {
-        match self.role_mut(key)? {
-            Role::Upstream(upstream) => Some(upstream),
-            _ => {
-                debug_assert!(false, "{key:?} is no connection to a backend");
-                None
-            }
-        }
-    }
-
-    #[inline]
-    pub(super) fn relay_side(&mut self, key: Key) -> Option<&mut RelaySide> {
-        match self.role_mut(key)? {
-            Role::Relay(side) => Some(side),
-            _ => {
-                debug_assert!(false, "{key:?} is no side of a relay");
-                None
-            }
-        }
     }
 
     /// Returns the role of a connection, or `None` if it has been closed.
@@ -761,4 +736,18 @@ impl<D: Driver> Connections<D> {
         let is_burst_over = self.driver.buffers().trim();
         self.conns.is_empty() && self.conns.release_memory() || is_burst_over
     }
+}
+
+/// Whether a call failed for lack of a resource of this node, whatever its destination.
+pub(crate) fn is_local_resource_error(error: Errno) -> bool {
+    matches!(
+        error,
+        Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM | Errno::ADDRNOTAVAIL
+    )
+}
+
+/// Returns whether the error of a connection that was never established shows that nothing listens.
+/// A process that ends removes its unix socket, and resets the connections in its backlog.
+pub(crate) fn is_refusal(error: Errno) -> bool {
+    matches!(error, Errno::CONNREFUSED | Errno::NOENT | Errno::CONNRESET)
 }

@@ -10,9 +10,9 @@ use weir_base::slab::Key;
 use weir_http::proxy_protocol::Endpoints;
 use weir_runtime::driver::Driver;
 
-use super::Connections;
-use super::conn::{Role, Transport};
-use super::tls;
+use super::conn::Transport;
+use super::role::Role;
+use super::{Connections, tls};
 
 /// The other end of a connection.
 pub(crate) struct Peer {

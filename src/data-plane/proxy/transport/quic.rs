@@ -15,12 +15,12 @@ use weir_http::h3::Http3Code;
 use weir_quic::{QuicClient, ReadProgress};
 use weir_runtime::driver::Driver;
 
-use super::Connections;
-use super::conn::{Conn, Role, Transport};
+use super::conn::{Conn, Transport};
 use super::peer::Peer;
 use super::quic_sockets::with_endpoint;
+use super::role::Role;
 use super::streams::{self, StreamTransport};
-use crate::http::client::{Client, LINGER};
+use super::{Connections, LINGER};
 
 pub(crate) enum QuicRole {
     /// A UDP socket, with its key among the [`QuicSockets`](super::quic_sockets::QuicSockets).
@@ -127,7 +127,7 @@ pub(crate) fn open_stream<D: Driver>(conns: &mut Connections<D>, carrier_key: Ke
     let Some(listener) = carrier(conns, carrier_key).map(|it| it.listener) else {
         return;
     };
-    let role = Role::Client(Client::of_stream(listener, false));
+    let role = Role::client_stream(listener, false);
     let transport = StreamTransport::over_quic(carrier_key, number);
     let key = conns.conns.insert_with(|_| Conn::new(transport, role));
     conns.streams.count += 1;

@@ -20,8 +20,9 @@ use weir_runtime::datagrams::{DatagramBatch, DatagramSocket};
 use weir_runtime::driver::{Driver, Readiness};
 
 use super::Connections;
-use super::conn::{Conn, Role, Transport};
+use super::conn::{Conn, Transport};
 use super::quic::QuicRole;
+use super::role::Role;
 
 /// Maximum number of batches that a socket receives in one iteration: 128 datagrams.
 pub(crate) const RECEIVES_MAX: usize = 4;

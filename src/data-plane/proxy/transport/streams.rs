@@ -22,11 +22,10 @@ use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Driver, Event};
 
 use super::carrier::{CarrierClient, CarrierPeer, carrier_of, leave, queue, start, watch};
-use super::conn::{Conn, ConnState, PendingOps, Role, Transport};
+use super::conn::{Conn, ConnState, PendingOps, Transport};
+use super::role::Role;
 use super::send_queue::SendQueue;
 use super::{Connections, quic};
-use crate::http::client::Client;
-use crate::upstreams::Upstream;
 
 /// The error of a stream to a backend that has certainly not processed the request. The kernel
 /// reports no such error for a socket.
@@ -212,7 +211,7 @@ fn open_request<D: Driver>(
     id: StreamId,
     client: CarrierClient,
 ) -> Key {
-    let role = Role::Client(Client::of_stream(client.listener, client.refused));
+    let role = Role::client_stream(client.listener, client.refused);
     let transport = StreamTransport::over(carrier_key, Some(id));
     let key = conns.conns.insert_with(|_| Conn::new(transport, role));
     conns.streams.count += 1;
@@ -230,15 +229,8 @@ fn open_request<D: Driver>(
 }
 
 /// Adds a connection to the backend of a carrier, over a new stream.
-pub(crate) fn open<D: Driver>(
-    conns: &mut Connections<D>,
-    carrier_key: Key,
-    upstream: Upstream,
-) -> Key {
-    let (transport, role) = (
-        StreamTransport::over(carrier_key, None),
-        Role::Upstream(upstream),
-    );
+pub(crate) fn open<D: Driver>(conns: &mut Connections<D>, carrier_key: Key, role: Role) -> Key {
+    let transport = StreamTransport::over(carrier_key, None);
     let key = conns.conns.insert_with(|_| Conn::new(transport, role));
     conns.streams.count += 1;
     let tick = conns.clock.now.tick;

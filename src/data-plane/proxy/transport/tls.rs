@@ -21,15 +21,16 @@ use weir_runtime::driver::{Completion, Driver};
 use weir_tls::{ClientHandshake, Output, Session};
 
 use super::closing::free_when_idle;
-use super::conn::{Role, Transport};
+use super::conn::Transport;
 use super::handshakes::Handshakes;
+use super::role::Role;
 use super::send_queue::SendQueue;
 use super::{Connections, quic};
+use failure::TlsFailure;
 
 mod failure;
 mod hello;
 
-use failure::TlsFailure;
 pub(crate) use failure::{end_handshake, error_of, failed_handshake, mistake_of};
 pub(crate) use hello::{await_hello, begin_session, first_bytes, refuse_hello, remove_tls};
 

@@ -4,18 +4,18 @@
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use rustix::io::Errno;
-use weir_balance::backends::attempt::ConnectionPermits;
 use weir_balance::backends::source_addresses::SourceAddresses;
-use weir_balance::table::{Backend, Group};
-use weir_base::address::Address;
+use weir_balance::table::{Backend, Group, ProxyProtocol};
+use weir_base::address::{Address, UNIX_CLIENT};
 use weir_base::fault::Fault;
 use weir_base::id::BackendSlot;
 use weir_base::slab::Key;
 use weir_config::TcpKeepalive;
+use weir_http::proxy_protocol::{Endpoints, ProxyVersion, write_proxy_header};
 use weir_runtime::driver::SystemCalls;
 
-use super::PoolGeneration;
-use crate::exchange::ExchangeId;
+use crate::transport::ExchangeId;
+use crate::transport::pooling::{HeldPermits, PoolGeneration};
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::streams::REFUSED;
 
@@ -98,15 +98,6 @@ pub(crate) struct FailedAttempt {
     pub(crate) counted: bool,
 }
 
-/// The permits that a connection holds. `None` for most backends, which have no limit.
-pub(crate) type HeldPermits = Option<Box<ConnectionPermits>>;
-
-/// Boxes `permits`; returns `None` if there are none.
-pub(crate) fn hold(permits: Option<ConnectionPermits>) -> HeldPermits {
-    let held = permits.filter(|permits| permits.iter().any(Option::is_some))?;
-    Some(Box::new(held))
-}
-
 /// Maximum number of source addresses tried for one connection. If none of these has a free port,
 /// no connection is opened, even if the group has more addresses.
 const SOURCES_TRIED_MAX: u32 = 16;
@@ -157,4 +148,18 @@ fn connect_from(
         0 => calls.connect(address, None),
         _ => Err(Errno::ADDRNOTAVAIL),
     }
+}
+
+/// Returns the PROXY header for a backend of `group`, if it wants one.
+pub(crate) fn header_for(
+    group: &Group,
+    endpoints: impl FnOnce() -> Option<Endpoints>,
+) -> Option<Vec<u8>> {
+    let version = match group.proxy_protocol? {
+        ProxyProtocol::V1 => ProxyVersion::V1,
+        ProxyProtocol::V2 => ProxyVersion::V2,
+    };
+    // A client of a unix socket has no address to name.
+    let endpoints = endpoints().filter(|it| it.client != UNIX_CLIENT);
+    Some(write_proxy_header(version, endpoints))
 }

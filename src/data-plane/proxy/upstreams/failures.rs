@@ -12,20 +12,11 @@ use weir_balance::table::Group;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, ListenerSlot};
-use weir_base::slab::Key;
-use weir_http::RefusalReason;
-use weir_runtime::driver::Driver;
-use weir_telemetry::access_log::AccessRecord;
 use weir_tls::PeerMistake;
 
 use super::placement::Placement;
-use crate::exchange::{Action, Event, Exchange, NextAttempt};
-use crate::http::response::legacy::RefusalCause;
-use crate::journal::record_of_connection;
-use crate::parts::Parts;
-use crate::tcp::Relays;
 use crate::transport::streams::{NOT_HTTP2, REFUSED};
-use crate::transport::{Role, tls};
+use crate::transport::tls;
 
 /// Maximum number of entries between two reports. Further kinds of failures are only in the
 /// metrics.
@@ -34,12 +25,7 @@ const ENTRIES_MAX: usize = 64;
 /// Maximum number of bytes that a warning contains of the request of a client.
 const REQUEST_BYTES_MAX: usize = 100;
 
-const NO_RESPONSE: FailureReason = FailureReason::unresponsive("no response in time");
-
-const NO_CLOSE_NOTIFY: FailureReason = FailureReason::harmless(
-    "TLS ended without close_notify; all that had arrived was delivered, but weir cannot tell \
-     whether that is all that was sent",
-);
+pub(crate) const NO_RESPONSE: FailureReason = FailureReason::unresponsive("no response in time");
 
 /// Failed requests since the last report.
 #[derive(Default)]
@@ -169,123 +155,6 @@ pub(crate) fn is_of_backend(fault: Fault) -> bool {
             | Fault::UpstreamBadResponse
             | Fault::UpstreamTimeout
     )
-}
-
-/// Returns why the selected attempt of an exchange has ended with `event`, if its backend has
-/// failed.
-#[cold]
-pub(crate) fn failure_of(
-    exchange: &Exchange,
-    event: Event,
-    action: Action,
-) -> Option<(Fault, FailureReason)> {
-    let fault = match action {
-        Action::Respond(fault, _) | Action::Abort(fault, _) => fault,
-        Action::Retry(NextAttempt::OtherBackend(_), _) | Action::DropAttempt(_) => event.fault(),
-        _ => return None,
-    };
-    let reason = match event {
-        Event::AttemptFailed(failed) if !failed.counted => {
-            reason_of(failed.error, failed.established)
-        }
-        Event::BadResponse | Event::BrokeOff(Fault::UpstreamBadResponse) => {
-            let Some(RefusalCause::Response(reason)) = exchange.refusal else {
-                return None;
-            };
-            let fix = fix_of_response(reason, exchange.placement.group());
-            FailureReason::specific(reason.name(), fix)
-        }
-        Event::BrokeOff(_) => FailureReason::unresponsive("connection closed during a response"),
-        Event::TimedOut(_) if exchange.is_awaiting() => NO_RESPONSE,
-        Event::TimedOut(_) => FailureReason::unresponsive("a response stopped"),
-        _ => return None,
-    };
-    is_of_backend(fault).then_some((fault, reason))
-}
-
-/// Returns what an operator can do about responses of a group that are refused for this reason.
-fn fix_of_response(reason: RefusalReason, group: Option<&Group>) -> &'static str {
-    let accepts_legacy = group.is_some_and(|group| group.legacy_responses);
-    match reason {
-        RefusalReason::HeadTooLarge => "raise limits.head_bytes of its group",
-        _ if reason.is_accepted_as_legacy() && !accepts_legacy => {
-            "legacy_responses = true in its group accepts what old servers send"
-        }
-        _ => "",
-    }
-}
-
-/// Counts and logs a client that was refused before its first request, although it has sent
-/// something. `name` is the server name that it has asked for.
-#[cold]
-pub(crate) fn refuse_connection<D: Driver>(
-    parts: &mut Parts<D>,
-    key: Key,
-    listener: ListenerSlot,
-    began_micros: u64,
-    fault: Fault,
-    reason: FailureReason,
-    name: &str,
-) {
-    let client = parts.conns.address(key);
-    let refused = &mut parts.listeners.refused;
-    let printable = name.escape_default().to_string();
-    refused.add_client(listener, fault, reason, client, &printable);
-    if let Some(client) = client {
-        let epoch = parts.listeners.table(listener).map(|table| table.epoch);
-        let record = AccessRecord {
-            epoch: epoch.unwrap_or_default().0,
-            fault: Some(fault),
-            ..record_of_connection(listener, client, began_micros, parts.conns.clock.now)
-        };
-        parts.journal.record_refused(&record, reason.text, name);
-    }
-}
-
-/// Counts and logs a client whose TLS has failed before its first request.
-#[cold]
-pub(crate) fn handshake_failed<D: Driver>(
-    parts: &mut Parts<D>,
-    key: Key,
-    listener: ListenerSlot,
-    began_micros: u64,
-) {
-    let (reason, name) = tls::failed_handshake(&parts.conns, key);
-    let reason = FailureReason::specific(reason, "");
-    refuse_connection(
-        parts,
-        key,
-        listener,
-        began_micros,
-        Fault::TlsFailed,
-        reason,
-        &name,
-    );
-}
-
-/// Counts a relayed connection with TLS that has ended without close_notify.
-#[cold]
-pub(crate) fn note_unannounced_end<D: Driver>(parts: &mut Parts<D>, relays: &Relays, key: Key) {
-    let Some(Role::Relay(side)) = parts.conns.role(key) else {
-        return;
-    };
-    let Some(relay) = relays.find(side.relay).filter(|relay| relay.lost.is_none()) else {
-        return;
-    };
-    if side.is_client {
-        let client = parts.conns.address(key);
-        let refused = &mut parts.listeners.refused;
-        refused.add_client(
-            relay.listener,
-            Fault::ClientAborted,
-            NO_CLOSE_NOTIFY,
-            client,
-            "",
-        );
-    } else {
-        let failures = &mut parts.upstreams.failures;
-        failures.add_attempt(&relay.placement, Fault::UpstreamAborted, NO_CLOSE_NOTIFY);
-    }
 }
 
 /// Returns the reason for the error of a connection to a backend.

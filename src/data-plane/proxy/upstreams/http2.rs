@@ -17,10 +17,11 @@ use weir_base::slab::Key;
 use weir_http::h2::Http2Settings;
 use weir_runtime::driver::Driver;
 
-use super::{AttemptConnection, HeldPermits, Upstream, Upstreams};
+use super::{AttemptConnection, Upstream, Upstreams};
 use crate::transport::carrier::{
     self, Carrier, CarrierBackend, CarrierOptions, CarrierPeer, carrier_of,
 };
+use crate::transport::pooling::HeldPermits;
 use crate::transport::{Connections, Role, streams, tls};
 
 /// Number of streams that a backend is assumed to permit before it has sent its limit.
@@ -127,7 +128,7 @@ impl Upstreams {
             reused: carrier::is_connected(conns, carrier),
             ..Upstream::new(slot)
         };
-        streams::open(conns, carrier, upstream)
+        streams::open(conns, carrier, Role::Upstream(upstream))
     }
 
     /// Closes a stream, whose connection may then take another request.

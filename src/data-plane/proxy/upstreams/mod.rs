@@ -43,16 +43,16 @@ use weir_telemetry::stats::BackendStats;
 use self::failures::{FailureCounts, reason_of};
 use self::placement::Placement;
 use self::shared_pool::{SharedConnection, SharedPool};
-use crate::http::dispatch::restart::is_refusal;
-use crate::listeners::pressure::is_local_resource_error;
 use crate::transport::clock::LoopTime;
 use crate::transport::closing::take_socket;
-use crate::transport::{Connections, Next, Role, carrier, tls};
+use crate::transport::pooling::hold;
+use crate::transport::{
+    Connections, Next, Role, Roles, carrier, is_local_resource_error, is_refusal, tls,
+};
 use connect::connect;
-pub(super) use connect::{FailedAttempt, HeldPermits, Upstream, hold};
+pub(super) use connect::{FailedAttempt, Upstream, header_for};
 pub(super) use new_table::{apply_table, close_in_maintenance};
 use pool::Pool;
-pub(super) use pool::PoolGeneration;
 use private::PrivateConnections;
 
 /// Longest wait for a backend to close a connection that weir has closed.

@@ -1,5 +1,6 @@
 //! Where a request or a relayed connection goes: its table, its group, and its attempts there.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
@@ -9,7 +10,7 @@ use weir_balance::backends::queue::{Calls, LineId, Ticket, Waiter};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_balance::route::site::RouteLimits;
-use weir_balance::table::{Backend, Group};
+use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
@@ -17,11 +18,13 @@ use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
 use weir_http::Method;
-
-use crate::listeners::PinnedTable;
+use weir_link::worker_side;
 
 /// The longest time that a request or a connection in a queue does not notice a new table.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A table in use by this worker.
+pub(crate) type PinnedTable = worker_side::Pinned<Arc<Table>>;
 
 /// The time at which a request or a connection has been in a queue for too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

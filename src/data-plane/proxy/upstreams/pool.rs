@@ -1,6 +1,5 @@
 //! The pool of connections to one backend.
 
-use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use weir_balance::backends::availability::BackendAvailability;
@@ -11,26 +10,7 @@ use weir_base::id::WorkerId;
 use weir_base::slab::Key;
 use weir_telemetry::stats::{BackendStats, PerWorker};
 
-/// Counts how often the settings of a pool have changed. A connection remembers the generation in
-/// which it was opened, and returns to the pool only during that one. The type is small enough to
-/// fit into the padding of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PoolGeneration(NonZeroU16);
-
-impl PoolGeneration {
-    fn next(self) -> PoolGeneration {
-        self.0
-            .checked_add(1)
-            .map(PoolGeneration)
-            .unwrap_or_default()
-    }
-}
-
-impl Default for PoolGeneration {
-    fn default() -> PoolGeneration {
-        PoolGeneration(NonZeroU16::MIN)
-    }
-}
+use crate::transport::pooling::PoolGeneration;
 
 /// The connections of a worker to one backend.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use weir_runtime::driver::Driver;
 
 use super::placement::Placement;
 use super::{AttemptConnection, Upstreams};
-use crate::transport::Connections;
+use crate::transport::{Connections, Roles};
 
 /// Longest time for which a connection stays idle, if connections to its backend are limited.
 const IDLE_MAX_IF_LIMITED: Duration = Duration::from_secs(1);

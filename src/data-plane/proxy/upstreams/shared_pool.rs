@@ -15,7 +15,7 @@ use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_base::cold::unlikely;
 use weir_base::id::BackendSlot;
 
-use crate::upstreams::HeldPermits;
+use crate::transport::pooling::HeldPermits;
 
 /// An idle connection that belongs to no worker.
 pub(crate) struct SharedConnection {

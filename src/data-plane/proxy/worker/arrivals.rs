@@ -16,13 +16,11 @@ use weir_telemetry::overload::Shed;
 
 use super::data_plane::DataPlane;
 use super::eviction::relieve_pressure;
-use super::proxy_header;
+use super::{client_access, proxy_header};
 use crate::http::client::{ClientState, close_idle_client};
-use crate::http::route::client_access;
-use crate::listeners::PinnedTable;
-use crate::listeners::pressure::is_local_resource_error;
 use crate::transport::peer::Arrival;
-use crate::transport::{Role, carrier, tls};
+use crate::transport::{Role, carrier, is_local_resource_error, tls};
+use crate::upstreams::placement::PinnedTable;
 
 /// Maximum number of connections that are reset at one time when there are no descriptors for them.
 const RESET_MAX: usize = 256;

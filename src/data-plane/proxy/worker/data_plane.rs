@@ -18,12 +18,12 @@ use crate::http::response::slow_clients;
 use crate::http::route::authentication;
 use crate::http::{Http, buffering};
 use crate::parts::Parts;
-use crate::tcp::Relays;
 use crate::tcp::named_handshake::continue_handshake;
+use crate::tcp::record::note_unannounced_end;
+use crate::tcp::{Relays, open_tunnel};
 use crate::transport::quic::{self, QuicRole};
 use crate::transport::tls::{self, InputEnd, Progress};
 use crate::transport::{Next, OperationEnd, Role, TransferEnd, carrier, quic_sockets, streams};
-use crate::upstreams::failures::{handshake_failed, note_unannounced_end};
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
 /// slow one can exceed it.
@@ -47,8 +47,8 @@ impl<D: Driver> DataPlane<D> {
             most = quic_sockets::time_to_next_task(&mut self.parts.conns, most);
         }
         let parts = &self.parts;
-        let is_idle = !parts.authentications.has_results()
-            && !parts.compressor.has_work()
+        let is_idle = !self.http.authentications.has_results()
+            && !self.http.compressor.has_work()
             && parts.upstreams.calls.may_sleep();
         let most = if is_idle { most } else { Duration::ZERO };
         let to_deadline = parts.conns.time_to_next_deadline(most);
@@ -79,7 +79,7 @@ impl<D: Driver> DataPlane<D> {
         if unlikely(self.parts.upstreams.calls.are_expected()) {
             self.serve_waiting();
         }
-        if unlikely(self.parts.authentications.is_waiting()) {
+        if unlikely(self.http.authentications.is_waiting()) {
             authentication::take_results(&mut self.http, &mut self.parts);
         }
         if unlikely(self.parts.conns.store.has_jobs()) {
@@ -202,8 +202,8 @@ impl<D: Driver> DataPlane<D> {
                 parts.carrier_step(key, step);
             }
             Some(Role::Upstream(_)) => {
-                if let Some(tunnel) = unlikely(self.http.upstream_bytes(parts, key, segment)) {
-                    tunnel.open(&mut self.relays, parts);
+                if let Some(switched) = unlikely(self.http.upstream_bytes(parts, key, segment)) {
+                    open_tunnel(&mut self.relays, parts, *switched);
                 }
             }
             Some(Role::Relay(_)) => self.relays.bytes(parts, key, segment),
@@ -291,7 +291,7 @@ impl<D: Driver> DataPlane<D> {
                 let now = conns.clock.now.micros;
                 let began = client.began_micros.map_or(now, NonZeroU64::get);
                 let listener = client.listener;
-                handshake_failed(&mut self.parts, key, listener, began);
+                self.parts.handshake_failed(key, listener, began);
                 self.parts.close_client(key, Some(Fault::TlsFailed));
             }
             Some(Role::Relay(side)) if side.is_client && !conns.is_established(key) => {

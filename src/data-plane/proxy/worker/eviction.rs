@@ -9,30 +9,13 @@ use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
-use crate::listeners::{Listeners, PinnedTable};
+use crate::listeners::Listeners;
+use crate::listeners::pressure::{IdleConnection, IdleKind};
 use crate::parts::Parts;
 use crate::tcp::{Origin, Relays};
 use crate::transport::quic::QuicRole;
 use crate::transport::{Connections, Role, streams};
-
-/// A connection that was idle during the walk, with the tick of its deadline at that time.
-/// Connections are closed in ascending order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct IdleConnection {
-    pub(crate) kind: IdleKind,
-    /// The tick since which it is idle.
-    pub(crate) since: u64,
-    pub(crate) deadline: u64,
-    pub(crate) key: Key,
-}
-
-/// The kinds of idle connections, in the order in which they are closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum IdleKind {
-    Upstream,
-    Client,
-    Relay,
-}
+use crate::upstreams::placement::PinnedTable;
 
 impl IdleConnection {
     /// Returns an idle connection with the time since which it has been idle, derived from its

@@ -22,8 +22,8 @@ use weir_quic::{GuardedEndpoint, QuicClient, QuicEndpoint, QuicEvent};
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
+use super::client_access::permit_of;
 use super::data_plane::{DataPlane, HANDSHAKES_TIME};
-use crate::http::route::client_access::permit_of;
 use crate::parts::Parts;
 use crate::transport::quic_sockets::{self, RECEIVES_MAX, SocketService, with_endpoint};
 use crate::transport::{quic, streams};

@@ -19,7 +19,6 @@ use weir_link::connection_dump::{
 use weir_runtime::driver::Driver;
 
 use self::activity::Activity;
-pub(crate) use self::activity::{client_text, lossy};
 use super::connection_dump::list_connections;
 use super::data_plane::DataPlane;
 use super::proxy_header;

@@ -1,13 +1,14 @@
 //! A worker: its event loop, the routing tables it gets, its regular cleaning up, and its end.
 
 mod arrivals;
+mod client_access;
 mod connection_dump;
 mod data_plane;
-pub(crate) mod eviction;
+mod eviction;
 mod http3;
-pub(crate) mod inspection;
-pub(crate) mod old_tables;
-pub(crate) mod proxy_header;
+mod inspection;
+mod old_tables;
+mod proxy_header;
 mod removed;
 
 use std::sync::Arc;
@@ -18,7 +19,6 @@ use weir_balance::backends::attempt::HealthReport;
 use weir_balance::backends::queue::Calls;
 use weir_balance::table::Table;
 use weir_base::cold::unlikely;
-use weir_base::ticks::TICK_MILLIS;
 use weir_link::worker_side::WorkerSide;
 use weir_link::{DrainLimits, ListenSocket, ToWorker};
 use weir_runtime::driver::Driver;
@@ -29,13 +29,13 @@ use self::data_plane::DataPlane;
 use self::eviction::relieve_pressure;
 use self::inspection::Inspector;
 use self::old_tables::OldTables;
+pub(super) use self::proxy_header::AwaitedHeader;
 use self::removed::RemovedBackends;
 use crate::WorkerSetup;
-use crate::http::Http;
-use crate::http::compressor::{self, Compressor};
 use crate::http::route::authentication::Authentications;
+use crate::http::{Http, compressor};
 use crate::journal::Journal;
-use crate::listeners::pressure::Pressure;
+use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
 use crate::listeners::{DrainStep, Listeners};
 use crate::parts::Parts;
 use crate::tcp::Relays;
@@ -46,9 +46,6 @@ use crate::upstreams::{self, Upstreams};
 /// Longest sleep. A control message whose wake-up was lost is noticed after this time at the
 /// latest.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-
-/// Number of ticks between two rounds of housekeeping.
-pub(super) const HOUSEKEEPING_TICKS: u64 = 1000 / TICK_MILLIS;
 
 /// A data plane with its event loop and its link to the control thread.
 pub(super) struct Worker<D> {
@@ -82,10 +79,8 @@ impl<D: Driver> Worker<D> {
                     journal: Journal::new(worker, seed, log, traces, Arc::clone(&stats)),
                     pressure: Pressure::new(worker, Arc::clone(&stats), setup.gauges, &driver),
                     conns: Connections::new(driver, store, Arc::clone(&stats)),
-                    authentications,
-                    compressor: Compressor::default(),
                 },
-                http: Http::new(),
+                http: Http::new(authentications),
                 relays: Relays::default(),
             },
             removed: RemovedBackends::default(),
@@ -194,7 +189,8 @@ impl<D: Driver> Worker<D> {
         let tick = self.data_plane.parts.conns.clock.now.tick;
         loop {
             let detached = &self.data_plane.http.detached;
-            match self.data_plane.parts.listeners.drain_step(tick, detached) {
+            let listeners = &mut self.data_plane.parts.listeners;
+            match listeners.drain_step(tick, || detached.has_abandoned()) {
                 DrainStep::Wait => return,
                 DrainStep::CloseIdle => self.data_plane.close_idle_clients(None),
                 DrainStep::Done if http3::has_handshakes(&mut self.data_plane.parts) => return,
@@ -298,7 +294,7 @@ impl<D: Driver> EventLoop for Worker<D> {
         if unlikely(streams::has_work(&self.data_plane.parts.conns)) {
             self.data_plane.serve_streams();
         }
-        if unlikely(self.data_plane.parts.compressor.has_work()) {
+        if unlikely(self.data_plane.http.compressor.has_work()) {
             // Streams bring content, and send it.
             compressor::take_turns(&mut self.data_plane.http, &mut self.data_plane.parts);
             self.data_plane.serve_streams();

@@ -8,23 +8,19 @@
 //! backend yet, and is routed again instead.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
-use weir_balance::route::matcher::Destination;
-use weir_balance::route::site::RoutePosition;
-use weir_balance::table::Table;
-use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, ListenerSlot, WorkerId};
+use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use crate::exchange::{Exchange, Phase};
 use crate::http::Http;
 use crate::http::route::reroute;
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
+use crate::tcp::record::shard_name;
 use crate::tcp::{Origin, Relay, Relays};
 use crate::transport::{Connections, Role};
-use crate::upstreams::placement::Placement;
+use crate::upstreams::placement::{PinnedTable, Placement};
 
 /// Maximum number of connections that are checked in one round of housekeeping. This takes about a
 /// millisecond.
@@ -154,20 +150,6 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
             }
         }
         Origin::Queued(_) | Origin::Unrouted(_) => {}
-    }
-}
-
-/// Returns the name of the shard rule that routes the relayed connections of a site, or those of a
-/// TCP listener that belong to no site.
-pub(crate) fn shard_name(
-    table: &Table,
-    listener: ListenerSlot,
-    site: Option<RoutePosition>,
-) -> Option<&Arc<str>> {
-    let listener = table.listener(listener)?;
-    match site.map_or(listener.relay_to, |at| listener.route(at).destination)? {
-        Destination::Shard(shard) => Some(&table.shard(shard).name),
-        Destination::Group(_) | Destination::Local => None,
     }
 }
 

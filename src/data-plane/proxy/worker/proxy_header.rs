@@ -1,39 +1,26 @@
-//! PROXY protocol headers: read from connections that must begin with one, and written to backends
-//! that want one.
+//! Reads PROXY protocol headers from connections that must begin with one.
 //!
 //! A connection from a network in `proxy_protocol_from` has no other role until its header is
 //! complete, and it is served as if it came from the client that the header names. Everything else
 //! comes after the header, TLS included.
-//!
-//! A header to a backend names the client of one request, so its connection serves no other
-//! request. It is a part of that request: if the request is sent again, the new connection begins
-//! with the same bytes.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use weir_balance::failure::FailureReason;
-use weir_balance::table::{Group, Listener, ProxyProtocol};
-use weir_base::address::UNIX_CLIENT;
-use weir_base::cold::unlikely;
+use weir_balance::table::Listener;
 use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_base::ticks::ticks;
-use weir_http::proxy_protocol::{Endpoints, ProxyVersion, read_proxy_header, write_proxy_header};
+use weir_http::proxy_protocol::read_proxy_header;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
-use crate::exchange::Exchange;
 use crate::parts::Parts;
 use crate::transport::Role;
-use crate::transport::peer::{endpoints, set_endpoints};
+use crate::transport::peer::set_endpoints;
 use crate::transport::tls::accept;
-use crate::upstreams::failures::refuse_connection;
-
-/// Why a client is refused that sends a header without being asked for one.
-pub(crate) const UNEXPECTED: &str =
-    "PROXY header from an address that is not in proxy_protocol_from";
 
 /// Time for a header to arrive: a proxy sends it at once.
 const HEADER_WAIT: Duration = Duration::from_secs(5);
@@ -85,7 +72,7 @@ pub(super) fn header_bytes<D: Driver>(
                 FailureReason::specific(problem, fix),
             );
             let now = parts.conns.clock.now.micros;
-            refuse_connection(parts, key, slot, now, fault, reason, "");
+            parts.refuse_connection(key, slot, now, fault, reason, "");
             close(parts, key, Some(fault));
             None
         }
@@ -99,53 +86,4 @@ pub(crate) fn close<D: Driver>(parts: &mut Parts<D>, key: Key, fault: Option<Fau
         parts.conns.close(key);
         parts.listeners.closed(slot, fault, &mut parts.conns.driver);
     }
-}
-
-/// Returns the head of a request, preceded by a PROXY header if its group wants one.
-#[inline(always)]
-pub(crate) fn with_proxy_header<D: Driver>(
-    parts: &Parts<D>,
-    exchange: &Exchange,
-    head: Vec<u8>,
-) -> Vec<u8> {
-    match unlikely(
-        exchange
-            .placement
-            .group()
-            .filter(|group| group.proxy_protocol.is_some()),
-    ) {
-        None => head,
-        Some(group) => prepend_header(parts, group, exchange, &head),
-    }
-}
-
-#[cold]
-fn prepend_header<D: Driver>(
-    parts: &Parts<D>,
-    group: &Group,
-    exchange: &Exchange,
-    head: &[u8],
-) -> Vec<u8> {
-    let mut written = header_for(group, || {
-        let ends = endpoints(&parts.conns, exchange.client)?;
-        let client = exchange.named_client.unwrap_or(ends.client);
-        Some(Endpoints { client, ..ends })
-    })
-    .unwrap_or_default();
-    written.extend_from_slice(head);
-    written
-}
-
-/// Returns the header for a backend of `group`, if it wants one.
-pub(crate) fn header_for(
-    group: &Group,
-    endpoints: impl FnOnce() -> Option<Endpoints>,
-) -> Option<Vec<u8>> {
-    let version = match group.proxy_protocol? {
-        ProxyProtocol::V1 => ProxyVersion::V1,
-        ProxyProtocol::V2 => ProxyVersion::V2,
-    };
-    // A client of a unix socket has no address to name.
-    let endpoints = endpoints().filter(|it| it.client != UNIX_CLIENT);
-    Some(write_proxy_header(version, endpoints))
 }

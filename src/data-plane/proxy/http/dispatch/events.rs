@@ -14,15 +14,16 @@ use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
-use crate::exchange::grpc::end_call;
-use crate::exchange::{Action, Event, Exchange, ExchangeId, Phase, Silence};
+use crate::exchange::events::failure_of;
+use crate::exchange::outcome::RefusalCause;
+use crate::exchange::{Action, Event, Exchange, Phase, Silence};
 use crate::http::Http;
 use crate::http::client::{request_progress, resume_client};
-use crate::http::response::legacy::RefusalCause;
-use crate::http::route::{Reply, authentication, reroute};
+use crate::http::grpc::end_call;
+use crate::http::reply::Reply;
+use crate::http::route::{authentication, reroute};
 use crate::parts::Parts;
-use crate::transport::{Next, SendQueue, tls};
-use crate::upstreams::failures::failure_of;
+use crate::transport::{ExchangeId, Next, Roles, SendQueue, is_refusal, tls};
 
 /// Passes an event to an exchange, and carries out the action that it returns.
 pub(crate) fn on_event<D: Driver>(
@@ -341,7 +342,7 @@ pub(crate) fn upstream_lost<D: Driver>(
     exchange.select(key);
     if let Some(backend) = exchange.placement.backend()
         && !is_established
-        && restart::is_refusal(error)
+        && is_refusal(error)
     {
         let now = parts.conns.clock.now.unix_micros();
         backend.standing.begin_refusing(now);

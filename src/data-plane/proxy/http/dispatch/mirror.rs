@@ -16,33 +16,23 @@ use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
 
-use crate::exchange::detached::{DetachedKind, ExchangePermit, client_address, detach};
-use crate::exchange::{DispatchReason, Exchange, ExchangeId, Persistence, request_limits};
+use crate::exchange::detached::DetachedKind;
+use crate::exchange::request_body::MirrorCopy;
+use crate::exchange::{DispatchReason, Exchange, Persistence, request_limits};
 use crate::http::Http;
 use crate::http::client::{Client, request_progress};
+use crate::http::detached::{client_address, detach};
+use crate::http::request::{with_proxy_header, write_head};
 use crate::http::route::incoming_request::IncomingRequest;
-use crate::http::route::{assign, reroute, write_head};
-use crate::http::rules::RequestFacts;
+use crate::http::route::{assign, reroute};
+use crate::http::rules::collect_facts;
 use crate::journal::trace::Trace;
-use crate::listeners::PinnedTable;
 use crate::parts::Parts;
-use crate::transport::{Role, streams};
-use crate::upstreams::placement::Placement;
-use crate::worker::proxy_header::with_proxy_header;
+use crate::transport::{ExchangeId, Role, Roles, streams};
+use crate::upstreams::placement::{PinnedTable, Placement};
 
 /// The listener of all copies. No table has it, so no listener or route counts them.
 pub(crate) const NO_LISTENER: ListenerSlot = ListenerSlot(u32::MAX);
-
-/// The copy of a request whose body is still arriving.
-pub(crate) struct MirrorCopy {
-    placement: Placement,
-    body: Body,
-    /// The request so far, as the mirror gets it.
-    bytes: Vec<u8>,
-    _permit: ExchangePermit,
-    /// The copy for another mirror of the same route.
-    next: Option<Box<MirrorCopy>>,
-}
 
 /// Offers a request to the mirrors of its route, if that has any. `bytes` is the request as far as
 /// it has arrived.
@@ -153,7 +143,7 @@ fn write_copy<D: Driver>(
     let rules = request.table.group(mirror.group).rules.as_deref();
     let lacks_facts = exchange.facts.is_none() && rules.is_some();
     if lacks_facts {
-        exchange.facts = Some(RequestFacts::of(parts, request, exchange, None));
+        exchange.facts = Some(collect_facts(parts, request, exchange, None));
     } else if let Some(facts) = &mut exchange.facts
         && rules.is_some_and(|rules| rules.needs_request)
     {

@@ -44,11 +44,10 @@ use super::client::{request_progress, resume_client};
 use super::route::reroute;
 use crate::exchange::detached::is_mirrored;
 use crate::exchange::{
-    DispatchReason, Event, Exchange, ExchangeId, Exchanges, Fallback, NextAttempt, Phase,
-    QueuedRequest,
+    DispatchReason, Event, Exchange, Exchanges, Fallback, NextAttempt, Phase, QueuedRequest,
 };
 use crate::parts::Parts;
-use crate::transport::{Connections, SendQueue};
+use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::placement::{Placement, SentAttempt, WaitEnd};
 use crate::upstreams::{AttemptConnection, private};
 
@@ -155,7 +154,7 @@ impl Dispatcher {
         let (attempt, connection) = chosen?;
         placement.attempt = assign_connection(parts, exchange.id, placement, attempt, connection);
         if let (Some(call), Some(upstream)) = (unlikely(exchange.grpc), placement.upstream()) {
-            call.limit(parts, upstream);
+            call.limit(&mut parts.conns, upstream);
         }
         if is_first
             && let Some(delay) = exchange.hedge_delay()

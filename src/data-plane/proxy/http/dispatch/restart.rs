@@ -10,39 +10,25 @@
 
 use std::time::Duration;
 
-use rustix::io::Errno;
 use weir_balance::backends::restart::{PROBE_INTERVAL, RestartPhase};
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use super::enqueue;
+use crate::exchange::attempts::Pause;
 use crate::exchange::detached::outlives_client;
-use crate::exchange::{DispatchReason, Exchange, ExchangeId, Phase};
+use crate::exchange::{DispatchReason, Exchange, Phase};
 use crate::http::Http;
-use crate::http::route::Reply;
+use crate::http::reply::Reply;
 use crate::parts::Parts;
+use crate::transport::ExchangeId;
 use crate::transport::clock::LoopTime;
 use crate::upstreams::placement::Placement;
 
 /// Maximum number of times that a request is refused although some backends seem to accept
 /// connections. Such attempts follow each other without a delay.
 const REFUSALS_MAX: u8 = 16;
-
-/// The state of a request that has waited for a backend to accept connections.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pause {
-    refusals: u8,
-    /// True while an attempt is started that must open a connection: an idle one would not show
-    /// that the backend accepts new ones.
-    pub(crate) is_probe: bool,
-}
-
-/// Returns whether the error of a connection that was never established shows that nothing listens.
-/// A process that ends removes its unix socket, and resets the connections in its backlog.
-pub(crate) fn is_refusal(error: Errno) -> bool {
-    matches!(error, Errno::CONNREFUSED | Errno::NOENT | Errno::CONNRESET)
-}
 
 fn phase_of(placement: &Placement, now: LoopTime) -> RestartPhase {
     placement.group().map_or(RestartPhase::Normal, |group| {

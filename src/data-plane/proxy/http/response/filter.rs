@@ -10,25 +10,22 @@ use weir_base::slab::Key;
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
-use super::legacy::RefusalCause;
-use crate::exchange::{Event, Exchange, ExchangeId};
+use crate::exchange::outcome::RefusalCause;
+use crate::exchange::response_body::{ChangedBody, CompressedBody};
+use crate::exchange::{Event, Exchange};
 use crate::http::Http;
-use crate::http::compressor::CompressedBody;
+use crate::http::compressor::Compressor;
 use crate::http::dispatch::events::on_event;
 use crate::http::rules::{edit_addresses, edit_response, request_of, with_variables};
 use crate::parts::Parts;
-
-pub(crate) enum ChangedBody {
-    Compressed(CompressedBody),
-    /// A page of this length is sent together with the head.
-    Replaced(usize),
-}
+use crate::transport::ExchangeId;
 
 /// Returns the head of a backend's final response after all changes, with the page behind it if
 /// that replaces the body.
 #[inline(never)]
 pub(crate) fn finish_head<D: Driver>(
     parts: &Parts<D>,
+    compressor: &Compressor,
     exchange: &mut Exchange,
     head: Vec<u8>,
 ) -> Vec<u8> {
@@ -54,7 +51,7 @@ pub(crate) fn finish_head<D: Driver>(
         Some(ChangedBody::Replaced(text.len()))
     } else {
         head = edit_response(exchange, facts, head);
-        compress(parts, exchange, &mut head).map(ChangedBody::Compressed)
+        compress(parts, compressor, exchange, &mut head).map(ChangedBody::Compressed)
     };
     if let Some(body) = body {
         exchange.response.extract_content();
@@ -78,6 +75,7 @@ fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str
 /// Changes the head of a response as compression demands; returns the body if one is compressed.
 fn compress<D: Driver>(
     parts: &Parts<D>,
+    compressor: &Compressor,
     exchange: &Exchange,
     head: &mut Vec<u8>,
 ) -> Option<CompressedBody> {
@@ -88,7 +86,7 @@ fn compress<D: Driver>(
     if codings.is_empty() || exchange.version == Version::Http10 || exchange.grpc.is_some() {
         return None;
     }
-    if parts.compressor.is_behind() {
+    if compressor.is_behind() {
         parts.conns.stats.compression.skipped.inc();
         return None;
     }
@@ -124,7 +122,7 @@ pub(crate) fn relay<D: Driver>(
         return http.response_done(parts, id, is_clean);
     };
     let result = body.receive(head, &mut exchange.response, input);
-    parts.compressor.enqueue(id, body);
+    http.compressor.enqueue(id, body);
     match result {
         Ok(taken) => {
             if body.is_full() && !exchange.response.is_done() {
@@ -146,14 +144,5 @@ pub(crate) fn compressed(exchange: &mut Exchange) -> Option<&mut CompressedBody>
     match exchange.changed_body.as_deref_mut()? {
         ChangedBody::Compressed(body) => Some(body),
         ChangedBody::Replaced(_) => None,
-    }
-}
-
-/// Returns the length of the body that was queued for the client, without its framing.
-pub(crate) fn bytes_sent(exchange: &Exchange) -> u64 {
-    match exchange.changed_body.as_deref() {
-        None => exchange.response.bytes(),
-        Some(ChangedBody::Compressed(body)) => body.bytes_sent(),
-        Some(ChangedBody::Replaced(length)) => *length as u64,
     }
 }

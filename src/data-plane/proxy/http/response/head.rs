@@ -1,36 +1,27 @@
-//! The heads of responses as clients get them: written anew from those of the backends, or weir's
-//! own.
+//! The heads of responses as clients get them, written anew from those of the backends.
 //!
 //! A response can have headers that name the epoch and the backend that served it. With these, a
 //! test can check from outside that each request was served by a backend that its epoch permits,
 //! even while tables change. They are off by default. The cookie that makes a client stick to its
 //! backend is set if the client did not send it.
 
-use std::borrow::Cow;
-
-use weir_balance::backends::availability::{ExchangeResult, Return};
+use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::backends::policy::response_observer::ResponseSample;
-use weir_balance::backends::retry_after::retry_after;
-use weir_balance::route::shard::key::RequestView;
-use weir_balance::rules::{Variables, cors, page};
-use weir_balance::table::{Listener, RouteAction};
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
-use weir_base::fault::Fault;
-use weir_config::Template;
 use weir_http::{
-    self as http, Body, Framing, LocalReply, Method, OwnField, RefusalReason, ResponseEdits,
-    ResponseHead, Version,
+    self as http, Body, Framing, OwnField, RefusalReason, ResponseEdits, ResponseHead, Version,
 };
 use weir_runtime::driver::Driver;
 
 use super::filter::finish_head;
-use crate::exchange::{Exchange, Persistence, Phase, grpc, response_limits};
+use crate::exchange::{Exchange, Persistence, Phase, response_limits};
 use crate::http::buffering;
+use crate::http::compressor::Compressor;
 use crate::http::dispatch::drop_copy;
-use crate::http::route::{NO_URL, Reply};
-use crate::http::rules::{edit_response, id_of, with_variables};
+use crate::http::rules::{edit_response, id_of};
 use crate::parts::Parts;
+use crate::transport::Roles;
 use crate::upstreams::private;
 
 /// Maximum number of interim responses in an exchange: one a second for a day. A backend that sends
@@ -112,6 +103,7 @@ fn settle<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
 #[inline(always)]
 pub(crate) fn begin_response<D: Driver>(
     parts: &mut Parts<D>,
+    compressor: &Compressor,
     exchange: &mut Exchange,
     head: &ResponseHead<'_, '_>,
 ) -> Vec<u8> {
@@ -176,7 +168,7 @@ pub(crate) fn begin_response<D: Driver>(
     let date = parts.conns.clock.date();
     let written = write_head(exchange, head, false, &date);
     if unlikely(exchange.facts.is_some()) && exchange.detached.is_none() {
-        finish_head(parts, exchange, written)
+        finish_head(parts, compressor, exchange, written)
     } else {
         written
     }
@@ -219,155 +211,8 @@ fn write_head(
     written
 }
 
-/// The response that the configuration gives to a request.
-pub(crate) struct ConfiguredReply<'l> {
-    pub(crate) status: u16,
-    /// Media type and text of its body.
-    pub(crate) page: Option<(&'l str, Cow<'l, str>)>,
-    location: Option<Vec<u8>>,
-}
-
-impl ConfiguredReply<'_> {
-    /// Returns the response to the request of `exchange`. Without a route, the request is from a
-    /// monitor or an ACME authority.
-    ///
-    /// # Errors
-    /// If the request has no URL that could be redirected.
-    #[cold]
-    pub(crate) fn of<'l>(
-        listener: &'l Listener,
-        exchange: &Exchange,
-        request: &impl RequestView,
-    ) -> Result<ConfiguredReply<'l>, Reply> {
-        let route = exchange.route.map(|at| listener.route(at));
-        if route.is_some_and(|route| route.answers_preflight(request)) {
-            return Ok(ConfiguredReply {
-                status: cors::PREFLIGHT_STATUS,
-                page: None,
-                location: None,
-            });
-        }
-        let (status, page) = match route.and_then(|route| route.action.as_ref()) {
-            Some(RouteAction::Redirect(redirect)) => (redirect.status, None),
-            Some(RouteAction::Return(fixed)) => {
-                let page = fixed
-                    .page()
-                    .map(|(kind, text)| (kind, render(exchange, fixed.status, kind, text)));
-                (fixed.status, page)
-            }
-            _ => {
-                let own = listener.own_paths.as_ref();
-                let response = own.and_then(|own| own.response(request.path()));
-                (200, response.map(|text| ("text/plain", text.into())))
-            }
-        };
-        let redirect = route.and_then(|route| route.redirect.as_ref());
-        let location = redirect.map(|redirect| redirect.location(request).ok_or(NO_URL));
-        Ok(ConfiguredReply {
-            status,
-            page,
-            location: location.transpose()?,
-        })
-    }
-
-    /// Returns the response as it is sent.
-    #[cold]
-    pub(crate) fn write(&self, exchange: &Exchange, date: &[u8; 29]) -> Vec<u8> {
-        let reply = LocalReply {
-            page: self.page.as_ref().map(|(kind, text)| (*kind, &**text)),
-            location: self.location.as_deref(),
-            ..LocalReply::new(self.status, "")
-        };
-        write_local(exchange, reply, date)
-    }
-}
-
-/// Returns the response to a request that failed, which ends `exchange`.
-#[cold]
-pub(crate) fn write_reply(
-    exchange: &Exchange,
-    reply: &Reply,
-    unix_micros: u64,
-    chance: u64,
-    date: &[u8; 29],
-) -> Vec<u8> {
-    let page = exchange.listener().and_then(|listener| {
-        let mut pages = listener.error_pages(exchange.route).iter();
-        pages.find(|page| page.status.contains(&reply.status))
-    });
-    let page = page.map(|page| {
-        let (kind, text) = page.page();
-        (kind, render(exchange, reply.status, kind, text))
-    });
-    let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
-    let page_of_refusal = refusal.and_then(|refusal| refusal.page.as_ref());
-    let reply = LocalReply {
-        page: page_of_refusal
-            .map(|(kind, text)| (&**kind, &**text))
-            .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
-        grpc_status: exchange.grpc.map(|_| grpc::status_of(reply)),
-        retry_after: reply.retry_after.or_else(|| {
-            (reply.status == 503)
-                .then(|| retry_after_of(exchange, reply.fault, unix_micros / 1000, chance))
-        }),
-        ..LocalReply::new(reply.status, &reply.detail)
-    };
-    write_local(exchange, reply, date)
-}
-
-/// Returns the text of a page of this media type, with the values of its variables.
-fn render<'p>(exchange: &Exchange, status: u16, kind: &str, text: &'p Template) -> Cow<'p, str> {
-    with_variables(exchange, |variables| {
-        page::render(
-            kind,
-            text,
-            &Variables {
-                status,
-                ..*variables
-            },
-        )
-    })
-}
-
-/// Returns a local response with the fields that all responses of its exchange have.
-fn write_local(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
-    let wants_id = exchange.listener().is_some_and(|l| l.config.request_id);
-    let mut digits = [0; 16];
-    let id = (wants_id && exchange.number != 0).then(|| id_of(exchange, &mut digits));
-    let mut marks = DecisionHeaders::for_response(exchange, false);
-    let mut room = None;
-    let answer = LocalReply {
-        close: exchange.persistence.is_over(),
-        head_only: exchange.method == Method::Head,
-        request_id: id,
-        own: marks.as_mut().map_or(&[], |marks| marks.fields(&mut room)),
-        version: exchange.version,
-        ..reply
-    };
-    let mut written = Vec::new();
-    http::write_local_reply(&mut written, &answer, date);
-    match exchange.facts.as_deref() {
-        Some(facts) => edit_response(exchange, facts, written),
-        None => written,
-    }
-}
-
-/// Returns the value of `Retry-After` in seconds. It is 1 if a retry may succeed at any moment, as
-/// with a full group.
-fn retry_after_of(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u64) -> u32 {
-    let awaited = match fault {
-        Fault::BreakerOpen => Some(Return::Breaker),
-        Fault::NoBackend => Some(Return::Backend),
-        _ => None,
-    };
-    let (Some(awaited), Some(group)) = (awaited, exchange.placement.group()) else {
-        return 1;
-    };
-    retry_after(group.standing.returns(awaited), unix_millis, chance >> 32)
-}
-
 /// The values of the headers that weir adds to a response, with room for the epoch as text.
-struct DecisionHeaders<'a> {
+pub(crate) struct DecisionHeaders<'a> {
     epoch: [u8; TEXT_BYTES_MAX],
     /// Epoch and backend, if they are shown.
     shown: Option<(Epoch, Option<&'a str>)>,
@@ -379,13 +224,16 @@ struct DecisionHeaders<'a> {
 const FIELDS: usize = 4;
 
 /// The space in which [`DecisionHeaders::fields`] builds the headers.
-type HeaderSpace<'a> = [OwnField<'a>; FIELDS];
+pub(crate) type HeaderSpace<'a> = [OwnField<'a>; FIELDS];
 
 impl<'a> DecisionHeaders<'a> {
     /// Returns the headers for the response to `exchange`, if it has any. Only the final response
     /// of a backend (`is_final`) sets the cookie that makes the client stick to that backend.
     #[inline(always)]
-    fn for_response(exchange: &'a Exchange, is_final: bool) -> Option<DecisionHeaders<'a>> {
+    pub(crate) fn for_response(
+        exchange: &'a Exchange,
+        is_final: bool,
+    ) -> Option<DecisionHeaders<'a>> {
         let listener = exchange.listener();
         let is_wanted = listener.is_some_and(|listener| listener.config.decision_headers);
         let shown = is_wanted.then(|| {
@@ -406,7 +254,10 @@ impl<'a> DecisionHeaders<'a> {
     }
 
     /// Builds the headers in `room`.
-    fn fields<'r>(&'r mut self, room: &'r mut Option<HeaderSpace<'r>>) -> &'r [OwnField<'r>] {
+    pub(crate) fn fields<'r>(
+        &'r mut self,
+        room: &'r mut Option<HeaderSpace<'r>>,
+    ) -> &'r [OwnField<'r>] {
         let room = room.insert([own(b"", b""); FIELDS]);
         let mut count = 0;
         let mut put = |field| {

@@ -1,5 +1,5 @@
-//! Why messages are refused, and what happens to responses that the parser refuses: if their group
-//! has `legacy_responses`, they are rewritten so that the parser accepts them.
+//! Responses that the parser refuses. If their group has `legacy_responses`, they are rewritten so
+//! that the parser accepts them.
 
 use weir_base::slab::Key;
 use weir_http::{LegacyHead, MaskedHead, RefusalReason, rewrite_response};
@@ -7,41 +7,13 @@ use weir_runtime::driver::Driver;
 
 use super::filter::finish_head;
 use super::head::ResponseOutcome;
-use super::head_limits_of;
-use crate::exchange::{Event, ExchangeId};
+use crate::exchange::outcome::RefusalCause;
+use crate::exchange::{Event, Switched, response_head_limits};
 use crate::http::Http;
 use crate::http::dispatch::events::on_event;
 use crate::parts::Parts;
-use crate::tcp::Tunnel;
 use crate::transport::read_buffer::{Input, ReadBuffer};
-
-/// Why a request, or the response to it, was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RefusalCause {
-    /// The request is invalid or exceeds a limit.
-    Request(RefusalReason),
-    /// The response is invalid, exceeds a limit or was not asked for.
-    Response(RefusalReason),
-    /// Another reason, in words.
-    Other(&'static str),
-}
-
-impl RefusalCause {
-    /// Returns the text for the log, which names the limit that a request exceeds.
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Self::Request(RefusalReason::BodyTooLarge) => "body-too-large: limits.body_bytes",
-            Self::Request(RefusalReason::HeadTooLarge) => "head-too-large: limits.head_bytes",
-            Self::Request(RefusalReason::Loop) => {
-                "loop: a backend leads back to a listener of weir"
-            }
-            Self::Request(RefusalReason::TargetTooLong) => "target-too-long: limits.target_bytes",
-            Self::Request(RefusalReason::TooManyFields) => "too-many-fields: limits.fields",
-            Self::Request(reason) | Self::Response(reason) => reason.name(),
-            Self::Other(text) => text,
-        }
-    }
-}
+use crate::transport::{ExchangeId, Roles};
 
 /// Handles a response that was refused for `reason`. If its group has `legacy_responses`, the
 /// response is rewritten and read again; otherwise it is a bad response.
@@ -53,7 +25,7 @@ pub(crate) fn read_again<D: Driver>(
     key: Key,
     received: ReadBuffer,
     mut reason: RefusalReason,
-) -> Option<Box<Tunnel>> {
+) -> Option<Box<Switched>> {
     let head_max = http
         .exchanges
         .at(id)
@@ -79,7 +51,7 @@ pub(crate) fn read_again<D: Driver>(
                     let end = head.len() - 2;
                     head.splice(end..end, more);
                     if let Some(exchange) = http.exchanges.at(id) {
-                        head = finish_head(parts, exchange, head);
+                        head = finish_head(parts, &http.compressor, exchange, head);
                     }
                     let input = Input::Gathered(ReadBuffer::of(&bytes));
                     http.forward_response(parts, id, key, head, input, length);
@@ -98,7 +70,7 @@ pub(crate) fn read_again<D: Driver>(
     if let Some(exchange) = http.exchanges.at(id) {
         let cause = RefusalCause::Response(reason);
         exchange.refusal = Some(cause);
-        let head = MaskedHead::of_response(received.bytes(), &head_limits_of(exchange));
+        let head = MaskedHead::of_response(received.bytes(), &response_head_limits(exchange));
         let now = parts.conns.clock.now;
         parts.journal.refused.add(exchange, cause, head, now);
     }

@@ -14,28 +14,30 @@ use weir_balance::backends::availability::ExchangeResult;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_http::{FIELDS_MAX, FieldStorage, HeadLimits, NoHead, parse_response};
+use weir_http::{FieldStorage, NoHead, parse_response};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
 
-use self::head::{ConfiguredReply, ResponseOutcome, begin_response, interim_response, write_reply};
-use self::legacy::{RefusalCause, read_again};
+use self::head::{ResponseOutcome, begin_response, interim_response};
+use self::legacy::read_again;
 use super::client::{
     can_finish_early, end_attempts, is_last_request, linger, request_progress, send_local_reply,
 };
 use super::dispatch::drop_copy;
 use super::dispatch::events::{carry_out, on_event};
-use super::route::Reply;
+use super::grpc::record_end;
+use super::reply::{ConfiguredReply, Reply, write_reply};
 use super::route::incoming_request::{HeadView, IncomingRequest};
 use super::{Http, buffering, compressor};
 use crate::exchange::detached::is_too_long;
-use crate::exchange::grpc::record_end;
-use crate::exchange::{Action, Event, Exchange, ExchangeId, Persistence, Phase};
+use crate::exchange::outcome::RefusalCause;
+use crate::exchange::{
+    Action, Event, Exchange, Persistence, Phase, Switched, response_head_limits,
+};
 use crate::parts::Parts;
-use crate::tcp::Tunnel;
 use crate::transport::read_buffer::Input;
-use crate::transport::{Role, SendQueue, backlog};
+use crate::transport::{ExchangeId, Role, Roles, SendQueue, backlog};
 
 impl Http {
     /// Handles bytes from a backend. Returns a tunnel if they open one.
@@ -45,7 +47,7 @@ impl Http {
         parts: &mut Parts<D>,
         key: Key,
         segment: Segment,
-    ) -> Option<Box<Tunnel>> {
+    ) -> Option<Box<Switched>> {
         let Some(upstream) = parts.conns.upstream(key) else {
             parts.conns.give_back(segment);
             return None;
@@ -87,7 +89,7 @@ impl Http {
         id: ExchangeId,
         key: Key,
         segment: Segment,
-    ) -> Option<Box<Tunnel>> {
+    ) -> Option<Box<Switched>> {
         let group = self.exchanges.at(id).and_then(|it| it.placement.group());
         let head_max = group.map_or(0, |group| group.head_bytes_max);
         let upstream = parts.conns.upstream(key)?;
@@ -105,7 +107,7 @@ impl Http {
         id: ExchangeId,
         key: Key,
         mut input: Input,
-    ) -> Option<Box<Tunnel>> {
+    ) -> Option<Box<Switched>> {
         let mut used = 0;
         loop {
             match self.response_head(parts, id, &input.bytes()[used..]) {
@@ -151,7 +153,7 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return ResponseOutcome::Again;
         };
-        let limits = head_limits_of(exchange);
+        let limits = response_head_limits(exchange);
         let mut storage = FieldStorage::new();
         let parsed = parse_response(bytes, &limits, &mut storage);
         let head = match &parsed {
@@ -173,7 +175,7 @@ impl Http {
         }
         match self.exchanges.at(id) {
             Some(exchange) => {
-                let written = begin_response(parts, exchange, head);
+                let written = begin_response(parts, &self.compressor, exchange, head);
                 ResponseOutcome::Final(written, head.head_len())
             }
             None => ResponseOutcome::Again,
@@ -330,7 +332,9 @@ impl Http {
                 .upstreams
                 .take_back(&mut parts.conns, upstream, placement, is_reusable);
         }
-        if unlikely(exchange.changed_body.is_some()) && compressor::content_ended(parts, exchange) {
+        if unlikely(exchange.changed_body.is_some())
+            && compressor::content_ended(parts, &mut self.compressor, exchange)
+        {
             return;
         }
         if response_queued(parts, exchange) {
@@ -542,31 +546,20 @@ impl Http {
         upstream: Key,
         head: &[u8],
         early: Vec<u8>,
-    ) -> Option<Box<Tunnel>> {
+    ) -> Option<Box<Switched>> {
         let mut exchange = self.exchanges.remove(id)?;
         let client = exchange.client;
         exchange.count_sent(head.len() as u64, parts.worker);
         parts.conns.send_bytes(client, head);
         drop_copy(&mut parts.conns, &mut exchange);
         let ahead = parts.conns.client(client)?.end_http();
-        Some(Box::new(Tunnel {
+        Some(Box::new(Switched {
             client,
             upstream,
             exchange,
             ahead,
             early,
         }))
-    }
-}
-
-/// Returns the limits for the head of the response.
-#[inline(always)]
-pub(crate) fn head_limits_of(exchange: &Exchange) -> HeadLimits {
-    let group = exchange.placement.group();
-    HeadLimits {
-        head_bytes: group.map_or(0, |group| group.head_bytes_max),
-        fields: FIELDS_MAX,
-        target_bytes: 0,
     }
 }
 

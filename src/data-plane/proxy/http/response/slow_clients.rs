@@ -18,11 +18,11 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::filter::compressed;
-use crate::exchange::{Exchange, ExchangeId, Exchanges, Phase};
+use crate::exchange::{Exchange, Exchanges, Phase};
 use crate::http::Http;
 use crate::parts::Parts;
 use crate::transport::spool::BodyBuffer;
-use crate::transport::{Connections, HELD_MAX, backlog};
+use crate::transport::{Connections, ExchangeId, HELD_MAX, Roles, backlog};
 
 /// Time for which a backend may have to wait for a client. A client in the same data centre reads
 /// several megabytes in it.

@@ -26,12 +26,13 @@ use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 
 use super::client_access::Passage;
 use super::incoming_request::{HeadView, IncomingRequest};
-use super::{RouteDecision, address_text, reroute};
+use super::{RouteDecision, reroute};
 use crate::http::Http;
 use crate::http::client::resume_client;
+use crate::http::request::address_text;
 use crate::parts::Parts;
-use crate::transport::Role;
 use crate::transport::read_buffer::Input;
+use crate::transport::{Role, Roles};
 
 /// Longest wait for a result. The `timeout` of `forward_auth` is usually shorter.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -152,6 +153,7 @@ fn refused(fault: Fault) -> Passage {
 #[cold]
 pub(crate) fn check<D: Driver>(
     parts: &mut Parts<D>,
+    authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Passage {
@@ -169,18 +171,20 @@ pub(crate) fn check<D: Driver>(
     if let Some(begun) = &client.authentication {
         return begun.passage();
     }
-    parts.authentications.last_number += 1;
+    authentications.last_number += 1;
     let mut password = None;
     let result = match &rules.method {
-        Authentication::Basic(_) => check_password(parts, request, rules, &mut password),
+        Authentication::Basic(_) => {
+            check_password(parts, authentications, request, rules, &mut password)
+        }
         Authentication::Forward(forward) => {
             let evidence = Evidence::Request(write_question(parts, request, forward));
-            parts.authentications.ask(rules, request.client, evidence)
+            authentications.ask(rules, request.client, evidence)
         }
     };
     let authentication = PendingAuthentication {
         rules: Arc::clone(rules),
-        number: parts.authentications.last_number,
+        number: authentications.last_number,
         password,
         result,
     };
@@ -194,14 +198,14 @@ pub(crate) fn check<D: Driver>(
 /// Takes the results that have arrived, and continues with their requests.
 #[cold]
 pub(crate) fn take_results<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
-    while let Some(((key, number), result)) = parts.authentications.next_result() {
+    while let Some(((key, number), result)) = http.authentications.next_result() {
         let now = parts.conns.clock.now.unix_micros();
         if !matches!(parts.conns.find_role(key), Some(Role::Client(_))) {
             continue;
         }
         let client = parts.conns.client(key);
         let authentication = client.and_then(|client| client.authentication.as_mut());
-        let passwords = &mut parts.authentications.passwords;
+        let passwords = &mut http.authentications.passwords;
         if !authentication.is_some_and(|it| it.finish(number, result, passwords, now)) {
             continue;
         }
@@ -240,6 +244,7 @@ fn resume<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
 /// Returns the result for a name and a password, if it is known; otherwise asks for it.
 fn check_password<D: Driver>(
     parts: &mut Parts<D>,
+    authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
     rules: &Arc<AuthRules>,
     password: &mut Option<(Arc<AuthRules>, PasswordId)>,
@@ -261,14 +266,12 @@ fn check_password<D: Driver>(
         client,
         unix_micros: parts.conns.clock.now.unix_micros(),
     };
-    let passwords = &mut parts.authentications.passwords;
+    let passwords = &mut authentications.passwords;
     if let Some(result) = passwords.decide(rules, &attempt) {
         return Some(result);
     }
     *password = Some((Arc::clone(rules), passwords.id_at_address(rules, &attempt)));
-    parts
-        .authentications
-        .ask(rules, request.client, Evidence::Password(attempt))
+    authentications.ask(rules, request.client, Evidence::Password(attempt))
 }
 
 /// Fields that are not sent to the service that decides: they frame the request, make the response

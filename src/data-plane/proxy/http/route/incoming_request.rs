@@ -13,8 +13,8 @@ use weir_runtime::driver::Driver;
 use weir_tls::{ClientCertificate, ClientHandshake};
 
 use crate::exchange::body_key::BodyKeyScan;
-use crate::listeners::PinnedTable;
 use crate::transport::{Connections, tls};
+use crate::upstreams::placement::PinnedTable;
 
 /// A request on its way to a group.
 #[derive(Clone, Copy)]

@@ -32,20 +32,18 @@ use weir_base::ticks::ticks;
 use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
 use weir_runtime::driver::Driver;
 
+use super::authentication::Authentications;
 use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
-use super::{
-    NO_LONGER_SERVED, Reply, RouteDecision, Routed, TOO_LARGE, parse_head, route_request,
-    write_head,
-};
+use super::{RouteDecision, Routed, route_request};
 use crate::exchange::detached::outlives_client;
-use crate::exchange::{Exchange, ExchangeId, Persistence, Phase, QueuedRequest, request_limits};
+use crate::exchange::{Exchange, Persistence, Phase, QueuedRequest, request_limits};
 use crate::http::dispatch::mirror::NO_LISTENER;
-use crate::http::{Http, apply_route, buffering, refusal_of};
-use crate::listeners::PinnedTable;
+use crate::http::reply::{NO_LONGER_SERVED, Reply, TOO_LARGE, refusal_of};
+use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
+use crate::http::{Http, buffering};
 use crate::parts::Parts;
-use crate::transport::streams;
-use crate::upstreams::placement::{Placement, WaitEnd};
-use crate::worker::proxy_header::with_proxy_header;
+use crate::transport::{ExchangeId, Roles, streams};
+use crate::upstreams::placement::{PinnedTable, Placement, WaitEnd};
 
 /// What the latest table says about a waiting request.
 enum Rerouted {
@@ -175,7 +173,13 @@ fn apply_latest_table<D: Driver>(
         routed_micros: exchange.original.routed_micros(),
         authenticated_by: passed.as_ref().map(|rules| &rules.method),
     };
-    let rerouted = decide(parts, exchange, &request, &received);
+    let rerouted = decide(
+        parts,
+        &mut http.authentications,
+        exchange,
+        &request,
+        &received,
+    );
     if exchange.wants_continue {
         request.head = &head;
     }
@@ -214,6 +218,7 @@ fn received_bytes(exchange: &Exchange) -> Vec<u8> {
 
 fn decide<D: Driver>(
     parts: &mut Parts<D>,
+    authentications: &mut Authentications,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
@@ -221,7 +226,7 @@ fn decide<D: Driver>(
     if let Some(client) = parts.conns.client(request.client) {
         client.scan = exchange.original.scan.take();
     }
-    let routed = route_request(parts, request, received);
+    let routed = route_request(parts, authentications, request, received);
     let mut wait = None;
     if let Some(client) = parts.conns.client(request.client) {
         exchange.original.scan = client.scan.take();

@@ -8,10 +8,10 @@ use weir_runtime::driver::Driver;
 use weir_tls::{PeerMistake, TlsError};
 
 use super::{State, is_client_handshaking, tls_of};
-use crate::transport::Connections;
-use crate::transport::conn::{Role, Transport};
+use crate::transport::conn::Transport;
+use crate::transport::role::Role;
 use crate::transport::send_queue::SendQueue;
-use crate::worker::proxy_header::UNEXPECTED;
+use crate::transport::{Connections, UNEXPECTED_PROXY_HEADER};
 
 /// The errors that stand for the mistakes of backends. The kernel returns none of them for sockets.
 const ERRORS: [(PeerMistake, Errno); 7] = [
@@ -64,7 +64,7 @@ pub(super) fn explain_failure<D: Driver>(conns: &mut Connections<D>, key: Key, b
     if is_http {
         failure.reason = "the client sends HTTP without TLS";
     } else if begins_proxy_header(bytes) {
-        failure.reason = UNEXPECTED;
+        failure.reason = UNEXPECTED_PROXY_HEADER;
     }
 }
 

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_http::masked_target;
@@ -14,6 +13,7 @@ use weir_state::{RequestInProgress, RequestPhase};
 use crate::exchange::{Exchange, Phase, RequestLabel};
 use crate::http::client::{Client, ClientState};
 use crate::http::dispatch::mirror::NO_LISTENER;
+use crate::journal::refusals::{client_text, lossy};
 use crate::parts::Parts;
 use crate::tcp::{Origin, Relay};
 use crate::transport::{Role, quic};
@@ -214,19 +214,5 @@ impl<'p, D: Driver> Activity<'p, D> {
             backend: self.backend().map(ToString::to_string),
             retries: self.placement.map_or(0, |it| it.attempts.retries()),
         })
-    }
-}
-
-pub(crate) fn lossy(text: &[u8]) -> String {
-    String::from_utf8_lossy(text).into_owned()
-}
-
-/// Formats the address of a client, with its port if that is known.
-pub(crate) fn client_text(client: Option<SocketAddr>) -> String {
-    match client {
-        None => String::new(),
-        Some(UNIX_CLIENT) => UNIX.to_owned(),
-        Some(client) if client.port() == 0 => client.ip().to_canonical().to_string(),
-        Some(client) => SocketAddr::new(client.ip().to_canonical(), client.port()).to_string(),
     }
 }

@@ -1,0 +1,47 @@
+//! The limits of the heads and bodies of an exchange.
+
+use weir_config::ListenerLimits;
+use weir_http::{Body, BodyFraming, BodyLimits, FIELDS_MAX, Framing, HeadLimits};
+
+use super::Exchange;
+
+/// Maximum length of a trailer section in bytes; a longer one is rejected.
+const TRAILER_BYTES_MAX: usize = 8 * 1024;
+
+pub(crate) fn head_limits(limits: &ListenerLimits) -> HeadLimits {
+    HeadLimits {
+        head_bytes: limits.head_bytes.size(),
+        fields: limits.fields,
+        target_bytes: limits.target_bytes.size(),
+    }
+}
+
+pub(crate) fn request_limits(body_bytes: u64) -> BodyLimits {
+    BodyLimits {
+        body_bytes,
+        trailer_bytes: TRAILER_BYTES_MAX,
+    }
+}
+
+/// Limits of a response body; its length is unlimited, because it is streamed.
+pub(crate) fn response_limits() -> BodyLimits {
+    BodyLimits {
+        body_bytes: u64::MAX,
+        trailer_bytes: TRAILER_BYTES_MAX,
+    }
+}
+
+pub(super) fn empty_body() -> Body {
+    Body::new(Framing::Empty, BodyFraming::Raw, response_limits())
+}
+
+/// Returns the limits for the head of the response.
+#[inline(always)]
+pub(crate) fn response_head_limits(exchange: &Exchange) -> HeadLimits {
+    let group = exchange.placement.group();
+    HeadLimits {
+        head_bytes: group.map_or(0, |group| group.head_bytes_max),
+        fields: FIELDS_MAX,
+        target_bytes: 0,
+    }
+}

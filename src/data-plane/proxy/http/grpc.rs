@@ -1,0 +1,60 @@
+//! The end of a gRPC call, which has its result in the trailers.
+
+use weir_balance::backends::availability::ExchangeResult;
+use weir_base::fault::Fault;
+use weir_http::grpc::{GrpcStatus, http_status, trailing_status, write_end};
+use weir_runtime::driver::Driver;
+
+use super::client::end_attempts;
+use super::reply::Reply;
+use crate::exchange::{Exchange, Phase};
+use crate::parts::Parts;
+use crate::upstreams::failures::is_of_backend;
+
+/// Records the result of a call whose response ends with these chunks.
+#[cold]
+pub(crate) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
+    if let Some(call) = &mut exchange.grpc
+        && exchange.response.is_done()
+        && call.status.is_none()
+    {
+        let status = trailing_status(chunks).map_or(200, http_status);
+        call.status = Some(status);
+        parts.record_result(exchange, ExchangeResult::of_status(status));
+    }
+}
+
+/// Ends the response to a gRPC call that has broken off, with a result in its trailers: clients do
+/// not retry a call whose stream was merely reset. Returns false if the exchange is no call, or if
+/// its backend is not to blame.
+#[cold]
+pub(crate) fn end_call<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    fault: Fault,
+) -> bool {
+    let is_relaying = matches!(exchange.phase, Phase::Relaying) && !exchange.response.is_verbatim();
+    let has_failed = is_of_backend(fault) || fault == Fault::DeadlineExceeded;
+    if exchange.grpc.is_none() || !is_relaying || !has_failed || exchange.detached.is_some() {
+        return false;
+    }
+    end_attempts(parts, exchange, fault);
+    exchange.phase = Phase::Done;
+    exchange.fault = Some(fault);
+    let mut end = Vec::new();
+    write_end(&mut end, status_of(&Reply::from(fault)), fault.name());
+    exchange.count_sent(end.len() as u64, parts.worker);
+    parts.conns.send_bytes(exchange.client, &end);
+    let timeout = exchange.client_timeout();
+    parts.conns.set_deadline(exchange.client, timeout);
+    true
+}
+
+/// Returns the result of a call that weir answers itself. UNAVAILABLE permits the client to try
+/// again, so it is not used when the backend may have processed the call.
+pub(crate) fn status_of(reply: &Reply) -> GrpcStatus {
+    match reply.fault {
+        Fault::DeadlineExceeded | Fault::UpstreamTimeout => GrpcStatus::DeadlineExceeded,
+        _ => GrpcStatus::of_http(reply.status),
+    }
+}

@@ -1,0 +1,365 @@
+//! weir's own responses: to requests that have failed, and those that the configuration gives.
+
+use std::borrow::Cow;
+
+use weir_balance::backends::availability::Return;
+use weir_balance::backends::retry_after::retry_after;
+use weir_balance::route::shard::key::RequestView;
+use weir_balance::route::shard::{Reject, ShardRule};
+use weir_balance::rules::{Variables, cors, page};
+use weir_balance::table::{Listener, RouteAction, Table};
+use weir_base::fault::Fault;
+use weir_config::Template;
+use weir_http::proxy_protocol::begins_proxy_header;
+use weir_http::{self as http, LocalReply, Method, Refusal, RefusalReason};
+use weir_runtime::driver::Driver;
+use weir_telemetry::overload::Shed;
+
+use super::client::HTTP2_START;
+use super::grpc;
+use super::response::head::DecisionHeaders;
+use super::route::RouteDecision;
+use super::rules::{edit_response, id_of, with_variables};
+use crate::exchange::Exchange;
+use crate::exchange::outcome::RefusalCause;
+use crate::parts::Parts;
+use crate::transport::UNEXPECTED_PROXY_HEADER;
+use crate::upstreams::placement::PinnedTable;
+
+/// A response of weir's own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    /// The reason given in its body.
+    pub(crate) detail: Cow<'static, str>,
+    pub(crate) fault: Fault,
+    pub(crate) refusal: Option<RefusalCause>,
+    /// Seconds for `Retry-After`; `None` for the usual value.
+    pub(crate) retry_after: Option<u32>,
+    /// True if the connection ends with it.
+    pub(crate) close: bool,
+}
+
+impl From<Refusal> for Reply {
+    fn from(refusal: Refusal) -> Reply {
+        Reply {
+            status: refusal.status,
+            detail: refusal.reason.name().into(),
+            fault: Fault::ClientBadRequest,
+            refusal: Some(RefusalCause::Request(refusal.reason)),
+            retry_after: None,
+            close: true,
+        }
+    }
+}
+
+impl From<Fault> for Reply {
+    fn from(fault: Fault) -> Reply {
+        Reply {
+            status: fault.status(),
+            detail: fault.name().into(),
+            fault,
+            refusal: None,
+            retry_after: None,
+            close: matches!(fault, Fault::ClientTimeout | Fault::ClientBadRequest),
+        }
+    }
+}
+
+impl Reply {
+    /// Returns the response to a request whose head was refused.
+    #[cold]
+    pub(crate) fn to_unreadable(refusal: Refusal, head: &[u8]) -> Reply {
+        let unexpected = if begins_proxy_header(head) {
+            UNEXPECTED_PROXY_HEADER
+        } else if head.starts_with(HTTP2_START) {
+            "the client speaks HTTP/2: set http2 = {}"
+        } else {
+            return Reply::from(refusal);
+        };
+        Reply {
+            detail: unexpected.into(),
+            refusal: Some(RefusalCause::Other(unexpected)),
+            ..Reply::from(refusal)
+        }
+    }
+
+    /// Returns the response to a request that goes to no group.
+    #[cold]
+    pub(crate) fn to_unrouted(decision: RouteDecision, table: &Table) -> Reply {
+        match decision {
+            RouteDecision::Shed => Reply {
+                close: true,
+                ..Reply::from(Fault::Overload)
+            },
+            RouteDecision::Broken(refusal) => Reply::from(refusal),
+            RouteDecision::Ambiguous => AMBIGUOUS_PATH,
+            RouteDecision::Misdirected => MISDIRECTED,
+            RouteDecision::Denied(denial) => Reply {
+                retry_after: denial.retry_after(),
+                ..Reply::from(denial.fault())
+            },
+            RouteDecision::Unauthenticated(fault) => Reply::from(fault),
+            RouteDecision::Refused(shard, reject) => {
+                Reply::to_rejected_key(table.shard(shard), reject)
+            }
+            RouteDecision::Group(_) | RouteDecision::Local | RouteDecision::Nowhere => {
+                Reply::from(Fault::NoRoute)
+            }
+        }
+    }
+
+    fn to_rejected_key(rule: &ShardRule, reject: Reject) -> Reply {
+        let (status, fault, reason) = match reject {
+            Reject::Compressed => {
+                let reason = "the key is in a compressed body";
+                (415, Fault::ClientBadRequest, reason)
+            }
+            Reject::Malformed => (400, Fault::ClientBadRequest, "the key is malformed"),
+            Reject::Missing => (400, Fault::ClientBadRequest, "the key is missing"),
+            Reject::Oversized if rule.source.reads_body() => {
+                let reason = "the key is too long or too far into the body";
+                (413, Fault::ClientBadRequest, reason)
+            }
+            Reject::Oversized => (400, Fault::ClientBadRequest, "the key is too long"),
+            Reject::Unplaced => (404, Fault::NoRoute, "the key belongs to no group"),
+        };
+        Reply {
+            status,
+            detail: format!("shard rule {}: {reason}", rule.name).into(),
+            fault,
+            refusal: Some(RefusalCause::Other(reason)),
+            retry_after: None,
+            close: false,
+        }
+    }
+}
+
+/// The response to a request whose declared body is longer than its listener permits.
+pub(crate) const TOO_LARGE: Reply = Reply {
+    status: 413,
+    detail: Cow::Borrowed("request body too large"),
+    fault: Fault::ClientBadRequest,
+    refusal: Some(RefusalCause::Request(RefusalReason::BodyTooLarge)),
+    retry_after: None,
+    close: true,
+};
+
+/// The response to a request that cannot be redirected, because it has no host (HTTP/1.0) or no
+/// path (`OPTIONS *`).
+pub(crate) const NO_URL: Reply = Reply {
+    status: 400,
+    detail: Cow::Borrowed("no host or path to redirect to"),
+    fault: Fault::ClientBadRequest,
+    refusal: Some(RefusalCause::Other("no host or path to redirect to")),
+    retry_after: None,
+    close: false,
+};
+
+/// The response to a request for a site whose TLS settings have not accepted the client: the
+/// handshake named another site, or the settings have changed since. Browsers then send it over
+/// another connection (RFC 9110 section 15.5.20).
+const MISDIRECTED: Reply = Reply {
+    status: 421,
+    detail: Cow::Borrowed("this site needs a TLS connection of its own"),
+    fault: Fault::ClientBadRequest,
+    refusal: None,
+    retry_after: None,
+    close: false,
+};
+
+/// The response to a request that no backend has got, after its listener or its site has left.
+pub(crate) const NO_LONGER_SERVED: Reply = Reply {
+    status: 503,
+    detail: Cow::Borrowed("this site is no longer served here"),
+    fault: Fault::NoRoute,
+    refusal: None,
+    retry_after: None,
+    close: true,
+};
+
+const AMBIGUOUS_PATH_REASON: &str =
+    "the path has a '..' segment, a backslash, or two leading slashes";
+
+/// The response to a request whose path a backend may read differently.
+const AMBIGUOUS_PATH: Reply = Reply {
+    status: 400,
+    detail: Cow::Borrowed(AMBIGUOUS_PATH_REASON),
+    fault: Fault::ClientBadRequest,
+    refusal: Some(RefusalCause::Other(AMBIGUOUS_PATH_REASON)),
+    retry_after: None,
+    close: false,
+};
+
+/// The response that the configuration gives to a request.
+pub(crate) struct ConfiguredReply<'l> {
+    pub(crate) status: u16,
+    /// Media type and text of its body.
+    pub(crate) page: Option<(&'l str, Cow<'l, str>)>,
+    location: Option<Vec<u8>>,
+}
+
+impl ConfiguredReply<'_> {
+    /// Returns the response to the request of `exchange`. Without a route, the request is from a
+    /// monitor or an ACME authority.
+    ///
+    /// # Errors
+    /// If the request has no URL that could be redirected.
+    #[cold]
+    pub(crate) fn of<'l>(
+        listener: &'l Listener,
+        exchange: &Exchange,
+        request: &impl RequestView,
+    ) -> Result<ConfiguredReply<'l>, Reply> {
+        let route = exchange.route.map(|at| listener.route(at));
+        if route.is_some_and(|route| route.answers_preflight(request)) {
+            return Ok(ConfiguredReply {
+                status: cors::PREFLIGHT_STATUS,
+                page: None,
+                location: None,
+            });
+        }
+        let (status, page) = match route.and_then(|route| route.action.as_ref()) {
+            Some(RouteAction::Redirect(redirect)) => (redirect.status, None),
+            Some(RouteAction::Return(fixed)) => {
+                let page = fixed
+                    .page()
+                    .map(|(kind, text)| (kind, render(exchange, fixed.status, kind, text)));
+                (fixed.status, page)
+            }
+            _ => {
+                let own = listener.own_paths.as_ref();
+                let response = own.and_then(|own| own.response(request.path()));
+                (200, response.map(|text| ("text/plain", text.into())))
+            }
+        };
+        let redirect = route.and_then(|route| route.redirect.as_ref());
+        let location = redirect.map(|redirect| redirect.location(request).ok_or(NO_URL));
+        Ok(ConfiguredReply {
+            status,
+            page,
+            location: location.transpose()?,
+        })
+    }
+
+    /// Returns the response as it is sent.
+    #[cold]
+    pub(crate) fn write(&self, exchange: &Exchange, date: &[u8; 29]) -> Vec<u8> {
+        let reply = LocalReply {
+            page: self.page.as_ref().map(|(kind, text)| (*kind, &**text)),
+            location: self.location.as_deref(),
+            ..LocalReply::new(self.status, "")
+        };
+        write_local(exchange, reply, date)
+    }
+}
+
+/// Returns the response to a request that failed, which ends `exchange`.
+#[cold]
+pub(crate) fn write_reply(
+    exchange: &Exchange,
+    reply: &Reply,
+    unix_micros: u64,
+    chance: u64,
+    date: &[u8; 29],
+) -> Vec<u8> {
+    let page = exchange.listener().and_then(|listener| {
+        let mut pages = listener.error_pages(exchange.route).iter();
+        pages.find(|page| page.status.contains(&reply.status))
+    });
+    let page = page.map(|page| {
+        let (kind, text) = page.page();
+        (kind, render(exchange, reply.status, kind, text))
+    });
+    let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
+    let page_of_refusal = refusal.and_then(|refusal| refusal.page.as_ref());
+    let reply = LocalReply {
+        page: page_of_refusal
+            .map(|(kind, text)| (&**kind, &**text))
+            .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
+        grpc_status: exchange.grpc.map(|_| grpc::status_of(reply)),
+        retry_after: reply.retry_after.or_else(|| {
+            (reply.status == 503)
+                .then(|| retry_after_of(exchange, reply.fault, unix_micros / 1000, chance))
+        }),
+        ..LocalReply::new(reply.status, &reply.detail)
+    };
+    write_local(exchange, reply, date)
+}
+
+/// Returns the text of a page of this media type, with the values of its variables.
+fn render<'p>(exchange: &Exchange, status: u16, kind: &str, text: &'p Template) -> Cow<'p, str> {
+    with_variables(exchange, |variables| {
+        page::render(
+            kind,
+            text,
+            &Variables {
+                status,
+                ..*variables
+            },
+        )
+    })
+}
+
+/// Returns a local response with the fields that all responses of its exchange have.
+fn write_local(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
+    let wants_id = exchange.listener().is_some_and(|l| l.config.request_id);
+    let mut digits = [0; 16];
+    let id = (wants_id && exchange.number != 0).then(|| id_of(exchange, &mut digits));
+    let mut marks = DecisionHeaders::for_response(exchange, false);
+    let mut room = None;
+    let answer = LocalReply {
+        close: exchange.persistence.is_over(),
+        head_only: exchange.method == Method::Head,
+        request_id: id,
+        own: marks.as_mut().map_or(&[], |marks| marks.fields(&mut room)),
+        version: exchange.version,
+        ..reply
+    };
+    let mut written = Vec::new();
+    http::write_local_reply(&mut written, &answer, date);
+    match exchange.facts.as_deref() {
+        Some(facts) => edit_response(exchange, facts, written),
+        None => written,
+    }
+}
+
+/// Returns the value of `Retry-After` in seconds. It is 1 if a retry may succeed at any moment, as
+/// with a full group.
+fn retry_after_of(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u64) -> u32 {
+    let awaited = match fault {
+        Fault::BreakerOpen => Some(Return::Breaker),
+        Fault::NoBackend => Some(Return::Backend),
+        _ => None,
+    };
+    let (Some(awaited), Some(group)) = (awaited, exchange.placement.group()) else {
+        return 1;
+    };
+    retry_after(group.standing.returns(awaited), unix_millis, chance >> 32)
+}
+
+/// Returns the response to a request that is not sent to a backend because of this decision, or
+/// because its body is too long.
+#[cold]
+pub(super) fn refusal_of<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &Exchange,
+    table: &PinnedTable,
+    decision: RouteDecision,
+) -> Reply {
+    let reply = Reply::to_unrouted(decision, table);
+    match decision {
+        RouteDecision::Shed => parts.pressure.count_shed(Shed::Answered),
+        RouteDecision::Denied(_) => {}
+        RouteDecision::Unauthenticated(_) => {
+            let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
+            return Reply {
+                status: refusal.map_or(reply.status, |refusal| refusal.status),
+                ..reply
+            };
+        }
+        _ if exchange.request.is_oversized() => return TOO_LARGE,
+        _ => {}
+    }
+    reply
+}

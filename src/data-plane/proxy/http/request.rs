@@ -1,0 +1,277 @@
+//! Requests on their way to a backend.
+//!
+//! The head for the backend is written anew from the parsed one (`http::write_request`). It is
+//! placed right before the body bytes that came with it, in the block they were received into, so
+//! an ordinary request is one receive and one send without a copy of its body.
+//!
+//! A PROXY header to a backend names the client of one request, so its connection serves no other
+//! request. It is a part of that request: if the request is sent again, the new connection begins
+//! with the same bytes.
+
+use std::net::SocketAddr;
+
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::{ForwardedHeaders, Group};
+use weir_base::address::UNIX_CLIENT;
+use weir_base::cold::unlikely;
+use weir_config::ListenerLimits;
+use weir_http::proxy_protocol::Endpoints;
+use weir_http::{
+    self as http, FieldStorage, Forwarding, Parsed, RequestEdits, RequestHead, TraceEdit,
+};
+use weir_runtime::driver::Driver;
+use weir_telemetry::access_log::line_buffer::{IP_BYTES_MAX, LineBuffer, put_ip};
+
+use super::client::{announce_end_if_due, note_handshake};
+use super::connection_age::retire_if_old;
+use super::route::incoming_request::IncomingRequest;
+use super::route::{MatchedBy, RouteDecision, Routed, assign};
+use super::rules::{collect_facts, edit_request, id_of, keeps_facts};
+use crate::exchange::{Exchange, Exchanges, Persistence, head_limits};
+use crate::journal::trace::Trace;
+use crate::parts::Parts;
+use crate::transport::Roles;
+use crate::transport::peer::endpoints;
+use crate::upstreams::header_for;
+use crate::upstreams::placement::PinnedTable;
+
+/// Number of bytes reserved for the fields that weir adds to a head.
+const ADDED_BYTES: usize = 256;
+
+/// Parses the head of a request over HTTP/1.1, or over a `stream` of this version.
+#[inline(always)]
+pub(crate) fn parse_head<'s, 'b>(
+    bytes: &'b [u8],
+    limits: &ListenerLimits,
+    stream: Option<http::Version>,
+    storage: &'s mut FieldStorage<'b>,
+) -> Parsed<RequestHead<'s, 'b>> {
+    let mut parsed = http::parse_request(bytes, &head_limits(limits), storage);
+    if let Some(version) = unlikely(stream)
+        && let Ok(head) = &mut parsed
+    {
+        head.set_stream(version);
+    }
+    parsed
+}
+
+/// Begins the exchange of a request, and stores what the exchange needs to know of the request.
+#[inline(always)]
+pub(crate) fn begin_exchange<'e, D: Driver>(
+    exchanges: &'e mut Exchanges,
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+) -> Option<&'e mut Exchange> {
+    let IncomingRequest { listener, head, .. } = *request;
+    let limits = &listener.config.limits;
+    let now = parts.conns.clock.now.micros;
+    let client = parts.conns.client(request.client)?;
+    let is_last = client.requests.saturating_add(1) >= limits.requests_max();
+    let began = client.take_head_start(now);
+    let accepted_by = client.listener;
+    let table = PinnedTable::clone(request.table);
+    let id = exchanges.begin(request.client, table, listener.slot, began, now);
+    client.exchange = Some(id);
+    let exchange = exchanges.at(id)?;
+    exchange.describe(head, listener.body_bytes_max(route));
+    let closes = announce_end_if_due(parts, accepted_by, request.client, head.keeps_alive());
+    let is_old = unlikely(limits.age_max)
+        .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
+    if !head.keeps_alive() {
+        exchange.persistence = Persistence::ClientCloses;
+    } else if is_last || closes || is_old {
+        exchange.persistence = Persistence::WeirCloses;
+    }
+    exchange.label.copy_from(head);
+    Some(exchange)
+}
+
+/// Stores all that follows from the route of a request in its exchange, which has the table of the
+/// request. Returns its trace.
+#[inline(always)]
+pub(crate) fn apply_route<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    routed: Routed,
+) -> Option<Trace> {
+    let Routed { decision, matched } = routed;
+    let listener = request.listener;
+    exchange.route = matched.route;
+    exchange.named_client = request.source.client;
+    let named = request.source.client;
+    exchange.label.client = named.or_else(|| parts.conns.address(request.client));
+    let limits = matched.route.and_then(|at| listener.route(at).limits);
+    exchange.placement.limits = limits.map(Box::new);
+    if unlikely(listener.tls.is_some()) {
+        note_handshake(parts, exchange, listener);
+    }
+    if let RouteDecision::Group(group) = decision {
+        assign(parts, exchange, request, group, matched.former);
+    }
+    keep_facts(parts, exchange, request, matched);
+    let shard = matched.shard.map(|shard| &*request.table.shard(shard).name);
+    parts.journal.begin(
+        exchange,
+        listener,
+        request.head,
+        request.source.is_trusted,
+        shard,
+    )
+}
+
+/// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.
+#[inline(always)]
+fn keep_facts<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    matched: MatchedBy,
+) {
+    if unlikely(keeps_facts(request, exchange)) {
+        let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
+        exchange.facts = Some(collect_facts(parts, request, exchange, shard));
+    }
+    if let Some(client) = parts.conns.client(request.client) {
+        // The route may have lost its authentication while the request waited for the result.
+        client.forget_authentication();
+    }
+    if unlikely(exchange.facts.is_some() || !request.listener.trusted_proxies.is_empty()) {
+        exchange.request.drop_trailers();
+    }
+}
+
+/// Returns the head of a request as its backend gets it.
+pub(crate) fn write_head(
+    request: &IncomingRequest<'_, '_, '_>,
+    exchange: &Exchange,
+    trace: Option<Trace>,
+    client: impl FnOnce() -> Option<SocketAddr>,
+) -> Vec<u8> {
+    let IncomingRequest {
+        source,
+        listener,
+        head,
+        ..
+    } = *request;
+    let mut text = [0_u8; IP_BYTES_MAX];
+    let forwarding = forwarding_of(listener.config.forwarded);
+    let client = match forwarding {
+        Forwarding::None => "",
+        Forwarding::Forwarded | Forwarding::XForwarded => address_text(client(), &mut text),
+    };
+    let mut named = [0_u8; IP_BYTES_MAX];
+    let mut digits = [0; 16];
+    let id = (listener.config.request_id).then(|| id_of(exchange, &mut digits));
+    let traceparent = trace.map(|trace| TraceEdit {
+        parent: trace.context.text(),
+        keeps_state: trace.is_continued,
+    });
+    let host = match head.authority() {
+        b"" => default_host(exchange),
+        _ => String::new(),
+    };
+    let certificate = unlikely(exchange.certificate.as_ref()).filter(|_| {
+        let settings = listener.tls_of_site(exchange.route);
+        settings.is_some_and(|tls| tls.forwards_certificate)
+    });
+    let edits = RequestEdits {
+        host: &host,
+        forwarding,
+        trust_forwarded: source.is_trusted,
+        client_header: if listener.trusted_proxies.is_empty() {
+            None
+        } else {
+            Some(&listener.config.client_address_header)
+        },
+        client,
+        named_client: match unlikely(source.client) {
+            None => "",
+            named_client => address_text(named_client, &mut named),
+        },
+        proto: match listener.tls {
+            None => "http",
+            Some(_) => "https",
+        },
+        client_certificate: certificate.map(|certificate| &certificate.header[..]),
+        via: listener.config.via.as_deref(),
+        request_id: id,
+        trace: traceparent.as_ref(),
+    };
+    let mut written = Vec::with_capacity(head.head_len() + ADDED_BYTES);
+    http::write_request(&mut written, head, &edits);
+    match unlikely(exchange.facts.as_deref()) {
+        Some(facts) => edit_request(exchange, facts, written),
+        None => written,
+    }
+}
+
+/// Returns the Host of a request that has none: the address of its backend, or of the first backend
+/// of its group while the request is queued.
+#[cold]
+fn default_host(exchange: &Exchange) -> String {
+    let backend = exchange
+        .placement
+        .backend()
+        .or_else(|| exchange.placement.group()?.backends.first());
+    backend.map_or_else(String::new, |backend| backend.address.host())
+}
+
+/// Writes the address of a client to `bytes` and returns it as text for forwarding headers.
+pub(crate) fn address_text(address: Option<SocketAddr>, bytes: &mut [u8; IP_BYTES_MAX]) -> &str {
+    let Some(address) = address else {
+        return "";
+    };
+    if unlikely(address.ip() == UNIX_CLIENT.ip()) {
+        // RFC 7239 section 6.2; X-Forwarded-For has the same convention.
+        return "unknown";
+    }
+    let mut room = LineBuffer::new(bytes);
+    put_ip(&mut room, address.ip().to_canonical());
+    let length = room.length();
+    std::str::from_utf8(&bytes[..length]).unwrap_or("")
+}
+
+fn forwarding_of(headers: ForwardedHeaders) -> Forwarding {
+    match headers {
+        ForwardedHeaders::Forwarded => Forwarding::Forwarded,
+        ForwardedHeaders::None => Forwarding::None,
+        ForwardedHeaders::XForwarded => Forwarding::XForwarded,
+    }
+}
+
+/// Returns the head of a request, preceded by a PROXY header if its group wants one.
+#[inline(always)]
+pub(crate) fn with_proxy_header<D: Driver>(
+    parts: &Parts<D>,
+    exchange: &Exchange,
+    head: Vec<u8>,
+) -> Vec<u8> {
+    match unlikely(
+        exchange
+            .placement
+            .group()
+            .filter(|group| group.proxy_protocol.is_some()),
+    ) {
+        None => head,
+        Some(group) => prepend_header(parts, group, exchange, &head),
+    }
+}
+
+#[cold]
+fn prepend_header<D: Driver>(
+    parts: &Parts<D>,
+    group: &Group,
+    exchange: &Exchange,
+    head: &[u8],
+) -> Vec<u8> {
+    let mut written = header_for(group, || {
+        let ends = endpoints(&parts.conns, exchange.client)?;
+        let client = exchange.named_client.unwrap_or(ends.client);
+        Some(Endpoints { client, ..ends })
+    })
+    .unwrap_or_default();
+    written.extend_from_slice(head);
+    written
+}

@@ -1,0 +1,35 @@
+//! What a connection to a backend holds for its pool, with HTTP/1.1 as well as with HTTP/2.
+
+use std::num::NonZeroU16;
+
+use weir_balance::backends::attempt::ConnectionPermits;
+
+/// The permits that a connection holds. `None` for most backends, which have no limit.
+pub(crate) type HeldPermits = Option<Box<ConnectionPermits>>;
+
+/// Boxes `permits`; returns `None` if there are none.
+pub(crate) fn hold(permits: Option<ConnectionPermits>) -> HeldPermits {
+    let held = permits.filter(|permits| permits.iter().any(Option::is_some))?;
+    Some(Box::new(held))
+}
+
+/// Counts how often the settings of a pool have changed. A connection remembers the generation in
+/// which it was opened, and returns to the pool only during that one. The type is small enough to
+/// fit into the padding of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PoolGeneration(NonZeroU16);
+
+impl PoolGeneration {
+    pub(crate) fn next(self) -> PoolGeneration {
+        self.0
+            .checked_add(1)
+            .map(PoolGeneration)
+            .unwrap_or_default()
+    }
+}
+
+impl Default for PoolGeneration {
+    fn default() -> PoolGeneration {
+        PoolGeneration(NonZeroU16::MIN)
+    }
+}

@@ -1,0 +1,92 @@
+//! The roles of connections.
+//!
+//! The state of a role is stored in the entry of its connection, so that an event needs one lookup
+//! and an idle connection no allocation. Therefore this is the only file that refers to types of
+//! higher floors.
+
+use weir_base::id::ListenerSlot;
+use weir_base::slab::Key;
+use weir_runtime::driver::Driver;
+
+use super::Connections;
+use super::carrier::Carrier;
+use super::quic::QuicRole;
+use crate::http::client::Client;
+use crate::tcp::RelaySide;
+use crate::upstreams::Upstream;
+use crate::worker::AwaitedHeader;
+
+/// The role of a connection, which determines the meaning of its bytes.
+pub(crate) enum Role {
+    /// HTTP/2. Each of its streams is a connection whose role is `Client` or `Upstream`.
+    Carrier(Box<Carrier>),
+    /// HTTP/1.1 from a client.
+    Client(Client),
+    /// No role yet, because the PROXY header is incomplete.
+    ProxyHeader(Box<AwaitedHeader>),
+    /// HTTP/3: a UDP socket, or a connection whose streams have the role `Client`.
+    Quic(QuicRole),
+    /// One side of a plain byte relay: a TCP listener, or an upgraded connection.
+    Relay(RelaySide),
+    /// HTTP/1.1 to a backend, in use or pooled.
+    Upstream(Upstream),
+}
+
+impl Role {
+    /// Returns the role of a stream that a client has opened.
+    pub(super) fn client_stream(listener: ListenerSlot, refused: bool) -> Role {
+        Role::Client(Client::of_stream(listener, refused))
+    }
+}
+
+/// Gives access to the state of a connection whose role the caller knows.
+pub(crate) trait Roles {
+    fn client(&mut self, key: Key) -> Option<&mut Client>;
+    fn upstream(&mut self, key: Key) -> Option<&mut Upstream>;
+    fn relay_side(&mut self, key: Key) -> Option<&mut RelaySide>;
+}
+
+impl<D: Driver> Roles for Connections<D> {
+    #[inline]
+    fn client(&mut self, key: Key) -> Option<&mut Client> {
+        match self.role_mut(key)? {
+            Role::Client(client) => Some(client),
+            _ => {
+                debug_assert!(false, "{key:?} is no client");
+                None
+            }
+        }
+    }
+
+    #[inline]
+    fn upstream(&mut self, key: Key) -> Option<&mut Upstream> {
+        match self.role_mut(key)? {
+            Role::Upstream(upstream) => Some(upstream),
+            _ => {
+                debug_assert!(false, "{key:?} is no connection to a backend");
+                None
+            }
+        }
+    }
+
+    #[inline]
+    fn relay_side(&mut self, key: Key) -> Option<&mut RelaySide> {
+        match self.role_mut(key)? {
+            Role::Relay(side) => Some(side),
+            _ => {
+                debug_assert!(false, "{key:?} is no side of a relay");
+                None
+            }
+        }
+    }
+}
+
+/// The exchange that a client or a connection to a backend takes part in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ExchangeId(pub(crate) Key);
+
+impl Default for ExchangeId {
+    fn default() -> ExchangeId {
+        ExchangeId(Key::new(0, 0))
+    }
+}

@@ -1,0 +1,80 @@
+//! Access rules and limits for a new connection. They are checked if the listener is a TCP listener
+//! or limits connections.
+
+use std::net::IpAddr;
+
+use weir_balance::admission::client_limits::ClientPermit;
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::table::{Listener, Protocol};
+use weir_base::fault::Fault;
+use weir_runtime::driver::Driver;
+
+use super::proxy_header;
+use crate::journal::Journal;
+use crate::parts::Parts;
+use crate::transport::peer::Arrival;
+
+/// Checks whether a client may connect. If not, its connection is reset.
+#[cold]
+pub(crate) fn check<D: Driver>(
+    parts: &mut Parts<D>,
+    listener: &Listener,
+    arrival: Arrival,
+) -> Option<Arrival> {
+    let now = parts.conns.clock.now.unix_micros();
+    // A connection that has already ended has no address.
+    let address = arrival.address(&parts.conns).ok_or(Fault::ClientAborted);
+    let checked = address.and_then(|address| {
+        let permit = checked_permit(&mut parts.journal, listener, address.ip(), now)?;
+        Ok((address, permit))
+    });
+    match (checked, arrival) {
+        (Ok((_, None)), arrival) => Some(arrival),
+        (Ok((address, Some(permit))), arrival) => {
+            Some(arrival.hold(&mut parts.conns, address, permit))
+        }
+        (Err(fault), Arrival::Accepted(socket, _)) => {
+            parts.conns.reject(socket);
+            let driver = &mut parts.conns.driver;
+            parts.listeners.closed(listener.slot, Some(fault), driver);
+            None
+        }
+        (Err(fault), Arrival::Named(key)) => {
+            parts.conns.reset_on_close(key);
+            proxy_header::close(parts, key, Some(fault));
+            None
+        }
+    }
+}
+
+/// Applies the access rules of a tcp listener, and returns the permit that a connection needs.
+fn checked_permit(
+    journal: &mut Journal,
+    listener: &Listener,
+    client: IpAddr,
+    now_micros: u64,
+) -> Result<Option<ClientPermit>, Fault> {
+    if listener.config.protocol == Protocol::Tcp {
+        let mut rules = listener.access_rules(None);
+        let checked = rules.try_for_each(|rules| rules.check_connection(client, now_micros));
+        if let Err(by) = checked {
+            journal.count_denied(Some(client), by);
+            return Err(by.denial.fault());
+        }
+    }
+    permit_of(listener, client)
+}
+
+/// Returns the permit that the connection of a client needs, if any.
+pub(crate) fn permit_of(
+    listener: &Listener,
+    client: IpAddr,
+) -> Result<Option<ClientPermit>, Fault> {
+    // The limit does not apply to trusted proxies, which connect for many clients.
+    let limit = listener
+        .client_connections
+        .as_ref()
+        .filter(|_| !listener.trusted_proxies.contains(client));
+    let permit = limit.map(|limit| limit.take(client)).transpose();
+    permit.map_err(|LimitReached| Fault::RateLimited)
+}
