@@ -12,8 +12,7 @@ use weir_http::{MaskedHead, RefusalReason, masked_target};
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::AccessRecord;
 
-use crate::exchange::Exchange;
-use crate::exchange::outcome::RefusalCause;
+use crate::exchange::{Exchange, RefusalCause};
 use crate::journal::{Journal, record_of_connection};
 use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;

@@ -1,9 +1,4 @@
-//! An exchange, which is a request with its response, as a state machine without I/O.
-//!
-//! [`Exchange::on_event`] gets an event, with all that is known of the connections, and returns
-//! what to do. It decides when a request is sent again, when a hedge is sent, which side has timed
-//! out, and what the client gets if there is no response. The steps that every request takes are
-//! not events but separate methods.
+//! An exchange, which is a request with its response.
 //!
 //! | [`Phase`] | until |
 //! |---|---|
@@ -15,36 +10,21 @@
 //!
 //! The phase does not tell whether the request is complete, because a response may overtake it;
 //! `has_request` does.
-//!
-//! **A request is sent twice only if that is safe.** Either the kernel took no byte of it; or it is
-//! idempotent and fully buffered as it was sent, no byte of a response has arrived (RFC 9110
-//! section 9.2.2), and its group retries such failures. If there is no other backend, the client
-//! gets the response of the first backend, or the reason why there was none. A dead pooled
-//! connection shows nothing about its backend, so its request goes to the same backend over a new
-//! connection. A backend with HTTP/2 can announce that it did not process a request, which is then
-//! sent again whatever its method. A group can choose to treat all methods as idempotent.
-//!
-//! **Hedging: the first response counts.** A request without a response for a long time is also
-//! sent to a second backend, if it is safe to send twice, is no half-open probe and does not stick
-//! to its backend. One attempt is *selected*. Before an event of the other attempt is handled, that
-//! attempt is selected instead. So the attempt whose response begins is always the selected one,
-//! and nothing of the other can reach the client. An attempt that fails while there is another is
-//! only dropped; a 5xx counts as a failure then.
 
 pub(crate) mod body_key;
 
-pub(crate) mod attempts;
+mod attempts;
 pub(crate) mod detached;
 pub(crate) mod encoders;
-pub(crate) mod events;
+mod events;
 mod exchanges;
-pub(crate) mod facts;
+mod facts;
 pub(crate) mod grpc;
 mod label;
 mod limits;
-pub(crate) mod outcome;
-pub(crate) mod request_body;
-pub(crate) mod response_body;
+mod outcome;
+mod request_body;
+mod response_body;
 
 mod original;
 mod persistence;
@@ -54,47 +34,43 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::backends::availability::{BreakerState, ExchangeResult};
+use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_balance::backends::queue::{Call, Ticket};
 use weir_balance::route::site::{Route, RoutePosition, Site};
-use weir_balance::table::{Group, Listener};
+use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
-use weir_base::id::{BackendIndex, ListenerSlot, WorkerId};
+use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
-use weir_http::{Body, BodyFraming, Framing, Method, RefusalReason, RequestHead, Version};
+use weir_http::{Body, BodyFraming, Framing, Method, RequestHead, Version};
 use weir_runtime::buffers::Segment;
 use weir_telemetry::access_log::Readers;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
-use self::attempts::Pause;
-use self::detached::{Detached, outlives_client};
-use self::facts::RequestFacts;
+use self::detached::Detached;
 use self::grpc::GrpcCall;
-use self::outcome::RefusalCause;
-use self::request_body::{BufferedRequest, MirrorCopy};
-use self::response_body::ChangedBody;
 use crate::transport::clock::LoopTime;
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{ExchangeId, SendQueue, is_worth_splicing};
 use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt, WaitEnd};
-use crate::upstreams::{FailedAttempt, private};
+use crate::upstreams::private;
+pub(super) use attempts::Pause;
+pub(super) use events::{Action, DispatchReason, Event, Fallback, NextAttempt, failure_of};
 pub(super) use exchanges::Exchanges;
+pub(super) use facts::RequestFacts;
 pub(super) use label::RequestLabel;
 use limits::empty_body;
 pub(super) use limits::{head_limits, request_limits, response_head_limits, response_limits};
 pub(super) use original::OriginalRequest;
+pub(super) use outcome::RefusalCause;
 pub(super) use persistence::Persistence;
+pub(super) use request_body::{BufferedFraming, BufferedRequest, MirrorCopy};
+pub(super) use response_body::{ChangedBody, CompressedBody, CompressionStage, bytes_sent};
 pub(super) use times::Silence;
 use times::Times;
-
-/// Maximum number of times that a request is sent to the same backend again, because its connection
-/// was dead or the backend did not process it. With `keepalive_requests 20` and 200 requests in
-/// flight, nginx refuses one request of 10,000 more than 20 times.
-const RECONNECTS_MAX: u8 = 50;
 
 pub(super) enum Phase {
     /// The body of the request is received before a backend is chosen.
@@ -202,142 +178,6 @@ pub(crate) struct Switched {
     pub(crate) early: Vec<u8>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Event {
-    /// The client will send nothing more; `pipelined` is true if further requests are buffered.
-    ClientEnded {
-        pipelined: bool,
-    },
-    ClientFailed,
-    /// No byte has moved for as long as the present phase permits.
-    TimedOut(Silence),
-    /// The connection of the selected attempt has failed, and its last completion has arrived.
-    AttemptFailed(FailedAttempt),
-    Answered {
-        status: u16,
-    },
-    /// The backend has sent something that is no valid response.
-    BadResponse,
-    /// The response has broken off, for this reason.
-    BrokeOff(Fault),
-    /// The deadline that the client has set for its gRPC call has passed.
-    Expired,
-    /// It is time for the hedge; `answering` is true if a part of a response has arrived.
-    HedgeDue {
-        answering: bool,
-    },
-}
-
-impl Event {
-    /// Returns the fault of the attempt that ends with this event.
-    pub(super) fn fault(self) -> Fault {
-        match self {
-            Event::AttemptFailed(failed) => failed.fault,
-            Event::BrokeOff(fault) => fault,
-            Event::BadResponse => Fault::UpstreamBadResponse,
-            Event::ClientEnded { .. } | Event::ClientFailed => Fault::ClientAborted,
-            Event::Expired => Fault::DeadlineExceeded,
-            Event::HedgeDue { .. } | Event::TimedOut(_) => Fault::UpstreamTimeout,
-            Event::Answered { .. } => Fault::UpstreamAborted,
-        }
-    }
-
-    /// Whether the event is counted for the backend of the attempt. If it ends the exchange, the
-    /// fault is counted with the response instead.
-    pub(super) fn counts_for_backend(self, action: Action) -> bool {
-        match action {
-            Action::DropAttempt(_) | Action::Retry(NextAttempt::OtherBackend(_), _) => true,
-            _ => matches!(self, Event::AttemptFailed(failed) if !failed.established),
-        }
-    }
-
-    /// Counts the event for the backend of `attempt`.
-    pub(super) fn count(
-        self,
-        group: &Group,
-        attempt: &SentAttempt,
-        worker: WorkerId,
-        now_micros: u64,
-    ) {
-        let stats = group.backends[attempt.backend.index()].stats.of(worker);
-        match self {
-            Event::AttemptFailed(failed) if failed.counted => {}
-            Event::AttemptFailed(failed) if !failed.established => stats.connect_failures.inc(),
-            Event::Answered { status } => {
-                stats.requests.inc(status);
-                let latency = now_micros.saturating_sub(attempt.sent_micros);
-                stats.latency.record_micros(latency);
-            }
-            _ => stats.faults[self.fault() as usize].inc(),
-        }
-    }
-}
-
-/// The next step for an exchange.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    Continue,
-    /// End the selected attempt with this result, and start another one.
-    Retry(NextAttempt, Option<ExchangeResult>),
-    /// Start an attempt at another backend, and end the selected attempt with this result. If there
-    /// is no other backend, keep the selected attempt.
-    Replace(ExchangeResult),
-    /// Send a second copy to another backend.
-    Hedge,
-    /// End the selected attempt with this result; the other attempt continues.
-    DropAttempt(Option<ExchangeResult>),
-    /// Treat the connection of the selected attempt as failed: it takes too long to establish.
-    FailConnection,
-    /// End the selected attempt with this result, and answer with the response for the fault.
-    Respond(Fault, Option<ExchangeResult>),
-    /// Close the client's connection: no response is possible, or it cannot be completed.
-    Abort(Fault, Option<ExchangeResult>),
-}
-
-impl Action {
-    /// Returns the result to record for the selected attempt, if this action ends that attempt with
-    /// one.
-    pub(super) fn result(self) -> Option<ExchangeResult> {
-        match self {
-            Action::Retry(_, result)
-            | Action::DropAttempt(result)
-            | Action::Respond(_, result)
-            | Action::Abort(_, result) => result,
-            Action::Continue | Action::Replace(_) | Action::Hedge | Action::FailConnection => None,
-        }
-    }
-}
-
-/// Where the request of a failed attempt is sent again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NextAttempt {
-    /// To another backend than this one.
-    OtherBackend(BackendIndex),
-    /// To the same backend, because a pooled connection was dead.
-    Reconnect(BackendIndex),
-}
-
-/// Why a request needs a backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DispatchReason {
-    NewRequest,
-    /// The last attempt failed with this fault.
-    AttemptFailed(Fault),
-    /// Another backend may do better than the present one.
-    BetterBackend,
-}
-
-/// The fallback for a request that no backend takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fallback {
-    /// Wait in the queue of the group.
-    Wait,
-    /// Start an attempt in the group that owned the request's shard key before. The request now
-    /// belongs to that group.
-    PreviousOwner,
-    None(Fault),
-}
-
 impl Exchange {
     /// Creates an exchange with a table and nothing else.
     fn new(table: PinnedTable) -> Exchange {
@@ -388,159 +228,6 @@ impl Exchange {
         }
     }
 
-    /// Decides what follows an event.
-    pub(super) fn on_event(&mut self, event: Event) -> Action {
-        match event {
-            // A response that has begun is sent to its end. A client that closes earlier counts as
-            // gone, as in nginx and Envoy. A client that only half-closes and still waits looks the
-            // same, but is rare.
-            Event::ClientEnded { pipelined }
-                if self.has_request() && !self.is_awaiting() || outlives_client(self) =>
-            {
-                if !pipelined {
-                    self.persistence.end();
-                }
-                Action::Continue
-            }
-            Event::ClientEnded { .. } | Event::ClientFailed => {
-                Action::Abort(Fault::ClientAborted, None)
-            }
-            Event::TimedOut(silence) => self.on_timeout(silence),
-            Event::AttemptFailed(failed) => self.on_failure(failed),
-            Event::Answered { status } => self.on_status(status),
-            // It counts like a 5xx: a client can make a backend repeat a long URL in the head.
-            Event::BadResponse => {
-                let result = Some(ExchangeResult::ServerFailed);
-                match self.other {
-                    Some(_) => Action::DropAttempt(result),
-                    None => self.give_up(Fault::UpstreamBadResponse, result),
-                }
-            }
-            Event::BrokeOff(fault) => {
-                let result = self.blames_backend().then_some(ExchangeResult::BrokeOff);
-                Action::Abort(fault, result)
-            }
-            Event::Expired => self.give_up(Fault::DeadlineExceeded, None),
-            Event::HedgeDue { answering } => {
-                let group = self.placement.group();
-                if self.is_replayable()
-                    && !answering
-                    && group.is_some_and(|group| group.standing.breaker() == BreakerState::Closed)
-                {
-                    Action::Hedge
-                } else {
-                    Action::Continue
-                }
-            }
-        }
-    }
-
-    fn on_timeout(&mut self, silence: Silence) -> Action {
-        if self.is_queued() {
-            return Action::Respond(Fault::GroupFull, None);
-        }
-        let waits_for_client = !self.has_request() && !silence.upstream_busy;
-        if silence.client_busy || waits_for_client {
-            return self.give_up(Fault::ClientTimeout, None);
-        }
-        let no_answer = ExchangeResult::NoAnswer;
-        if let Some(other) = &self.other {
-            // The first attempt has timed out, and not the hedge. It is selected in order to be
-            // dropped.
-            if !other.is_hedge
-                && let Some(upstream) = other.upstream
-            {
-                self.select(upstream);
-            }
-            return Action::DropAttempt(Some(no_answer));
-        }
-        let retry = self.placement.group().map(|group| &group.retry);
-        if let Some(retry) = retry.filter(|_| self.placement.limits_attempts()) {
-            // Nothing was sent, so any request may go to another backend.
-            if silence.connecting {
-                return Action::FailConnection;
-            }
-            if retry.retries_after_reset() && self.is_replayable() && !silence.answering {
-                return Action::Replace(no_answer);
-            }
-        }
-        self.give_up_late_backend()
-    }
-
-    /// Returns how to end an exchange whose backend did not respond in time, when no other backend
-    /// takes over.
-    pub(super) fn give_up_late_backend(&self) -> Action {
-        let is_waiting = self.placement.upstream().is_some() && self.is_awaiting();
-        let result = is_waiting.then_some(ExchangeResult::NoAnswer);
-        self.give_up(Fault::UpstreamTimeout, result)
-    }
-
-    fn on_failure(&mut self, failed: FailedAttempt) -> Action {
-        let next = self.next_attempt(failed);
-        self.reconnects += u8::from(matches!(next, Some(NextAttempt::Reconnect(_))));
-        let result = match (&self.phase, next) {
-            (_, Some(NextAttempt::Reconnect(_))) | (Phase::Done, _) => None,
-            (Phase::Relaying, _) => Some(ExchangeResult::BrokeOff),
-            _ if failed.counted => None,
-            _ if !failed.established => Some(ExchangeResult::ConnectFailed),
-            // The pooled connection may have been closed while it was idle.
-            _ if failed.reused && !failed.answering => None,
-            _ => Some(ExchangeResult::NoAnswer),
-        };
-        match next {
-            _ if self.other.is_some() => Action::DropAttempt(result),
-            Some(next) => Action::Retry(next, result),
-            None => self.give_up(failed.fault, result),
-        }
-    }
-
-    /// Returns where the request of a failed attempt may be sent now.
-    fn next_attempt(&self, failed: FailedAttempt) -> Option<NextAttempt> {
-        if !self.is_awaiting() || failed.answering || self.interims > 0 {
-            return None;
-        }
-        let may_repeat = self.may_repeat();
-        // An established connection may also be untouched, if it is reset before the first byte is
-        // sent.
-        let is_kept = self.copy.is_some() || self.buffered.is_some();
-        let is_unprocessed = failed.untouched || failed.refused && is_kept;
-        let backend = self.placement.attempt.as_ref()?.backend;
-        let may_reconnect = failed.reused && self.reconnects < RECONNECTS_MAX;
-        let is_safe =
-            is_unprocessed || may_repeat && self.placement.group()?.retry.retries_after_reset();
-        if may_reconnect && (is_safe || may_repeat && self.method.is_idempotent()) {
-            return Some(NextAttempt::Reconnect(backend));
-        }
-        is_safe.then_some(NextAttempt::OtherBackend(backend))
-    }
-
-    #[inline(always)]
-    fn on_status(&self, status: u16) -> Action {
-        let is_hedged = self.other.is_some();
-        let is_failure = self
-            .placement
-            .group()
-            .is_some_and(|group| group.retry.retries_status(status) || is_hedged && status >= 500);
-        if !unlikely(is_failure) || !self.is_replayable() {
-            return Action::Continue;
-        }
-        let result = ExchangeResult::of_status(status);
-        if is_hedged {
-            Action::DropAttempt(Some(result))
-        } else {
-            Action::Replace(result)
-        }
-    }
-
-    /// Answers with the response for `fault`, or closes the client's connection if a response has
-    /// already begun, so that the client cannot take it for complete.
-    pub(super) fn give_up(&self, fault: Fault, result: Option<ExchangeResult>) -> Action {
-        match self.phase {
-            Phase::Buffering | Phase::Queued(_) | Phase::Awaiting => Action::Respond(fault, result),
-            Phase::Relaying | Phase::Done => Action::Abort(fault, result),
-        }
-    }
-
     /// Whether the whole request has been received.
     #[inline]
     pub(super) fn has_request(&self) -> bool {
@@ -579,26 +266,6 @@ impl Exchange {
         }
     }
 
-    /// Whether to keep a copy of the request, which was sent in one segment, because it may have to
-    /// be sent again. `reused` is true if its connection served a request before. With HTTP/2
-    /// (`is_stream`) every request is kept, because the backend may refuse it.
-    pub(super) fn keeps_copy(&self, reused: bool, is_stream: bool) -> bool {
-        let is_wanted = reused
-            || self.placement.group().is_some_and(|group| {
-                let retries = self.placement.retries_max(group);
-                group.hedge.is_some() || retries > 0 && group.retry.keeps_requests()
-            });
-        let is_whole = self.has_request() && self.is_awaiting();
-        let may_repeat = is_wanted && self.placement.may_repeat(self.method);
-        is_whole && self.copy.is_none() && (may_repeat || is_stream)
-    }
-
-    /// Whether the fault of the exchange tells something about the health of its backend. One that
-    /// never sends close_notify is as healthy as others.
-    pub(super) fn blames_backend(&self) -> bool {
-        self.refusal != Some(RefusalCause::Response(RefusalReason::NoCloseNotify))
-    }
-
     /// Whether the client has got nothing of the final response yet.
     #[inline]
     pub(super) fn is_awaiting(&self) -> bool {
@@ -623,53 +290,6 @@ impl Exchange {
         self.ticket().is_some_and(|ticket| ticket.is_called(call))
     }
 
-    /// Whether the request may be sent a second time: the client has got nothing of a response, it
-    /// is idempotent, and the whole of it is buffered.
-    pub(super) fn is_replayable(&self) -> bool {
-        self.is_awaiting() && self.interims == 0 && self.may_repeat()
-    }
-
-    fn may_repeat(&self) -> bool {
-        let is_buffered = self.buffered.is_some() && self.has_request();
-        (self.copy.is_some() && !self.is_copy_partial || is_buffered)
-            && self.placement.may_repeat(self.method)
-    }
-
-    /// Decides what follows if no backend takes the request, because of `refusal`. `queue_full` is
-    /// true if it found no place in the queue of its group either.
-    pub(super) fn choose_fallback(
-        &mut self,
-        reason: DispatchReason,
-        refusal: Fault,
-        queue_full: bool,
-        worker: WorkerId,
-    ) -> Fallback {
-        let may_wait = refusal == Fault::GroupFull && !queue_full;
-        match reason {
-            DispatchReason::NewRequest if may_wait => Fallback::Wait,
-            DispatchReason::NewRequest | DispatchReason::AttemptFailed(_)
-                if self.placement.turn_to_previous_owner(worker) =>
-            {
-                Fallback::PreviousOwner
-            }
-            // A backend that fails at once always has capacity. Without this wait, every new
-            // request would go there and fail while the other backends are busy.
-            DispatchReason::AttemptFailed(_) | DispatchReason::BetterBackend
-                if may_wait && self.has_request() =>
-            {
-                Fallback::Wait
-            }
-            // Nothing was sent, so an incomplete request can wait just as a new one does.
-            DispatchReason::AttemptFailed(Fault::ConnectFailed | Fault::ConnectTimeout)
-                if may_wait =>
-            {
-                Fallback::Wait
-            }
-            DispatchReason::AttemptFailed(fault) => Fallback::None(fault),
-            DispatchReason::NewRequest | DispatchReason::BetterBackend => Fallback::None(refusal),
-        }
-    }
-
     /// Selects the attempt that uses the connection `upstream`, which had an event.
     #[inline]
     pub(super) fn select(&mut self, upstream: Key) {
@@ -691,23 +311,6 @@ impl Exchange {
             let group = self.placement.group();
             let _ = group.map(|group| group.succeeded(backend, ExchangeResult::Connected));
         }
-    }
-
-    /// Returns the delay of a hedge, if the group hedges and this request may be sent twice, as far
-    /// as that is known when the first attempt is sent.
-    pub(super) fn hedge_delay(&self) -> Option<Duration> {
-        let delay = unlikely(self.placement.group()?.hedge)?;
-        let attempt = self.placement.attempt.as_ref()?;
-        let is_plain = !self.wants_upgrade && !self.wants_continue;
-        let is_probe = attempt.permits.probe.is_some();
-        let sticks = self.placement.affinity.preferred == Some(attempt.backend);
-        let may_be_hedged = self.method.is_idempotent() && is_plain && !is_probe && !sticks;
-        may_be_hedged.then_some(delay)
-    }
-
-    /// Whether a hedge was planned for `due` and is still of use.
-    pub(super) fn awaits_hedge(&self, due: u64) -> bool {
-        self.hedge_due == due && self.is_awaiting()
     }
 
     /// Ends the attempt that is not selected, if there is one; returns its connection.

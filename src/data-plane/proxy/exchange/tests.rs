@@ -10,12 +10,15 @@ use weir_balance::backends::queue::Calls;
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
-use weir_base::id::{GroupIndex, ShardIndex};
+use weir_base::id::{BackendIndex, GroupIndex, ShardIndex};
+use weir_http::RefusalReason;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 use weir_runtime::buffers::BufPool;
 
+use super::events::RECONNECTS_MAX;
 use super::*;
+use crate::upstreams::FailedAttempt;
 use crate::upstreams::placement::PreviousOwner;
 
 const WORKER: WorkerId = WorkerId(0);

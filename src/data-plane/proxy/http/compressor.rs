@@ -18,9 +18,8 @@ use weir_telemetry::stats::CompressionStats;
 use super::Http;
 use super::response::filter::compressed;
 use super::response::response_queued;
-use crate::exchange::Exchange;
 use crate::exchange::encoders::Encoders;
-use crate::exchange::response_body::{ChangedBody, CompressedBody, CompressionStage};
+use crate::exchange::{ChangedBody, CompressedBody, CompressionStage, Exchange};
 use crate::parts::Parts;
 use crate::transport::ExchangeId;
 

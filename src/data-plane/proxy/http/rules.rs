@@ -17,8 +17,7 @@ use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
-use crate::exchange::Exchange;
-use crate::exchange::facts::RequestFacts;
+use crate::exchange::{Exchange, RequestFacts};
 use crate::parts::Parts;
 use crate::transport::Roles;
 

@@ -28,9 +28,7 @@ use weir_tls::ClientCertificate;
 use self::refusals::RecentRefusals;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
-use crate::exchange::Exchange;
-use crate::exchange::facts::RequestFacts;
-use crate::exchange::response_body::bytes_sent;
+use crate::exchange::{Exchange, RequestFacts, bytes_sent};
 use crate::transport::clock::{IterationSample, LoopTime};
 use crate::upstreams::placement::Placement;
 

@@ -8,8 +8,7 @@ use weir_base::limits::REFUSED_KEPT_MAX;
 use weir_http::{MaskedHead, masked_target};
 use weir_state::RefusedMessage;
 
-use crate::exchange::Exchange;
-use crate::exchange::outcome::RefusalCause;
+use crate::exchange::{Exchange, RefusalCause};
 use crate::transport::clock::LoopTime;
 
 /// Maximum number of messages of all listeners and groups together; most have less than 1 KB.

@@ -14,9 +14,7 @@ use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
-use crate::exchange::events::failure_of;
-use crate::exchange::outcome::RefusalCause;
-use crate::exchange::{Action, Event, Exchange, Phase, Silence};
+use crate::exchange::{Action, Event, Exchange, Phase, RefusalCause, Silence, failure_of};
 use crate::http::Http;
 use crate::http::client::{request_progress, resume_client};
 use crate::http::grpc::end_call;

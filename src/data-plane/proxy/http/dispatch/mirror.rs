@@ -17,8 +17,7 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
 
 use crate::exchange::detached::DetachedKind;
-use crate::exchange::request_body::MirrorCopy;
-use crate::exchange::{DispatchReason, Exchange, Persistence, request_limits};
+use crate::exchange::{DispatchReason, Exchange, MirrorCopy, Persistence, request_limits};
 use crate::http::Http;
 use crate::http::client::{Client, request_progress};
 use crate::http::detached::{client_address, detach};

@@ -16,9 +16,8 @@ use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use super::enqueue;
-use crate::exchange::attempts::Pause;
 use crate::exchange::detached::outlives_client;
-use crate::exchange::{DispatchReason, Exchange, Phase};
+use crate::exchange::{DispatchReason, Exchange, Pause, Phase};
 use crate::http::Http;
 use crate::http::reply::Reply;
 use crate::parts::Parts;

@@ -10,9 +10,7 @@ use weir_base::slab::Key;
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
-use crate::exchange::outcome::RefusalCause;
-use crate::exchange::response_body::{ChangedBody, CompressedBody};
-use crate::exchange::{Event, Exchange};
+use crate::exchange::{ChangedBody, CompressedBody, Event, Exchange, RefusalCause};
 use crate::http::Http;
 use crate::http::compressor::Compressor;
 use crate::http::dispatch::events::on_event;

@@ -7,8 +7,7 @@ use weir_runtime::driver::Driver;
 
 use super::filter::finish_head;
 use super::head::ResponseOutcome;
-use crate::exchange::outcome::RefusalCause;
-use crate::exchange::{Event, Switched, response_head_limits};
+use crate::exchange::{Event, RefusalCause, Switched, response_head_limits};
 use crate::http::Http;
 use crate::http::dispatch::events::on_event;
 use crate::parts::Parts;

@@ -31,9 +31,8 @@ use super::reply::{ConfiguredReply, Reply, write_reply};
 use super::route::incoming_request::{HeadView, IncomingRequest};
 use super::{Http, buffering, compressor};
 use crate::exchange::detached::is_too_long;
-use crate::exchange::outcome::RefusalCause;
 use crate::exchange::{
-    Action, Event, Exchange, Persistence, Phase, Switched, response_head_limits,
+    Action, Event, Exchange, Persistence, Phase, RefusalCause, Switched, response_head_limits,
 };
 use crate::parts::Parts;
 use crate::transport::read_buffer::Input;
