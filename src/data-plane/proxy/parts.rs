@@ -48,8 +48,10 @@ impl<D: Driver> Parts<D> {
     /// Records what the selected attempt of an exchange shows about its backend.
     #[inline(always)]
     pub(super) fn record_result(&mut self, exchange: &mut Exchange, result: ExchangeResult) {
-        let (named, conns, key) = (&exchange.named_client, &self.conns, exchange.client);
-        let placement = &mut exchange.placement;
+        let named = exchange.info().named_client;
+        let key = exchange.client();
+        let conns = &self.conns;
+        let placement = exchange.placement_mut();
         self.upstreams.record(
             placement,
             result,
@@ -61,10 +63,10 @@ impl<D: Driver> Parts<D> {
     /// Counts and logs a finished exchange.
     #[inline(always)]
     pub(super) fn record(&mut self, exchange: &mut Exchange) {
-        if let Some(fault) = unlikely(exchange.fault) {
+        if let Some(fault) = unlikely(exchange.outcome().fault) {
             self.exchange_failed(exchange, fault);
         }
-        let (conns, key) = (&self.conns, exchange.client);
+        let (conns, key) = (&self.conns, exchange.client());
         self.journal.record(exchange, conns.clock.now, || {
             (conns.address(key), tls::suite(conns, key))
         });
@@ -75,27 +77,27 @@ impl<D: Driver> Parts<D> {
     fn exchange_failed(&mut self, exchange: &mut Exchange, fault: Fault) {
         if !is_of_backend(fault) {
             let failures = &mut self.upstreams.failures;
-            failures.add_unplaced(&exchange.placement, fault);
+            failures.add_unplaced(exchange.placement(), fault);
         }
         let is_refusal = matches!(
             fault,
             Fault::ClientBadRequest | Fault::NoRoute | Fault::UpstreamBadResponse
         );
-        let Some(refusal) = exchange.refusal.filter(|_| is_refusal) else {
+        let Some(refusal) = exchange.outcome().refusal.filter(|_| is_refusal) else {
             return;
         };
         // An invalid head was kept when its bytes were at hand.
         let is_of_body = match fault {
-            Fault::ClientBadRequest => !exchange.label.is_unreadable(),
-            _ => fault == Fault::UpstreamBadResponse && exchange.times.answered > 0,
+            Fault::ClientBadRequest => !exchange.log().label.is_unreadable(),
+            _ => fault == Fault::UpstreamBadResponse && exchange.outcome().times.answered > 0,
         };
         if is_of_body {
             let (refused, now) = (&mut self.journal.refused, self.conns.clock.now);
             refused.add(exchange, refusal, MaskedHead::default(), now);
         }
         if fault == Fault::ClientBadRequest {
-            let address = self.conns.address(exchange.client);
-            let texts = exchange.record.texts();
+            let address = self.conns.address(exchange.client());
+            let texts = exchange.log().record.texts();
             // Only a path gets the host in front of it: the target of an invalid request may be
             // anything.
             let host = match texts.target {
@@ -108,15 +110,15 @@ impl<D: Driver> Parts<D> {
             // Who tries a port by hand, such as by `echo | openssl s_client`, sends an empty line.
             if refusal != RefusalCause::Request(RefusalReason::EmptyLines) || !line.is_empty() {
                 self.listeners.refused.add_client(
-                    exchange.listener,
+                    exchange.info().listener,
                     fault,
                     FailureReason::specific(refusal.text(), ""),
-                    exchange.named_client.or(address),
+                    exchange.info().named_client.or(address),
                     line,
                 );
             }
         }
-        exchange.record.refuse(refusal.text());
+        exchange.log_mut().record.refuse(refusal.text());
     }
 
     /// Counts and logs a client that was refused before its first request, although it has sent

@@ -1,4 +1,37 @@
 //! The attempts of an exchange at its backends.
+//!
+//! **Hedging: the first response counts.** A request without a response for a long time is also
+//! sent to a second backend, if it is safe to send twice, is no half-open probe and does not stick
+//! to its backend. One attempt is *selected*. Before an event of the other attempt is handled, that
+//! attempt is selected instead. So the attempt whose response begins is always the selected one,
+//! and nothing of the other can reach the client. An attempt that fails while there is another is
+//! only dropped; a 5xx counts as a failure then.
+
+use std::time::Duration;
+
+use weir_balance::backends::availability::ExchangeResult;
+use weir_balance::backends::policy::response_observer::ResponseSample;
+use weir_base::cold::unlikely;
+use weir_base::id::WorkerId;
+use weir_base::slab::Key;
+use weir_base::ticks::{Timeout, ticks};
+
+use crate::transport::clock::LoopTime;
+use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};
+
+/// The attempts of a request: those in flight, and what is known from earlier ones.
+pub(crate) struct ExchangeAttempts {
+    /// Its group, and the selected attempt there.
+    pub(super) placement: Placement,
+    /// The other attempt, while two are in flight.
+    pub(super) other: Option<Box<SentAttempt>>,
+    /// When to send a hedge, in microseconds; 0 for never.
+    pub(super) hedge_due: u64,
+    /// Number of times that it was sent again to the same backend, which is no retry.
+    pub(super) reconnects: u8,
+    /// Set once the request has waited for a backend to accept connections.
+    pause: Option<Pause>,
+}
 
 /// The state of a request that has waited for a backend to accept connections.
 #[derive(Clone, Copy, Debug, Default)]
@@ -7,4 +40,124 @@ pub(crate) struct Pause {
     /// True while an attempt is started that must open a connection: an idle one would not show
     /// that the backend accepts new ones.
     pub(crate) is_probe: bool,
+}
+
+impl ExchangeAttempts {
+    #[inline(always)]
+    pub(super) fn new(table: PinnedTable) -> ExchangeAttempts {
+        ExchangeAttempts {
+            placement: Placement::new(table),
+            other: None,
+            hedge_due: 0,
+            reconnects: 0,
+            pause: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn pause(&self) -> Option<Pause> {
+        self.pause
+    }
+
+    pub(crate) fn set_pause(&mut self, pause: Option<Pause>) {
+        self.pause = pause;
+    }
+
+    /// Whether two attempts are in flight.
+    #[inline]
+    pub(crate) fn is_hedged(&self) -> bool {
+        self.other.is_some()
+    }
+
+    pub(crate) fn plan_hedge(&mut self, due_micros: u64) {
+        self.hedge_due = due_micros;
+    }
+
+    pub(crate) fn forget_planned_hedge(&mut self) {
+        self.hedge_due = 0;
+    }
+
+    /// Adds an attempt beside the selected one.
+    pub(crate) fn add_hedge(&mut self, hedge: SentAttempt) {
+        self.other = Some(Box::new(hedge));
+    }
+
+    /// Selects the attempt that uses the connection `upstream`, which had an event.
+    #[inline]
+    pub(crate) fn select(&mut self, upstream: Key) {
+        if let (Some(other), Some(selected)) = (
+            unlikely(self.other.as_deref_mut()),
+            &mut self.placement.attempt,
+        ) && other.upstream == Some(upstream)
+        {
+            std::mem::swap(other, selected);
+        }
+    }
+
+    /// Records that the connection of the selected attempt is established. This does not end a
+    /// half-open probe: only a response does.
+    pub(crate) fn connected(&mut self, now_micros: u64) {
+        if let Some(attempt) = &mut self.placement.attempt {
+            let backend = attempt.backend;
+            attempt.connected(now_micros.saturating_sub(attempt.sent_micros));
+            let group = self.placement.group();
+            let _ = group.map(|group| group.succeeded(backend, ExchangeResult::Connected));
+        }
+    }
+
+    /// Commits to the selected attempt, because its response has begun; returns the connection of
+    /// the other attempt.
+    ///
+    /// This does not count as a failure of the slower backend. But the policies of the group learn
+    /// how long it had taken by then, as a lower bound of its latency. Otherwise they would send to
+    /// the slow backend as often as before, and pay for a hedge each time.
+    #[inline]
+    pub(crate) fn settle(&mut self, worker: WorkerId, now: LoopTime) -> Option<Key> {
+        let selected = self.placement.attempt.as_mut()?;
+        if unlikely(std::mem::take(&mut selected.is_hedge)) {
+            let backend = selected.backend;
+            let group = self.placement.group()?;
+            let stats = group.backends[backend.index()].stats.of(worker);
+            stats.hedges_won.inc();
+            if let Some(other) = &self.other {
+                let lasted = ResponseSample {
+                    micros: now.micros.saturating_sub(other.sent_micros),
+                    bucket: other.bucket,
+                    status: 200,
+                };
+                group.answered(other.backend, worker, lasted, now.unix_micros());
+            }
+        }
+        self.end_other(worker)
+    }
+
+    /// Ends the attempt that is not selected, if there is one; returns its connection.
+    pub(crate) fn end_other(&mut self, worker: WorkerId) -> Option<Key> {
+        let mut other = unlikely(self.other.take())?;
+        other.end(self.placement.group()?, worker);
+        other.upstream
+    }
+
+    /// Ends the selected attempt and continues with the other one; returns the connection of the
+    /// ended attempt.
+    pub(crate) fn drop_selected(&mut self, worker: WorkerId) -> Option<Key> {
+        let other = self.other.take()?;
+        let ended = self.placement.end_attempt(worker);
+        self.placement.attempt = Some(*other);
+        ended
+    }
+
+    /// Returns how many ticks the selected attempt may still take to respond.
+    pub(crate) fn time_left(&self, now_micros: u64) -> u64 {
+        let timeout = self
+            .placement
+            .answer_timeout()
+            .map_or(Duration::ZERO, Timeout::duration);
+        let sent = self
+            .placement
+            .attempt
+            .as_ref()
+            .map_or(0, |attempt| attempt.sent_micros);
+        ticks(timeout.saturating_sub(Duration::from_micros(now_micros.saturating_sub(sent))))
+    }
 }

@@ -119,7 +119,7 @@ impl Drop for ExchangePermit {
 pub(crate) fn outlives_client(exchange: &Exchange) -> bool {
     let route = exchange.matched_route();
     exchange.has_request()
-        && !exchange.wants_upgrade
+        && !exchange.info.wants_upgrade
         && route.is_some_and(|route| route.ignores_client_abort)
 }
 
@@ -134,8 +134,8 @@ pub(crate) fn is_mirrored(exchange: &Exchange) -> bool {
 pub(crate) fn is_too_long(exchange: &Exchange, now_micros: u64) -> bool {
     let bytes = exchange.response.bytes();
     let left = exchange.response.remaining().unwrap_or(0);
-    let lasted = u128::from(now_micros.saturating_sub(exchange.times.answered));
-    let timeout = exchange.placement.response_timeout();
+    let lasted = u128::from(now_micros.saturating_sub(exchange.outcome.times.answered));
+    let timeout = exchange.placement().response_timeout();
     bytes.saturating_add(left) > DROPPED_RESPONSE_BYTES_MAX
         || timeout.is_none_or(|timeout| lasted > timeout.duration().as_micros())
 }

@@ -12,13 +12,6 @@
 //! connection shows nothing about its backend, so its request goes to the same backend over a new
 //! connection. A backend with HTTP/2 can announce that it did not process a request, which is then
 //! sent again whatever its method. A group can choose to treat all methods as idempotent.
-//!
-//! **Hedging: the first response counts.** A request without a response for a long time is also
-//! sent to a second backend, if it is safe to send twice, is no half-open probe and does not stick
-//! to its backend. One attempt is *selected*. Before an event of the other attempt is handled, that
-//! attempt is selected instead. So the attempt whose response begins is always the selected one,
-//! and nothing of the other can reach the client. An attempt that fails while there is another is
-//! only dropped; a 5xx counts as a failure then.
 
 use std::time::Duration;
 
@@ -32,7 +25,6 @@ use weir_http::RefusalReason;
 
 use super::detached::outlives_client;
 use super::outcome::RefusalCause;
-use super::times::Silence;
 use super::{Exchange, Phase};
 use crate::upstreams::FailedAttempt;
 use crate::upstreams::failures::{NO_RESPONSE, is_of_backend, reason_of};
@@ -112,6 +104,19 @@ impl Event {
             _ => stats.faults[self.fault() as usize].inc(),
         }
     }
+}
+
+/// The state of both sides when a deadline has passed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Silence {
+    /// True if bytes for the client are queued, because it does not read.
+    pub(crate) client_busy: bool,
+    /// True if bytes for the backend are queued, because it does not read.
+    pub(crate) upstream_busy: bool,
+    /// True if the connection to the backend is still being established.
+    pub(crate) connecting: bool,
+    /// True if a part of a response head has arrived.
+    pub(crate) answering: bool,
 }
 
 /// The next step for an exchange.
@@ -203,7 +208,7 @@ impl Exchange {
             // It counts like a 5xx: a client can make a backend repeat a long URL in the head.
             Event::BadResponse => {
                 let result = Some(ExchangeResult::ServerFailed);
-                match self.other {
+                match self.attempts.other {
                     Some(_) => Action::DropAttempt(result),
                     None => self.give_up(Fault::UpstreamBadResponse, result),
                 }
@@ -214,7 +219,7 @@ impl Exchange {
             }
             Event::Expired => self.give_up(Fault::DeadlineExceeded, None),
             Event::HedgeDue { answering } => {
-                let group = self.placement.group();
+                let group = self.placement().group();
                 if self.is_replayable()
                     && !answering
                     && group.is_some_and(|group| group.standing.breaker() == BreakerState::Closed)
@@ -236,18 +241,18 @@ impl Exchange {
             return self.give_up(Fault::ClientTimeout, None);
         }
         let no_answer = ExchangeResult::NoAnswer;
-        if let Some(other) = &self.other {
+        if let Some(other) = &self.attempts.other {
             // The first attempt has timed out, and not the hedge. It is selected in order to be
             // dropped.
             if !other.is_hedge
                 && let Some(upstream) = other.upstream
             {
-                self.select(upstream);
+                self.attempts.select(upstream);
             }
             return Action::DropAttempt(Some(no_answer));
         }
-        let retry = self.placement.group().map(|group| &group.retry);
-        if let Some(retry) = retry.filter(|_| self.placement.limits_attempts()) {
+        let retry = self.placement().group().map(|group| &group.retry);
+        if let Some(retry) = retry.filter(|_| self.placement().limits_attempts()) {
             // Nothing was sent, so any request may go to another backend.
             if silence.connecting {
                 return Action::FailConnection;
@@ -262,14 +267,14 @@ impl Exchange {
     /// Returns how to end an exchange whose backend did not respond in time, when no other backend
     /// takes over.
     pub(crate) fn give_up_late_backend(&self) -> Action {
-        let is_waiting = self.placement.upstream().is_some() && self.is_awaiting();
+        let is_waiting = self.attempts.placement.upstream().is_some() && self.is_awaiting();
         let result = is_waiting.then_some(ExchangeResult::NoAnswer);
         self.give_up(Fault::UpstreamTimeout, result)
     }
 
     fn on_failure(&mut self, failed: FailedAttempt) -> Action {
         let next = self.next_attempt(failed);
-        self.reconnects += u8::from(matches!(next, Some(NextAttempt::Reconnect(_))));
+        self.attempts.reconnects += u8::from(matches!(next, Some(NextAttempt::Reconnect(_))));
         let result = match (&self.phase, next) {
             (_, Some(NextAttempt::Reconnect(_))) | (Phase::Done, _) => None,
             (Phase::Relaying, _) => Some(ExchangeResult::BrokeOff),
@@ -280,7 +285,7 @@ impl Exchange {
             _ => Some(ExchangeResult::NoAnswer),
         };
         match next {
-            _ if self.other.is_some() => Action::DropAttempt(result),
+            _ if self.attempts.other.is_some() => Action::DropAttempt(result),
             Some(next) => Action::Retry(next, result),
             None => self.give_up(failed.fault, result),
         }
@@ -296,11 +301,11 @@ impl Exchange {
         // sent.
         let is_kept = self.copy.is_some() || self.buffered.is_some();
         let is_unprocessed = failed.untouched || failed.refused && is_kept;
-        let backend = self.placement.attempt.as_ref()?.backend;
-        let may_reconnect = failed.reused && self.reconnects < RECONNECTS_MAX;
+        let backend = self.attempts.placement.attempt.as_ref()?.backend;
+        let may_reconnect = failed.reused && self.attempts.reconnects < RECONNECTS_MAX;
         let is_safe =
-            is_unprocessed || may_repeat && self.placement.group()?.retry.retries_after_reset();
-        if may_reconnect && (is_safe || may_repeat && self.method.is_idempotent()) {
+            is_unprocessed || may_repeat && self.placement().group()?.retry.retries_after_reset();
+        if may_reconnect && (is_safe || may_repeat && self.info.method.is_idempotent()) {
             return Some(NextAttempt::Reconnect(backend));
         }
         is_safe.then_some(NextAttempt::OtherBackend(backend))
@@ -308,9 +313,9 @@ impl Exchange {
 
     #[inline(always)]
     fn on_status(&self, status: u16) -> Action {
-        let is_hedged = self.other.is_some();
+        let is_hedged = self.attempts.other.is_some();
         let is_failure = self
-            .placement
+            .placement()
             .group()
             .is_some_and(|group| group.retry.retries_status(status) || is_hedged && status >= 500);
         if !unlikely(is_failure) || !self.is_replayable() {
@@ -346,7 +351,7 @@ impl Exchange {
         match reason {
             DispatchReason::NewRequest if may_wait => Fallback::Wait,
             DispatchReason::NewRequest | DispatchReason::AttemptFailed(_)
-                if self.placement.turn_to_previous_owner(worker) =>
+                if self.attempts.placement.turn_to_previous_owner(worker) =>
             {
                 Fallback::PreviousOwner
             }
@@ -373,12 +378,12 @@ impl Exchange {
     /// (`is_stream`) every request is kept, because the backend may refuse it.
     pub(crate) fn keeps_copy(&self, reused: bool, is_stream: bool) -> bool {
         let is_wanted = reused
-            || self.placement.group().is_some_and(|group| {
-                let retries = self.placement.retries_max(group);
+            || self.placement().group().is_some_and(|group| {
+                let retries = self.placement().retries_max(group);
                 group.hedge.is_some() || retries > 0 && group.retry.keeps_requests()
             });
         let is_whole = self.has_request() && self.is_awaiting();
-        let may_repeat = is_wanted && self.placement.may_repeat(self.method);
+        let may_repeat = is_wanted && self.placement().may_repeat(self.info.method);
         is_whole && self.copy.is_none() && (may_repeat || is_stream)
     }
 
@@ -391,30 +396,30 @@ impl Exchange {
     fn may_repeat(&self) -> bool {
         let is_buffered = self.buffered.is_some() && self.has_request();
         (self.copy.is_some() && !self.is_copy_partial || is_buffered)
-            && self.placement.may_repeat(self.method)
+            && self.placement().may_repeat(self.info.method)
     }
 
     /// Returns the delay of a hedge, if the group hedges and this request may be sent twice, as far
     /// as that is known when the first attempt is sent.
     pub(crate) fn hedge_delay(&self) -> Option<Duration> {
-        let delay = unlikely(self.placement.group()?.hedge)?;
-        let attempt = self.placement.attempt.as_ref()?;
-        let is_plain = !self.wants_upgrade && !self.wants_continue;
+        let delay = unlikely(self.placement().group()?.hedge)?;
+        let attempt = self.attempts.placement.attempt.as_ref()?;
+        let is_plain = !self.info.wants_upgrade && !self.info.wants_continue;
         let is_probe = attempt.permits.probe.is_some();
-        let sticks = self.placement.affinity.preferred == Some(attempt.backend);
-        let may_be_hedged = self.method.is_idempotent() && is_plain && !is_probe && !sticks;
+        let sticks = self.attempts.placement.affinity.preferred == Some(attempt.backend);
+        let may_be_hedged = self.info.method.is_idempotent() && is_plain && !is_probe && !sticks;
         may_be_hedged.then_some(delay)
     }
 
     /// Whether a hedge was planned for `due` and is still of use.
     pub(crate) fn awaits_hedge(&self, due: u64) -> bool {
-        self.hedge_due == due && self.is_awaiting()
+        self.attempts.hedge_due == due && self.is_awaiting()
     }
 
     /// Whether the fault of the exchange tells something about the health of its backend. One that
     /// never sends close_notify is as healthy as others.
     pub(crate) fn blames_backend(&self) -> bool {
-        self.refusal != Some(RefusalCause::Response(RefusalReason::NoCloseNotify))
+        self.outcome.refusal != Some(RefusalCause::Response(RefusalReason::NoCloseNotify))
     }
 }
 
@@ -436,10 +441,10 @@ pub(crate) fn failure_of(
             reason_of(failed.error, failed.established)
         }
         Event::BadResponse | Event::BrokeOff(Fault::UpstreamBadResponse) => {
-            let Some(RefusalCause::Response(reason)) = exchange.refusal else {
+            let Some(RefusalCause::Response(reason)) = exchange.outcome.refusal else {
                 return None;
             };
-            let fix = fix_of_response(reason, exchange.placement.group());
+            let fix = fix_of_response(reason, exchange.placement().group());
             FailureReason::specific(reason.name(), fix)
         }
         Event::BrokeOff(_) => FailureReason::unresponsive("connection closed during a response"),

@@ -13,9 +13,6 @@ use crate::upstreams::placement::PinnedTable;
 /// allocator caches for a thread, so that each allocation would take its slow path.
 const SPARE_MAX: usize = 256;
 
-/// Maximum size of a record buffer that is kept, in bytes.
-const RECORD_BYTES_MAX: usize = 1024;
-
 /// The exchanges of a worker.
 ///
 /// A finished exchange keeps only the memory for its head and its log record. Above all it must
@@ -55,11 +52,11 @@ impl Exchanges {
             .pop()
             .unwrap_or_else(|| Box::new(Exchange::new(PinnedTable::clone(no_table))));
         exchange.client = client;
-        exchange.listener = listener;
-        exchange.placement.epoch = table.epoch;
-        exchange.placement.table = table;
-        exchange.times.started = began_micros;
-        exchange.times.head = now_micros.saturating_sub(began_micros);
+        exchange.info.listener = listener;
+        exchange.attempts.placement.epoch = table.epoch;
+        exchange.attempts.placement.table = table;
+        exchange.outcome.times.started = began_micros;
+        exchange.outcome.times.head = now_micros.saturating_sub(began_micros);
         ExchangeId(self.active.insert_with(|key| {
             exchange.id = ExchangeId(key);
             exchange
@@ -94,14 +91,11 @@ impl Exchanges {
         if unlikely(self.spare.len() == SPARE_MAX) {
             return;
         }
-        let record = std::mem::take(&mut exchange.record);
-        let original = exchange.original.recycle();
+        let record = exchange.log.recycle_record();
+        let original = exchange.info.original.recycle();
         *exchange = Exchange::new(PinnedTable::clone(&self.no_table));
-        exchange.original = original;
-        if record.memory_bytes() <= RECORD_BYTES_MAX {
-            exchange.record = record;
-            exchange.record.clear();
-        }
+        exchange.info.original = original;
+        exchange.log.record = record;
         self.spare.push(exchange);
     }
 }

@@ -18,8 +18,6 @@ use crate::transport::{Connections, Roles};
 pub(crate) struct GrpcCall {
     /// When its client stops waiting, in microseconds.
     deadline: Option<u64>,
-    /// Its result as an HTTP status, once that was recorded for its backend.
-    pub(crate) status: Option<u16>,
 }
 
 impl GrpcCall {
@@ -33,7 +31,6 @@ impl GrpcCall {
                 let micros = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
                 began_micros.saturating_add(micros)
             }),
-            status: None,
         })
     }
 
@@ -55,24 +52,23 @@ impl GrpcCall {
     pub(crate) fn has_expired(self, now_micros: u64) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= now_micros)
     }
+}
 
-    /// Returns the HTTP status that shows whether the backend has failed, or `None` if only the end
-    /// of the response will. A half-open probe (`is_probe`) passes with the head, because a call
-    /// can last for hours.
-    #[cold]
-    pub(crate) fn status_in_head(
-        &mut self,
-        head: &ResponseHead<'_, '_>,
-        framing: Framing,
-        is_probe: bool,
-    ) -> Option<u16> {
-        let status = match head.field("grpc-status") {
-            _ if head.status() != 200 => head.status(),
-            Some(status) => http_status(status),
-            None if framing == Framing::Chunked && !is_probe => return None,
-            None => 200,
-        };
-        self.status = Some(status);
-        self.status
+/// Returns the HTTP status that shows whether the backend has failed, or `None` if only the end
+/// of the response will. A half-open probe (`is_probe`) passes with the head, because a call
+/// can last for hours.
+#[cold]
+pub(crate) fn status_in_head(
+    head: &ResponseHead<'_, '_>,
+    framing: Framing,
+    is_probe: bool,
+) -> Option<u16> {
+    if head.status() != 200 {
+        return Some(head.status());
+    }
+    match head.field("grpc-status") {
+        Some(status) => Some(http_status(status)),
+        None if framing == Framing::Chunked && !is_probe => None,
+        None => Some(200),
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn empty_body() -> Body {
 /// Returns the limits for the head of the response.
 #[inline(always)]
 pub(crate) fn response_head_limits(exchange: &Exchange) -> HeadLimits {
-    let group = exchange.placement.group();
+    let group = exchange.placement().group();
     HeadLimits {
         head_bytes: group.map_or(0, |group| group.head_bytes_max),
         fields: FIELDS_MAX,

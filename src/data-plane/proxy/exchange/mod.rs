@@ -20,57 +20,53 @@ mod events;
 mod exchanges;
 mod facts;
 pub(crate) mod grpc;
-mod label;
+mod info;
 mod limits;
+mod log;
 mod outcome;
 mod request_body;
 mod response_body;
 
 mod original;
 mod persistence;
-mod times;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_balance::backends::queue::{Call, Ticket};
 use weir_balance::route::site::{Route, RoutePosition, Site};
 use weir_balance::table::Listener;
-use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
-use weir_base::ticks::{Timeout, ticks};
-use weir_http::{Body, BodyFraming, Framing, Method, RequestHead, Version};
+use weir_base::ticks::Timeout;
+use weir_http::{Body, BodyFraming, Framing, Method, RequestHead, ResponseHead};
 use weir_runtime::buffers::Segment;
+use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
-use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_tls::ClientCertificate;
 
+use self::body_key::CONTINUE;
 use self::detached::Detached;
 use self::grpc::GrpcCall;
-use crate::transport::clock::LoopTime;
 use crate::transport::read_buffer::ReadBuffer;
-use crate::transport::{ExchangeId, SendQueue, is_worth_splicing};
-use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt, WaitEnd};
-use crate::upstreams::private;
-pub(super) use attempts::Pause;
-pub(super) use events::{Action, DispatchReason, Event, Fallback, NextAttempt, failure_of};
+use crate::transport::{Connections, ExchangeId, SendQueue, is_worth_splicing};
+use crate::upstreams::placement::{PinnedTable, Placement, WaitEnd};
+pub(super) use attempts::{ExchangeAttempts, Pause};
+pub(super) use events::{
+    Action, DispatchReason, Event, Fallback, NextAttempt, Silence, failure_of,
+};
 pub(super) use exchanges::Exchanges;
 pub(super) use facts::RequestFacts;
-pub(super) use label::RequestLabel;
+pub(super) use info::RequestInfo;
 use limits::empty_body;
 pub(super) use limits::{head_limits, request_limits, response_head_limits, response_limits};
+pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
-pub(super) use outcome::RefusalCause;
+pub(super) use outcome::{Outcome, RefusalCause};
 pub(super) use persistence::Persistence;
 pub(super) use request_body::{BufferedFraming, BufferedRequest, MirrorCopy};
 pub(super) use response_body::{ChangedBody, CompressedBody, CompressionStage, bytes_sent};
-pub(super) use times::Silence;
-use times::Times;
 
 pub(super) enum Phase {
     /// The body of the request is received before a backend is chosen.
@@ -96,48 +92,20 @@ pub(super) struct QueuedRequest {
 
 /// A request and its response.
 pub(super) struct Exchange {
-    pub(super) id: ExchangeId,
+    id: ExchangeId,
     /// The connection of its client.
-    pub(super) client: Key,
-    pub(super) listener: ListenerSlot,
-    /// The address of the client, if a trusted proxy names it.
-    pub(super) named_client: Option<SocketAddr>,
-    /// The certificate with which the client has authenticated.
-    pub(super) certificate: Option<Arc<ClientCertificate>>,
-    /// The properties of the request that rules may refer to; `None` if there are no rules.
-    pub(super) facts: Option<Box<RequestFacts>>,
-    pub(super) original: OriginalRequest,
-    /// Position of the matched route.
-    pub(super) route: Option<RoutePosition>,
-    /// Its group, and the selected attempt there.
-    pub(super) placement: Placement,
-    /// The other attempt, while two are in flight.
-    pub(super) other: Option<Box<SentAttempt>>,
-    /// When to send a hedge, in microseconds; 0 for never.
-    pub(super) hedge_due: u64,
-    pub(super) phase: Phase,
-    /// Set once the request has waited for a backend to accept connections.
-    pub(super) pause: Option<Pause>,
+    client: Key,
+    info: RequestInfo,
+    phase: Phase,
+    attempts: ExchangeAttempts,
     /// Its copy for a mirror, until the request is complete.
     pub(super) mirror: Option<Box<MirrorCopy>>,
-    /// Set if no client reads the response.
-    pub(super) detached: Option<Detached>,
-    pub(super) method: Method,
-    pub(super) version: Version,
-    pub(super) wants_upgrade: bool,
-    pub(super) wants_continue: bool,
-    /// True if the backend may authenticate its connection by this request.
-    pub(super) authenticates: bool,
-    pub(super) grpc: Option<GrpcCall>,
     pub(super) request: Body,
     pub(super) response: Body,
     /// What the client gets in place of the content of `response`, if that differs.
     pub(super) changed_body: Option<Box<ChangedBody>>,
     /// Number of interim responses so far.
     pub(super) interims: u32,
-    /// Number of times that it was sent again to the same backend, which is no retry.
-    pub(super) reconnects: u8,
-    pub(super) persistence: Persistence,
     /// True if the rest of the request is discarded because the backend takes no more of it.
     pub(super) discards_request: bool,
     /// The request as sent, while it may have to be sent again: its connection came from a pool and
@@ -152,18 +120,11 @@ pub(super) struct Exchange {
     pub(super) buffered: Option<Box<BufferedRequest>>,
     /// True while a check is planned whether the client is too slow for the response.
     pub(super) has_client_check: bool,
-    pub(super) status: u16,
-    pub(super) fault: Option<Fault>,
-    /// Why the request, or the last response to it, was refused.
-    pub(super) refusal: Option<RefusalCause>,
-    pub(super) times: Times,
-    pub(super) bytes_received: u64,
-    pub(super) bytes_sent: u64,
-    pub(super) number: u64,
-    pub(super) readers: Readers,
-    /// Its access log record; the texts are filled in once the head was parsed.
-    pub(super) record: RecordBuilder,
-    pub(super) label: RequestLabel,
+    persistence: Persistence,
+    /// Set if no client reads the response.
+    detached: Option<Detached>,
+    outcome: Outcome,
+    log: RequestLog,
 }
 
 /// Two connections that are a tunnel from now on.
@@ -178,54 +139,151 @@ pub(crate) struct Switched {
     pub(crate) early: Vec<u8>,
 }
 
+/// Bytes for a client.
+pub(super) enum ClientBytes<'b> {
+    /// These are copied.
+    Bytes(&'b [u8]),
+    /// This is sent as it is.
+    Block(Segment),
+    /// The beginning of a response: its head, which is put into the block with what follows it.
+    Message(&'b [u8], Segment),
+}
+
 impl Exchange {
     /// Creates an exchange with a table and nothing else.
+    #[inline(always)]
     fn new(table: PinnedTable) -> Exchange {
         Exchange {
             id: ExchangeId::default(),
             client: Key::new(0, 0),
-            listener: ListenerSlot(0),
-            named_client: None,
-            certificate: None,
-            facts: None,
-            original: OriginalRequest::default(),
-            route: None,
-            placement: Placement::new(table),
-            other: None,
-            hedge_due: 0,
+            info: RequestInfo::default(),
             phase: Phase::Awaiting,
-            pause: None,
+            attempts: ExchangeAttempts::new(table),
             mirror: None,
-            detached: None,
-            method: Method::Other,
-            version: Version::Http11,
-            wants_upgrade: false,
-            wants_continue: false,
-            authenticates: false,
-            grpc: None,
             request: empty_body(),
             response: empty_body(),
             changed_body: None,
             interims: 0,
-            reconnects: 0,
-            persistence: Persistence::KeepAlive,
             discards_request: false,
             copy: None,
             copy_rest: SendQueue::default(),
             is_copy_partial: false,
             buffered: None,
             has_client_check: false,
-            status: 0,
-            fault: None,
-            refusal: None,
-            times: Times::default(),
-            bytes_received: 0,
-            bytes_sent: 0,
-            number: 0,
-            readers: Readers::default(),
-            record: RecordBuilder::default(),
-            label: RequestLabel::EMPTY,
+            persistence: Persistence::KeepAlive,
+            detached: None,
+            outcome: Outcome::default(),
+            log: RequestLog::default(),
         }
+    }
+
+    #[inline]
+    pub(super) fn id(&self) -> ExchangeId {
+        self.id
+    }
+
+    /// Returns the connection of its client.
+    #[inline]
+    pub(super) fn client(&self) -> Key {
+        self.client
+    }
+
+    /// Returns the connection of the selected attempt, while that is in flight.
+    #[inline]
+    pub(super) fn upstream(&self) -> Option<Key> {
+        self.attempts.placement.upstream()
+    }
+
+    #[inline]
+    pub(super) fn info(&self) -> &RequestInfo {
+        &self.info
+    }
+
+    #[inline]
+    pub(super) fn facts(&self) -> Option<&RequestFacts> {
+        self.info.facts.as_deref()
+    }
+
+    #[inline]
+    pub(super) fn facts_mut(&mut self) -> &mut Option<Box<RequestFacts>> {
+        &mut self.info.facts
+    }
+
+    #[inline]
+    pub(super) fn original_mut(&mut self) -> &mut OriginalRequest {
+        &mut self.info.original
+    }
+
+    #[inline]
+    pub(super) fn phase(&self) -> &Phase {
+        &self.phase
+    }
+
+    #[inline]
+    pub(super) fn attempts(&self) -> &ExchangeAttempts {
+        &self.attempts
+    }
+
+    #[inline]
+    pub(super) fn attempts_mut(&mut self) -> &mut ExchangeAttempts {
+        &mut self.attempts
+    }
+
+    #[inline]
+    pub(super) fn placement(&self) -> &Placement {
+        &self.attempts.placement
+    }
+
+    #[inline]
+    pub(super) fn placement_mut(&mut self) -> &mut Placement {
+        &mut self.attempts.placement
+    }
+
+    #[inline]
+    pub(super) fn persistence(&self) -> Persistence {
+        self.persistence
+    }
+
+    /// Whether no client reads the response.
+    #[inline]
+    pub(super) fn is_detached(&self) -> bool {
+        self.detached.is_some()
+    }
+
+    #[inline]
+    pub(super) fn outcome(&self) -> &Outcome {
+        &self.outcome
+    }
+
+    #[inline]
+    pub(super) fn log(&self) -> &RequestLog {
+        &self.log
+    }
+
+    #[inline]
+    pub(super) fn log_mut(&mut self) -> &mut RequestLog {
+        &mut self.log
+    }
+
+    /// Returns the log together with what is to be noted in it.
+    #[inline]
+    pub(super) fn info_and_log_mut(&mut self) -> (&RequestInfo, &mut RequestLog) {
+        (&self.info, &mut self.log)
+    }
+
+    #[inline]
+    pub(super) fn listener(&self) -> Option<&Listener> {
+        let listener = self.attempts.placement.table.listener(self.info.listener);
+        listener.map(|listener| &**listener)
+    }
+
+    /// Returns the site of the request; `None` if no site has its host.
+    pub(super) fn site(&self) -> Option<&Site> {
+        Some(self.listener()?.site(self.info.route?))
+    }
+
+    pub(super) fn matched_route(&self) -> Option<&Route> {
+        Some(self.listener()?.route(self.info.route?))
     }
 
     /// Whether the whole request has been received.
@@ -240,30 +298,10 @@ impl Exchange {
     #[inline]
     pub(super) fn has_unexpected_body(&self) -> bool {
         let has_use = matches!(
-            self.method,
+            self.info.method,
             Method::Other | Method::Patch | Method::Post | Method::Put
         );
         !has_use && self.request.bytes() > 0
-    }
-
-    /// Stores what the exchange needs to know of its request head.
-    #[inline(always)]
-    pub(super) fn describe(&mut self, head: &RequestHead<'_, '_>, body_bytes_max: u64) {
-        let framing = match head.framing() {
-            Framing::Chunked => BodyFraming::Chunked,
-            _ => BodyFraming::Raw,
-        };
-        self.method = head.method();
-        self.version = head.version();
-        self.request = Body::new(head.framing(), framing, request_limits(body_bytes_max));
-        self.wants_upgrade = head.upgrade().is_some();
-        self.wants_continue = head.expects_continue();
-        let credentials = head.field("authorization");
-        self.authenticates = credentials.is_some_and(private::is_of_connection);
-        self.bytes_received = head.head_len() as u64;
-        if unlikely(matches!(self.version, Version::Http2 | Version::Http3)) {
-            self.grpc = GrpcCall::of(head, self.times.started);
-        }
     }
 
     /// Whether the client has got nothing of the final response yet.
@@ -290,83 +328,245 @@ impl Exchange {
         self.ticket().is_some_and(|ticket| ticket.is_called(call))
     }
 
-    /// Selects the attempt that uses the connection `upstream`, which had an event.
-    #[inline]
-    pub(super) fn select(&mut self, upstream: Key) {
-        if let (Some(other), Some(selected)) = (
-            unlikely(self.other.as_deref_mut()),
-            &mut self.placement.attempt,
-        ) && other.upstream == Some(upstream)
-        {
-            std::mem::swap(other, selected);
+    /// Stores what the exchange needs to know of its request head.
+    #[inline(always)]
+    pub(super) fn describe(&mut self, head: &RequestHead<'_, '_>, body_bytes_max: u64) {
+        let framing = match head.framing() {
+            Framing::Chunked => BodyFraming::Chunked,
+            _ => BodyFraming::Raw,
+        };
+        self.info.describe(head, self.outcome.times.started);
+        self.request = Body::new(head.framing(), framing, request_limits(body_bytes_max));
+        self.outcome.bytes_received = head.head_len() as u64;
+        self.log.label.copy_from(head);
+        if !head.keeps_alive() {
+            self.persistence = Persistence::ClientCloses;
         }
     }
 
-    /// Records that the connection of the selected attempt is established. This does not end a
-    /// half-open probe: only a response does.
-    pub(super) fn connected(&mut self, now_micros: u64) {
-        if let Some(attempt) = &mut self.placement.attempt {
-            let backend = attempt.backend;
-            attempt.connected(now_micros.saturating_sub(attempt.sent_micros));
-            let group = self.placement.group();
-            let _ = group.map(|group| group.succeeded(backend, ExchangeResult::Connected));
+    /// Stores what can be known of a request whose head is invalid or incomplete.
+    pub(super) fn describe_unreadable(&mut self, head: &[u8]) {
+        self.info.method = Method::at_start(head);
+        self.outcome.bytes_received = head.len() as u64;
+    }
+
+    /// Makes this the exchange of a complete copy for a mirror, which is not logged.
+    pub(super) fn describe_copy(
+        &mut self,
+        placement: Placement,
+        body: Body,
+        method: Method,
+        grpc: Option<GrpcCall>,
+    ) {
+        self.attempts.placement = placement;
+        self.request = body;
+        self.info.method = method;
+        self.info.grpc = grpc;
+        self.persistence = Persistence::ClientCloses;
+        self.log.readers = Readers::NONE;
+    }
+
+    /// Sets the position of its route in the table of its placement.
+    #[inline]
+    pub(super) fn set_route(&mut self, route: Option<RoutePosition>) {
+        self.info.route = route;
+    }
+
+    #[inline]
+    pub(super) fn set_named_client(&mut self, client: Option<SocketAddr>) {
+        self.info.named_client = client;
+    }
+
+    pub(super) fn set_certificate(&mut self, certificate: Option<Arc<ClientCertificate>>) {
+        self.info.certificate = certificate;
+    }
+
+    /// Prepares a waiting request for being routed by another table. Returns its previous
+    /// placement.
+    pub(super) fn change_table(&mut self, table: PinnedTable, listener: ListenerSlot) -> Placement {
+        if self.info.listener != listener {
+            self.info.listener = listener;
+            // The listener that accepted the connection is gone.
+            self.persistence.end();
+        }
+        self.info.certificate = None;
+        self.log.record.clear();
+        std::mem::replace(&mut self.attempts.placement, Placement::new(table))
+    }
+
+    /// Makes this exchange the last one on the connection of its client.
+    #[inline]
+    pub(super) fn end_keep_alive(&mut self) {
+        self.persistence.end();
+    }
+
+    /// Lets the exchange go on without a client.
+    pub(super) fn detach(&mut self, detached: Detached) {
+        self.detached = Some(detached);
+    }
+
+    /// Enters [`Phase::Buffering`].
+    pub(super) fn begin_buffering(&mut self) {
+        self.phase = Phase::Buffering;
+    }
+
+    /// Leaves [`Phase::Buffering`]: the request is about to get a backend.
+    pub(super) fn end_buffering(&mut self) {
+        self.phase = Phase::Awaiting;
+    }
+
+    /// Enters [`Phase::Queued`]. Without a `ticket`, the request waits to be routed again.
+    pub(super) fn queue(&mut self, ticket: Option<Ticket>, end: WaitEnd, now_micros: u64) {
+        self.phase = Phase::Queued(Box::new(QueuedRequest {
+            ticket,
+            bytes: Vec::new(),
+            since_micros: now_micros,
+            end,
+        }));
+    }
+
+    pub(super) fn waiting_mut(&mut self) -> Option<&mut QueuedRequest> {
+        match &mut self.phase {
+            Phase::Queued(waiting) => Some(waiting),
+            _ => None,
         }
     }
 
-    /// Ends the attempt that is not selected, if there is one; returns its connection.
-    pub(super) fn end_other_attempt(&mut self, worker: WorkerId) -> Option<Key> {
-        let mut other = unlikely(self.other.take())?;
-        other.end(self.placement.group()?, worker);
-        other.upstream
-    }
-
-    /// Commits to the selected attempt, because its response has begun; returns the connection of
-    /// the other attempt.
-    ///
-    /// This does not count as a failure of the slower backend. But the policies of the group learn
-    /// how long it had taken by then, as a lower bound of its latency. Otherwise they would send to
-    /// the slow backend as often as before, and pay for a hedge each time.
-    #[inline]
-    pub(super) fn settle(&mut self, worker: WorkerId, now: LoopTime) -> Option<Key> {
-        let selected = self.placement.attempt.as_mut()?;
-        if unlikely(std::mem::take(&mut selected.is_hedge)) {
-            let backend = selected.backend;
-            let group = self.placement.group()?;
-            let stats = group.backends[backend.index()].stats.of(worker);
-            stats.hedges_won.inc();
-            if let Some(other) = &self.other {
-                let lasted = ResponseSample {
-                    micros: now.micros.saturating_sub(other.sent_micros),
-                    bucket: other.bucket,
-                    status: 200,
-                };
-                group.answered(other.backend, worker, lasted, now.unix_micros());
+    /// Leaves [`Phase::Queued`], if the request waits, and adds up the waiting time.
+    pub(super) fn end_wait(&mut self, now_micros: u64) -> Option<Box<QueuedRequest>> {
+        match std::mem::replace(&mut self.phase, Phase::Awaiting) {
+            Phase::Queued(waiting) => {
+                self.outcome.times.queue += now_micros.saturating_sub(waiting.since_micros);
+                Some(waiting)
+            }
+            phase => {
+                self.phase = phase;
+                None
             }
         }
-        self.end_other_attempt(worker)
     }
 
-    /// Ends the selected attempt and continues with the other one; returns the connection of the
-    /// ended attempt.
-    pub(super) fn drop_attempt(&mut self, worker: WorkerId) -> Option<Key> {
-        let other = self.other.take()?;
-        let ended = self.placement.end_attempt(worker);
-        self.placement.attempt = Some(*other);
-        ended
+    /// Enters [`Phase::Relaying`] with the head of the final response.
+    #[inline(always)]
+    pub(super) fn response_began(&mut self, head: &ResponseHead<'_, '_>, now_micros: u64) {
+        let delivery = head.delivery(self.info.method, self.info.version);
+        self.response = Body::new(
+            head.framing(self.info.method),
+            delivery.output,
+            response_limits(),
+        );
+        self.phase = Phase::Relaying;
+        self.outcome.times.answered = now_micros;
+        self.outcome.status = head.status();
+        if delivery.until_close {
+            self.persistence = Persistence::UntilClose;
+        } else if !self.has_request() {
+            // A response that overtakes its request leaves the rest of the request unread.
+            self.persistence.end();
+        }
     }
 
-    /// Returns how many ticks the selected attempt may still take to respond.
-    pub(super) fn time_left(&self, now_micros: u64) -> u64 {
-        let timeout = self
-            .placement
-            .answer_timeout()
-            .map_or(Duration::ZERO, Timeout::duration);
-        let sent = self
-            .placement
-            .attempt
-            .as_ref()
-            .map_or(0, |attempt| attempt.sent_micros);
-        ticks(timeout.saturating_sub(Duration::from_micros(now_micros.saturating_sub(sent))))
+    /// Enters [`Phase::Done`]: nothing more of the response is to come.
+    #[inline]
+    pub(super) fn response_queued(&mut self) {
+        self.phase = Phase::Done;
+    }
+
+    /// Enters [`Phase::Done`] with a response of weir's own.
+    pub(super) fn replied(&mut self, status: u16, now_micros: u64) {
+        self.end_wait(now_micros);
+        self.phase = Phase::Done;
+        self.outcome.status = status;
+        if !self.has_request() {
+            self.persistence.end();
+        }
+    }
+
+    /// Records that the exchange ends without a complete response.
+    pub(super) fn aborted(&mut self, fault: Fault, now_micros: u64) {
+        self.end_wait(now_micros);
+        self.outcome.fault = Some(fault);
+        if self.outcome.status == 0 {
+            self.outcome.status = fault.status();
+        }
+    }
+
+    /// Records that the backend has agreed to an upgrade.
+    pub(super) fn upgraded(&mut self) {
+        self.outcome.status = 101;
+    }
+
+    /// Records how the tunnel after an upgrade has ended.
+    pub(super) fn tunnel_ended(&mut self, fault: Option<Fault>, bytes_sent: u64) {
+        self.outcome.fault = fault;
+        self.outcome.bytes_sent += bytes_sent;
+    }
+
+    pub(super) fn set_fault(&mut self, fault: Fault) {
+        self.outcome.fault = Some(fault);
+    }
+
+    pub(super) fn set_refusal(&mut self, cause: RefusalCause) {
+        self.outcome.refusal = Some(cause);
+    }
+
+    pub(super) fn set_call_status(&mut self, status: Option<u16>) {
+        self.outcome.call_status = status;
+    }
+
+    /// Counts bytes of the body of the request that were decoded.
+    pub(super) fn count_received(&mut self, count: usize) {
+        self.outcome.bytes_received += count as u64;
+    }
+
+    /// Queues bytes for the client, and counts them.
+    #[inline(always)]
+    pub(super) fn send_to_client<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        worker: WorkerId,
+        bytes: ClientBytes<'_>,
+    ) {
+        match bytes {
+            ClientBytes::Bytes(bytes) => {
+                self.count_sent(bytes.len() as u64, worker);
+                conns.send_bytes(self.client, bytes);
+            }
+            ClientBytes::Block(block) => {
+                self.count_sent(block.len() as u64, worker);
+                conns.send(self.client, block);
+            }
+            ClientBytes::Message(head, block) => {
+                self.count_sent((head.len() + block.len()) as u64, worker);
+                conns.send_message(self.client, head, block);
+            }
+        }
+    }
+
+    /// Sends 100 (Continue) in place of the backend, if the client waits for it.
+    pub(super) fn send_continue<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        worker: WorkerId,
+    ) {
+        if std::mem::take(&mut self.info.wants_continue) {
+            self.send_to_client(conns, worker, ClientBytes::Bytes(CONTINUE));
+        }
+    }
+
+    /// Counts bytes of the response that went to the client by splice.
+    pub(super) fn count_spliced_response(&mut self, count: u64, worker: WorkerId) {
+        self.response
+            .take_verbatim(usize::try_from(count).unwrap_or(usize::MAX));
+        self.count_sent(count, worker);
+    }
+
+    #[inline]
+    fn count_sent(&mut self, count: u64, worker: WorkerId) {
+        self.outcome.bytes_sent += count;
+        if let Some(listener) = self.listener() {
+            listener.stats.of(worker).bytes_sent.add(count);
+        }
     }
 
     /// Returns how many ticks may pass until more of the request, or its response, must arrive.
@@ -375,14 +575,14 @@ impl Exchange {
         if !self.has_request() {
             return self.client_timeout();
         }
-        let timeout = self.placement.answer_timeout();
+        let timeout = self.placement().answer_timeout();
         timeout.map_or(0, Timeout::ticks)
     }
 
     /// Returns how many ticks may pass until more of the response must arrive.
     #[inline]
     pub(super) fn response_timeout(&self) -> u64 {
-        let timeout = self.placement.response_timeout();
+        let timeout = self.placement().response_timeout();
         timeout.map_or(0, Timeout::ticks)
     }
 
@@ -390,34 +590,7 @@ impl Exchange {
     #[inline]
     pub(super) fn client_timeout(&self) -> u64 {
         let listener = self.listener();
-        listener.map_or(0, |listener| listener.body_timeout(self.route).ticks())
-    }
-
-    /// Returns the site of the request; `None` if no site has its host.
-    pub(super) fn site(&self) -> Option<&Site> {
-        Some(self.listener()?.site(self.route?))
-    }
-
-    pub(super) fn matched_route(&self) -> Option<&Route> {
-        Some(self.listener()?.route(self.route?))
-    }
-
-    #[inline]
-    pub(super) fn listener(&self) -> Option<&Listener> {
-        let listener = self.placement.table.listener(self.listener);
-        listener.map(|listener| &**listener)
-    }
-
-    /// Ends the wait of the request, if it waits, and adds up the waiting time.
-    pub(super) fn end_wait(&mut self, now_micros: u64) -> Option<Box<QueuedRequest>> {
-        let Phase::Queued(_) = &self.phase else {
-            return None;
-        };
-        let Phase::Queued(waiting) = std::mem::replace(&mut self.phase, Phase::Awaiting) else {
-            return None;
-        };
-        self.times.queue += now_micros.saturating_sub(waiting.since_micros);
-        Some(waiting)
+        listener.map_or(0, |listener| listener.body_timeout(self.info.route).ticks())
     }
 
     /// Whether the remaining body is large enough to splice.
@@ -440,7 +613,7 @@ impl Exchange {
     #[inline]
     pub(super) fn take_request_body(&mut self, available: usize) -> usize {
         let taken = self.request.take_verbatim(available);
-        self.bytes_received += taken as u64;
+        self.outcome.bytes_received += taken as u64;
         taken
     }
 
@@ -451,15 +624,6 @@ impl Exchange {
         let is_clean = taken == segment.len();
         segment.truncate(taken);
         is_clean
-    }
-
-    /// Counts bytes queued for its client.
-    #[inline]
-    pub(super) fn count_sent(&mut self, count: u64, worker: WorkerId) {
-        self.bytes_sent += count;
-        if let Some(listener) = self.listener() {
-            listener.stats.of(worker).bytes_sent.add(count);
-        }
     }
 }
 

@@ -1,6 +1,36 @@
-//! How an exchange has ended.
+//! The result of an exchange, as it is counted and logged.
 
+use weir_base::fault::Fault;
 use weir_http::RefusalReason;
+
+/// The result of an exchange so far.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    /// The status of the response; 0 before it has begun.
+    pub(crate) status: u16,
+    /// The result of a gRPC call as an HTTP status, once that was recorded for its backend.
+    pub(crate) call_status: Option<u16>,
+    pub(crate) fault: Option<Fault>,
+    /// Why the request, or the last response to it, was refused.
+    pub(crate) refusal: Option<RefusalCause>,
+    pub(crate) times: Times,
+    pub(crate) bytes_received: u64,
+    /// Number of bytes that were queued for the client.
+    pub(crate) bytes_sent: u64,
+}
+
+/// The times of an exchange in microseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Times {
+    /// When its first byte arrived.
+    pub(crate) started: u64,
+    /// From its first byte to the end of its head.
+    pub(crate) head: u64,
+    /// Time spent waiting for capacity at a backend.
+    pub(crate) queue: u64,
+    /// When the head of the response arrived; 0 before.
+    pub(crate) answered: u64,
+}
 
 /// Why a request, or the response to it, was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,14 +3,17 @@
 
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use rustix::io::Errno;
 use weir_balance::backends::attempt::BackendPermits;
+use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::backends::queue::Calls;
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, ShardIndex};
+use weir_base::ticks::ticks;
 use weir_http::RefusalReason;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
@@ -18,8 +21,9 @@ use weir_runtime::buffers::BufPool;
 
 use super::events::RECONNECTS_MAX;
 use super::*;
+use crate::transport::clock::LoopTime;
 use crate::upstreams::FailedAttempt;
-use crate::upstreams::placement::PreviousOwner;
+use crate::upstreams::placement::{PreviousOwner, SentAttempt};
 
 const WORKER: WorkerId = WorkerId(0);
 
@@ -46,9 +50,9 @@ fn sent(lines: &str) -> Exchange {
     let mut registry = Registry::new(1);
     let planned = plan(&config, &Resolved::default(), Epoch(1), &mut registry);
     let mut exchange = Exchange::new(PinnedTable::new(Arc::clone(&planned.table)));
-    exchange.method = Method::Get;
-    exchange.placement.group = Some(GroupIndex(0));
-    exchange.placement.attempt = Some(attempt(0, first()));
+    exchange.info.method = Method::Get;
+    exchange.attempts.placement.group = Some(GroupIndex(0));
+    exchange.attempts.placement.attempt = Some(attempt(0, first()));
     exchange
 }
 
@@ -67,7 +71,7 @@ fn attempt(backend: u32, upstream: Key) -> SentAttempt {
 
 /// Adds a hedge, at the second backend.
 fn hedged(mut exchange: Exchange) -> Exchange {
-    exchange.other = Some(Box::new(SentAttempt {
+    exchange.attempts.other = Some(Box::new(SentAttempt {
         is_hedge: true,
         ..attempt(1, second())
     }));
@@ -96,10 +100,11 @@ fn queued(mut exchange: Exchange) -> Exchange {
     let calls = Calls::new(Waker::noop().clone());
     let client = exchange.client;
     let ticket = exchange
+        .attempts
         .placement
         .enter_queue(client, true, WORKER, &calls)
         .unwrap();
-    exchange.placement.attempt = None;
+    exchange.attempts.placement.attempt = None;
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {
         ticket: Some(ticket),
         bytes: b"GET".to_vec(),
@@ -143,7 +148,7 @@ fn check(mut exchange: Exchange, event: Event, action: Action) {
 #[test]
 fn refused_connection_is_retried_elsewhere_whatever_the_method() {
     let mut post = sent(PLAIN);
-    post.method = Method::Post;
+    post.info.method = Method::Post;
     let failed = Some(ExchangeResult::ConnectFailed);
     let event = Event::AttemptFailed(REFUSED);
     check(post, event, Action::Retry(ELSEWHERE, failed));
@@ -193,7 +198,7 @@ fn stale_pooled_connection_is_replaced_at_the_same_backend_and_no_failure() {
 fn request_that_its_backend_did_not_process_is_sent_again_whatever_the_method() {
     let post = || {
         let mut post = copied(sent(PLAIN));
-        post.method = Method::Post;
+        post.info.method = Method::Post;
         post
     };
     let given_up = Action::Respond(Fault::UpstreamAborted, NO_ANSWER);
@@ -247,7 +252,8 @@ fn response_that_breaks_off_is_never_completed() {
     let aborted = Action::Abort(Fault::UpstreamBadResponse, broken);
     check(relaying(sent(PLAIN)), event, aborted);
     let mut without_close_notify = relaying(sent(PLAIN));
-    without_close_notify.refusal = Some(RefusalCause::Response(RefusalReason::NoCloseNotify));
+    without_close_notify.outcome.refusal =
+        Some(RefusalCause::Response(RefusalReason::NoCloseNotify));
     let unblamed = Action::Abort(Fault::UpstreamBadResponse, None);
     check(without_close_notify, event, unblamed);
 }
@@ -333,14 +339,14 @@ fn second_attempt_is_sent_once_and_only_while_nothing_has_arrived() {
     check(relaying(copied(sent(PLAIN))), due(false), Action::Continue);
     let mut planned = sent("hedge = \"10ms\"\n");
     assert_eq!(planned.hedge_delay(), Some(Duration::from_millis(10)));
-    planned.placement.affinity.preferred = Some(BackendIndex(0));
+    planned.attempts.placement.affinity.preferred = Some(BackendIndex(0));
     assert_eq!(
         planned.hedge_delay(),
         None,
         "its client sticks to the backend"
     );
-    planned.placement.affinity.preferred = None;
-    planned.method = Method::Post;
+    planned.attempts.placement.affinity.preferred = None;
+    planned.info.method = Method::Post;
     assert_eq!(planned.hedge_delay(), None, "not idempotent");
 }
 
@@ -365,24 +371,28 @@ fn failure_of_one_of_two_attempts_only_drops_it() {
     let mut left = hedged(copied(sent(PLAIN)));
     let group = GroupIndex(0);
     for backend in [BackendIndex(0), BackendIndex(1)] {
-        left.placement.table.group(group).enter(backend, WORKER);
+        left.attempts
+            .placement
+            .table
+            .group(group)
+            .enter(backend, WORKER);
     }
-    assert_eq!(left.drop_attempt(WORKER), Some(first()));
-    assert_eq!(left.placement.upstream(), Some(second()));
-    assert!(left.other.is_none());
-    assert_eq!(left.placement.table.load(group), 1);
+    assert_eq!(left.attempts.drop_selected(WORKER), Some(first()));
+    assert_eq!(left.attempts.placement.upstream(), Some(second()));
+    assert!(left.attempts.other.is_none());
+    assert_eq!(left.attempts.placement.table.load(group), 1);
 }
 
 #[test]
 fn event_of_the_other_attempt_selects_it() {
     let mut exchange = hedged(sent(PLAIN));
-    exchange.select(first());
-    assert_eq!(exchange.placement.upstream(), Some(first()));
-    exchange.select(second());
-    assert_eq!(exchange.placement.upstream(), Some(second()));
+    exchange.attempts.select(first());
+    assert_eq!(exchange.attempts.placement.upstream(), Some(first()));
+    exchange.attempts.select(second());
+    assert_eq!(exchange.attempts.placement.upstream(), Some(second()));
     let event = Event::TimedOut(Silence::default());
     assert_eq!(exchange.on_event(event), Action::DropAttempt(NO_ANSWER));
-    let selected = exchange.placement.upstream();
+    let selected = exchange.attempts.placement.upstream();
     assert_eq!(selected, Some(first()), "the first attempt is the late one");
 }
 
@@ -391,15 +401,20 @@ fn first_response_ends_the_other_attempt_and_counts_as_won_once() {
     let mut exchange = hedged(sent(PLAIN));
     let group = GroupIndex(0);
     for backend in [BackendIndex(0), BackendIndex(1)] {
-        exchange.placement.table.group(group).enter(backend, WORKER);
+        exchange
+            .attempts
+            .placement
+            .table
+            .group(group)
+            .enter(backend, WORKER);
     }
-    exchange.select(second());
+    exchange.attempts.select(second());
     let now = LoopTime::default();
-    assert_eq!(exchange.settle(WORKER, now), Some(first()));
-    assert_eq!(exchange.settle(WORKER, now), None);
-    let backend = exchange.placement.backend().unwrap();
+    assert_eq!(exchange.attempts.settle(WORKER, now), Some(first()));
+    assert_eq!(exchange.attempts.settle(WORKER, now), None);
+    let backend = exchange.attempts.placement.backend().unwrap();
     assert_eq!(backend.stats.of(WORKER).hedges_won.read(), 1);
-    assert_eq!(exchange.placement.table.load(group), 1);
+    assert_eq!(exchange.attempts.placement.table.load(group), 1);
 }
 
 #[test]
@@ -445,7 +460,7 @@ fn waiting_time_adds_up_and_the_bytes_are_returned_once() {
     let mut exchange = queued(sent(PLAIN));
     assert_eq!(exchange.end_wait(150).unwrap().bytes, b"GET");
     assert!(exchange.end_wait(999).is_none());
-    assert_eq!(exchange.times.queue, 50);
+    assert_eq!(exchange.outcome.times.queue, 50);
     assert!(exchange.is_awaiting());
 }
 
@@ -463,7 +478,7 @@ fn a_copy_is_kept_only_for_a_request_that_may_be_sent_again() {
     );
     assert!(!uploading(sent(RETRY_RESET)).keeps_copy(false, false));
     let mut post = sent(RETRY_RESET);
-    post.method = Method::Post;
+    post.info.method = Method::Post;
     assert!(!post.keeps_copy(true, false));
 }
 
@@ -471,11 +486,17 @@ fn a_copy_is_kept_only_for_a_request_that_may_be_sent_again() {
 fn late_attempt_has_the_time_that_is_left() {
     let lines = "[group.timeouts]\nresponse = \"1s\"\n";
     let mut exchange = sent(lines);
-    assert_eq!(exchange.time_left(0), ticks(Duration::from_secs(1)));
-    assert_eq!(exchange.time_left(2_000_000), ticks(Duration::ZERO));
-    exchange.placement.attempt = None;
     assert_eq!(
-        exchange.time_left(400_000),
+        exchange.attempts.time_left(0),
+        ticks(Duration::from_secs(1))
+    );
+    assert_eq!(
+        exchange.attempts.time_left(2_000_000),
+        ticks(Duration::ZERO)
+    );
+    exchange.attempts.placement.attempt = None;
+    assert_eq!(
+        exchange.attempts.time_left(400_000),
         ticks(Duration::from_millis(600))
     );
 }
@@ -489,7 +510,7 @@ fn finished_exchange_holds_no_table_and_its_memory_is_used_again() {
         exchanges.begin(key(7), table, ListenerSlot(3), began, now)
     };
     let id = begin(&mut exchanges, 5, 7);
-    exchanges.at(id).unwrap().bytes_sent = 9;
+    exchanges.at(id).unwrap().outcome.bytes_sent = 9;
     assert_eq!(PinnedTable::strong_count(&table), 2);
     let ended = exchanges.remove(id).unwrap();
     let place = &raw const *ended;
@@ -499,8 +520,11 @@ fn finished_exchange_holds_no_table_and_its_memory_is_used_again() {
     let id = begin(&mut exchanges, 10, 12);
     let next = exchanges.at(id).unwrap();
     assert_eq!(&raw const *next, place);
-    assert_eq!((next.client, next.bytes_sent), (key(7), 0));
-    assert_eq!((next.times.started, next.times.head), (10, 2));
+    assert_eq!((next.client, next.outcome.bytes_sent), (key(7), 0));
+    assert_eq!(
+        (next.outcome.times.started, next.outcome.times.head),
+        (10, 2)
+    );
 }
 
 #[test]
@@ -508,7 +532,7 @@ fn previous_owner_is_the_second_choice_once() {
     let lines = "[[shard]]\nname = \"s\"\nkey = { header = \"k\" }\n\
                  map = [{ key = \"a\", group = \"app\" }]\n";
     let mut exchange = sent(lines);
-    exchange.placement.former = Some(Box::new(PreviousOwner {
+    exchange.attempts.placement.former = Some(Box::new(PreviousOwner {
         owner: FormerOwner {
             group: GroupIndex(0),
             rule: ShardIndex(0),

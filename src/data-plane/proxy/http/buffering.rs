@@ -26,7 +26,6 @@ use super::reply::Reply;
 use super::request::{with_proxy_header, write_head};
 use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
-use crate::exchange::body_key::CONTINUE;
 use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange, Phase};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
@@ -42,14 +41,14 @@ const BLOCKS_AT_ONCE: usize = 32;
 /// at once. `received` bytes have arrived, including the head.
 #[cold]
 pub(crate) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
-    let group = exchange.placement.group()?;
+    let group = exchange.placement().group()?;
     let of_route = exchange.matched_route().and_then(|it| it.request_buffering);
     let limit = of_route.or(group.config.request_buffering)?;
     let length = exchange.request.remaining();
-    let total = length.map(|length| length.saturating_add(exchange.bytes_received));
+    let total = length.map(|length| length.saturating_add(exchange.outcome().bytes_received));
     let is_here = received <= BUFFER_BYTES && total.is_some_and(|total| total <= received as u64);
     // These may wait for the response before they send all of their body.
-    let is_duplex = exchange.wants_upgrade || exchange.grpc.is_some();
+    let is_duplex = exchange.info().wants_upgrade || exchange.info().grpc.is_some();
     let is_buffered = !is_here && !is_duplex && !exchange.request.is_oversized();
     Some(limit.0.filter(|_| is_buffered)?.0)
 }
@@ -63,17 +62,14 @@ pub(crate) fn begin<D: Driver>(
     trace: Option<Trace>,
     limit: u64,
 ) {
-    let client = exchange.client;
-    if std::mem::take(&mut exchange.wants_continue) {
-        exchange.count_sent(CONTINUE.len() as u64, parts.worker);
-        parts.conns.send_bytes(client, CONTINUE);
-    }
+    let client = exchange.client();
+    exchange.send_continue(&mut parts.conns, parts.worker);
     let request = IncomingRequest {
         head: &request.head.without_expectation(),
         ..*request
     };
     let peer = parts.conns.remember_address(client);
-    let mark = ClientMark::from(exchange.named_client.or(peer));
+    let mark = ClientMark::from(exchange.info().named_client.or(peer));
     exchange.buffered = Some(Box::new(BufferedRequest {
         head: write_head(&request, exchange, trace, || peer),
         body: BodyBuffer::new(client, mark, limit),
@@ -82,7 +78,7 @@ pub(crate) fn begin<D: Driver>(
         upstream: None,
     }));
     exchange.request.set_output(BodyFraming::Raw);
-    exchange.phase = Phase::Buffering;
+    exchange.begin_buffering();
 }
 
 /// Adds the bytes of `input` after the first `used` ones to the body.
@@ -115,11 +111,11 @@ pub(crate) fn receive<D: Driver>(
                     return http.respond(parts, id, Reply::from(refusal));
                 }
             };
-            exchange.bytes_received += taken as u64;
+            exchange.count_received(taken);
             if let Some(request) = &mut exchange.buffered {
                 (request.body.tail).extend(&content, parts.conns.driver.buffers());
             }
-            keep_rest(parts, exchange.client, input, used + taken);
+            keep_rest(parts, exchange.client(), input, used + taken);
         }
     }
     advance(http, parts, id);
@@ -130,10 +126,10 @@ pub(super) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
     let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
-    if !matches!(exchange.phase, Phase::Buffering) {
+    if !matches!(exchange.phase(), Phase::Buffering) {
         return request_progress(parts, exchange);
     }
-    let (client, conns) = (exchange.client, &mut parts.conns);
+    let (client, conns) = (exchange.client(), &mut parts.conns);
     if !exchange.has_request() && is_too_slow(exchange, conns.clock.now.micros) {
         return http.respond(parts, id, Reply::from(Fault::ClientTimeout));
     }
@@ -155,7 +151,7 @@ pub(super) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
         request_progress(parts, exchange);
         return reroute::route_again(http, parts, id);
     }
-    exchange.phase = Phase::Awaiting;
+    exchange.end_buffering();
     let reason = DispatchReason::NewRequest;
     match http.dispatcher.dispatch(parts, exchange, reason) {
         Ok(()) => request_progress(parts, exchange),
@@ -165,7 +161,7 @@ pub(super) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
 
 /// Reports whether a body arrives so slowly that it only seems to be meant to occupy space.
 fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
-    let micros = now_micros.saturating_sub(exchange.times.started);
+    let micros = now_micros.saturating_sub(exchange.outcome().times.started);
     let earned = exchange.request.bytes() / BUFFERED_RATE_MIN;
     let late = Duration::from_secs((micros / 1_000_000).saturating_sub(earned));
     late > BUFFERED_RATE_GRACE && ticks(late) > exchange.client_timeout()
@@ -207,7 +203,7 @@ pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut
         }
         head = with_proxy_header(parts, exchange, head);
         // The buffer of an incomplete request may be freed before a backend has taken its bytes.
-        exchange.original.set_written(head.len());
+        exchange.original_mut().set_written(head.len());
         if let BufferedFraming::FirstChunk(length) = framing {
             head.extend(format!("{length:x}\r\n").bytes());
         }
@@ -236,11 +232,12 @@ pub(crate) fn rewind<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, h
 /// as soon as no further attempt can need it.
 #[cold]
 pub(crate) fn send<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    let selected = exchange.upstream();
     let is_kept = exchange.has_request() && exchange.is_awaiting();
     let Some(request) = &mut exchange.buffered else {
         return;
     };
-    if let (None, Some(upstream)) = (request.upstream, exchange.placement.upstream()) {
+    if let (None, Some(upstream)) = (request.upstream, selected) {
         request.upstream = Some(upstream);
         parts.conns.send_bytes(upstream, &request.head);
     }
@@ -256,9 +253,9 @@ pub(crate) fn send<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
         release(parts, exchange);
     }
     if exchange.has_request() || exchange.buffered.is_none() {
-        resume_client(parts, exchange.client);
+        resume_client(parts, exchange.client());
     } else {
-        parts.conns.pause_reading(exchange.client);
+        parts.conns.pause_reading(exchange.client());
     }
 }
 
@@ -308,7 +305,7 @@ pub(crate) fn job_finished<D: Driver>(
         job.blocks.into_iter().for_each(|it| conns.give_back(it));
         return None;
     };
-    let id = exchange.id;
+    let id = exchange.id();
     let request = exchange.buffered.as_mut().map(|request| &mut request.body);
     let result = if let Some(body) = request.filter(|body| body.owns(&job)) {
         let result = body.job_finished(job, &mut conns.store, conns.driver.buffers());

@@ -25,7 +25,7 @@ use super::dispatch::drop_copy;
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
-use crate::exchange::{Exchange, Persistence, Phase, response_limits};
+use crate::exchange::{ClientBytes, Exchange, Persistence, Phase, response_limits};
 use crate::parts::Parts;
 use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::transport::read_buffer::{Input, ReadBuffer};
@@ -123,11 +123,11 @@ impl Client {
     /// rejected, its end is unknown.
     pub(crate) fn has_unread_input(&self, exchange: &Exchange) -> bool {
         let is_refused = matches!(
-            exchange.fault,
+            exchange.outcome().fault,
             Some(Fault::ClientBadRequest | Fault::ClientTimeout)
         );
         let is_unread = is_refused || !self.stash.is_empty() || !exchange.has_request();
-        match exchange.persistence {
+        match exchange.persistence() {
             Persistence::KeepAlive | Persistence::WeirCloses => true,
             Persistence::ClientCloses => is_unread,
             Persistence::UntilClose => false,
@@ -242,7 +242,7 @@ pub(crate) fn take_body<D: Driver>(
 ) {
     let taken = exchange.take_request_body(segment.len());
     if unlikely(taken < segment.len()) {
-        buffer(parts, exchange.client, &segment.bytes()[taken..]);
+        buffer(parts, exchange.client(), &segment.bytes()[taken..]);
         segment.truncate(taken);
     }
 }
@@ -254,8 +254,8 @@ pub(crate) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut E
     if unlikely(exchange.buffered.is_some()) {
         buffering::send(parts, exchange);
     }
-    let client = exchange.client;
-    match exchange.phase {
+    let client = exchange.client();
+    match exchange.phase() {
         Phase::Buffering | Phase::Done => return,
         // A queued request has the deadline of the queue.
         Phase::Queued(_) if exchange.has_request() => return,
@@ -263,7 +263,7 @@ pub(crate) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut E
         Phase::Awaiting | Phase::Relaying => {}
     }
     parts.conns.set_deadline(client, exchange.request_timeout());
-    let upstream = exchange.placement.upstream();
+    let upstream = exchange.upstream();
     if exchange.has_request() {
         parts.conns.cancel_transfer(client);
     } else if unlikely(exchange.should_splice_request())
@@ -290,23 +290,22 @@ pub(crate) fn send_local_reply<D: Driver>(
         response_limits(),
     );
     exchange.response.take_verbatim(body);
-    exchange.count_sent(response.len() as u64, parts.worker);
-    parts.conns.send_bytes(exchange.client, response);
+    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(response));
     let timeout = exchange.client_timeout();
-    parts.conns.set_deadline(exchange.client, timeout);
+    parts.conns.set_deadline(exchange.client(), timeout);
 }
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
 pub(crate) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
     drop_copy(&mut parts.conns, exchange);
     buffering::release(parts, exchange);
-    if let Some(backend) = exchange.placement.backend()
+    if let Some(backend) = exchange.placement().backend()
         && exchange.blames_backend()
     {
         backend.stats.of(parts.worker).faults[fault as usize].inc();
     }
-    let other = exchange.end_other_attempt(parts.worker);
-    let selected = exchange.placement.end_attempt(parts.worker);
+    let other = exchange.attempts_mut().end_other(parts.worker);
+    let selected = exchange.placement_mut().end_attempt(parts.worker);
     for upstream in other.into_iter().chain(selected) {
         parts.upstreams.close(&mut parts.conns, upstream);
     }
@@ -357,15 +356,15 @@ pub(crate) fn note_handshake<D: Driver>(
     exchange: &mut Exchange,
     listener: &Listener,
 ) {
-    let handshake = tls::handshake(&parts.conns, exchange.client);
-    exchange.certificate = handshake.and_then(|handshake| handshake.certificate().cloned());
+    let handshake = tls::handshake(&parts.conns, exchange.client());
+    exchange.set_certificate(handshake.and_then(|handshake| handshake.certificate().cloned()));
     let is_current = handshake.is_some_and(|handshake| {
         let settings = listener.tls_for(handshake.server_name());
         settings.is_some_and(|tls| handshake.is_accepted_by(tls) && !handshake.is_outdated_by(tls))
     });
     if !is_current {
-        exchange.persistence.end();
-        leave(&mut parts.conns, exchange.client);
+        exchange.end_keep_alive();
+        leave(&mut parts.conns, exchange.client());
     }
 }
 
@@ -384,13 +383,13 @@ pub(crate) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool
 /// whole response in this iteration and the connection then only waits for the next request.
 #[inline]
 pub(crate) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
-    let key = exchange.client;
+    let key = exchange.client();
     let has_queue = parts.conns.has_queue(key);
     let Some(client) = parts.conns.client(key) else {
         return false;
     };
     let slot = client.listener;
-    !exchange.persistence.is_over()
+    !exchange.persistence().is_over()
         && !has_queue
         && client.stash.is_empty()
         && !parts.closes_when_idle(key, slot)

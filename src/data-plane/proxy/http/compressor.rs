@@ -19,7 +19,7 @@ use super::Http;
 use super::response::filter::compressed;
 use super::response::response_queued;
 use crate::exchange::encoders::Encoders;
-use crate::exchange::{ChangedBody, CompressedBody, CompressionStage, Exchange};
+use crate::exchange::{ChangedBody, ClientBytes, CompressedBody, CompressionStage, Exchange};
 use crate::parts::Parts;
 use crate::transport::ExchangeId;
 
@@ -145,7 +145,7 @@ pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
             if response_queued(parts, exchange) {
                 http.finish(parts, id);
             }
-        } else if let Some(upstream) = exchange.placement.upstream() {
+        } else if let Some(upstream) = exchange.upstream() {
             if http.slow_clients.must_pause(&mut parts.conns, exchange) {
                 parts.conns.pause_reading(upstream);
             } else if !is_full {
@@ -162,13 +162,16 @@ fn send_turn<D: Driver>(
     mut out: &[u8],
     is_first: bool,
 ) {
-    exchange.count_sent(out.len() as u64, parts.worker);
     if is_first {
         let mut segment = parts.conns.driver.buffers().empty();
         out = &out[segment.append(out)..];
-        parts.conns.send_deferred(exchange.client, segment);
+        exchange.send_to_client(
+            &mut parts.conns,
+            parts.worker,
+            ClientBytes::Message(&[], segment),
+        );
     }
-    parts.conns.send_bytes(exchange.client, out);
+    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(out));
 }
 
 /// Handles the end of a backend's response. Returns true if a turn has yet to send the end of it.
@@ -178,14 +181,14 @@ pub(crate) fn content_ended<D: Driver>(
     compressor: &mut Compressor,
     exchange: &mut Exchange,
 ) -> bool {
-    let id = exchange.id;
+    let id = exchange.id();
     let Some(body) = compressed(exchange) else {
         return false;
     };
     compressor.enqueue(id, body);
     exchange.discards_request = true;
     let timeout = exchange.client_timeout();
-    parts.conns.set_deadline(exchange.client, timeout);
+    parts.conns.set_deadline(exchange.client(), timeout);
     true
 }
 
@@ -197,8 +200,7 @@ pub(crate) fn send_waiting_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut 
         && let CompressionStage::Head { head, .. } = &mut body.stage
     {
         let head = std::mem::take(head);
-        exchange.count_sent(head.len() as u64, parts.worker);
-        parts.conns.send_bytes(exchange.client, &head);
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&head));
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn detach<D: Driver>(
         return;
     };
     let (detached, displaced) = http.detached.take(kind, client, id);
-    exchange.detached = Some(detached);
+    exchange.detach(detached);
     if let Some(displaced) = displaced.filter(|id| http.exchanges.peek(*id).is_some()) {
         on_event(http, parts, displaced, Event::ClientFailed);
     }
@@ -36,8 +36,9 @@ pub(crate) fn client_address<D: Driver>(
     exchange: &Exchange,
 ) -> Option<SocketAddr> {
     exchange
+        .info()
         .named_client
-        .or_else(|| parts.conns.remember_address(exchange.client))
+        .or_else(|| parts.conns.remember_address(exchange.client()))
 }
 
 /// Lets an exchange go on although the connection of its client has failed. Returns false if it
@@ -47,19 +48,19 @@ pub(crate) fn abandon<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exch
     let Some(exchange) = http.exchanges.at(id) else {
         return false;
     };
-    if exchange.detached.is_none() && exchange.is_awaiting() && outlives_client(exchange) {
+    if !exchange.is_detached() && exchange.is_awaiting() && outlives_client(exchange) {
         let client = client_address(parts, exchange).map(|address| address.ip());
         if http.detached.admits(DetachedKind::Abandoned, client) {
             detach(http, parts, id, DetachedKind::Abandoned, client);
         }
     }
     let exchange = http.exchanges.at(id);
-    let Some(exchange) = exchange.filter(|exchange| exchange.detached.is_some()) else {
+    let Some(exchange) = exchange.filter(|exchange| exchange.is_detached()) else {
         return false;
     };
-    exchange.fault = Some(Fault::ClientAborted);
-    exchange.persistence.end();
-    let unsent = parts.conns.stop_sending(exchange.client);
+    exchange.set_fault(Fault::ClientAborted);
+    exchange.end_keep_alive();
+    let unsent = parts.conns.stop_sending(exchange.client());
     parts.conns.give_back_all(unsent);
     true
 }

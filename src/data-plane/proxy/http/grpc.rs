@@ -7,19 +7,16 @@ use weir_runtime::driver::Driver;
 
 use super::client::end_attempts;
 use super::reply::Reply;
-use crate::exchange::{Exchange, Phase};
+use crate::exchange::{ClientBytes, Exchange, Phase};
 use crate::parts::Parts;
 use crate::upstreams::failures::is_of_backend;
 
 /// Records the result of a call whose response ends with these chunks.
 #[cold]
 pub(crate) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
-    if let Some(call) = &mut exchange.grpc
-        && exchange.response.is_done()
-        && call.status.is_none()
-    {
+    if exchange.response.is_done() && exchange.outcome().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
-        call.status = Some(status);
+        exchange.set_call_status(Some(status));
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
 }
@@ -33,20 +30,20 @@ pub(crate) fn end_call<D: Driver>(
     exchange: &mut Exchange,
     fault: Fault,
 ) -> bool {
-    let is_relaying = matches!(exchange.phase, Phase::Relaying) && !exchange.response.is_verbatim();
+    let is_relaying =
+        matches!(exchange.phase(), Phase::Relaying) && !exchange.response.is_verbatim();
     let has_failed = is_of_backend(fault) || fault == Fault::DeadlineExceeded;
-    if exchange.grpc.is_none() || !is_relaying || !has_failed || exchange.detached.is_some() {
+    if exchange.info().grpc.is_none() || !is_relaying || !has_failed || exchange.is_detached() {
         return false;
     }
     end_attempts(parts, exchange, fault);
-    exchange.phase = Phase::Done;
-    exchange.fault = Some(fault);
+    exchange.response_queued();
+    exchange.set_fault(fault);
     let mut end = Vec::new();
     write_end(&mut end, status_of(&Reply::from(fault)), fault.name());
-    exchange.count_sent(end.len() as u64, parts.worker);
-    parts.conns.send_bytes(exchange.client, &end);
+    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&end));
     let timeout = exchange.client_timeout();
-    parts.conns.set_deadline(exchange.client, timeout);
+    parts.conns.set_deadline(exchange.client(), timeout);
     true
 }
 

@@ -220,8 +220,9 @@ impl Http {
         let id = self.exchanges.begin(key, table, slot, began, now);
         client.exchange = Some(id);
         if let Some(exchange) = self.exchanges.at(id) {
-            parts.journal.begin_unreadable(exchange, bytes);
-            exchange.label.client = parts.conns.address(key);
+            exchange.describe_unreadable(bytes);
+            parts.journal.begin_unreadable(exchange.log_mut(), bytes);
+            exchange.log_mut().label.client = parts.conns.address(key);
             let (refused, now) = (&mut parts.journal.refused, parts.conns.clock.now);
             if let Some((cause, listener)) = reply.refusal.zip(exchange.listener())
                 && !refused.is_flooded(&listener.config.name, now)
@@ -306,15 +307,15 @@ impl Http {
         else {
             return HeadOutcome::Answered(received);
         };
-        let id = exchange.id;
-        exchange.original.keep(
+        let id = exchange.id();
+        exchange.original_mut().keep(
             &bytes[..received],
             request.routed_micros,
             request.table.epoch,
             scan,
         );
         let trace = apply_route(parts, exchange, request, routed);
-        if parts.journal.is_reportable(exchange.readers) {
+        if parts.journal.is_reportable(exchange.log().readers) {
             // The address is looked up now, because the kernel may have forgotten it when the
             // request ends.
             parts.conns.remember_address(client);
@@ -345,7 +346,7 @@ impl Http {
             parts.conns.remember_address(client)
         });
         let head = with_proxy_header(parts, exchange, head);
-        exchange.original.set_written(head.len());
+        exchange.original_mut().set_written(head.len());
         mirror::offer(self, parts, id, request, matched.route, trace, bytes);
         HeadOutcome::Dispatched { id, head, received }
     }
@@ -365,8 +366,8 @@ impl Http {
             return input.give_back(&mut parts.conns);
         };
         parts.journal.forwarded.requests += 1;
-        let client = exchange.client;
-        match (input, exchange.placement.upstream()) {
+        let client = exchange.client();
+        match (input, exchange.upstream()) {
             (Input::Received(mut segment), Some(upstream))
                 if exchange.request.is_verbatim() && !exchange.is_queued() =>
             {
@@ -400,7 +401,7 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return parts.conns.give_back(segment);
         };
-        let client = exchange.client;
+        let client = exchange.client();
         if exchange.has_request() {
             buffer(parts, client, segment.bytes());
             return parts.conns.give_back(segment);
@@ -409,10 +410,7 @@ impl Http {
             return buffering::receive(self, parts, id, Input::Received(segment), 0);
         }
         if exchange.request.is_verbatim() && !exchange.is_queued() {
-            let upstream = exchange
-                .placement
-                .upstream()
-                .filter(|_| !exchange.discards_request);
+            let upstream = exchange.upstream().filter(|_| !exchange.discards_request);
             take_body(parts, exchange, &mut segment);
             match upstream {
                 Some(upstream) => parts.conns.send(upstream, segment),
@@ -442,12 +440,9 @@ impl Http {
         let exchange = self.exchanges.at(id)?;
         match exchange.request.transcode(input, &mut out) {
             Ok(taken) => {
-                exchange.bytes_received += taken as u64;
-                let upstream = exchange
-                    .placement
-                    .upstream()
-                    .filter(|_| !exchange.discards_request);
-                if let Phase::Queued(waiting) = &mut exchange.phase {
+                exchange.count_received(taken);
+                let upstream = exchange.upstream().filter(|_| !exchange.discards_request);
+                if let Some(waiting) = exchange.waiting_mut() {
                     waiting.bytes.append(&mut out);
                 } else if let Some(upstream) = upstream {
                     parts.conns.send_bytes(upstream, &out);
@@ -456,7 +451,7 @@ impl Http {
             }
             // The response has been sent. The rest of the request is read only so that the client
             // can receive the response.
-            Err(_) if matches!(exchange.phase, Phase::Done) => Some(input.len()),
+            Err(_) if matches!(exchange.phase(), Phase::Done) => Some(input.len()),
             Err(refusal) => {
                 self.respond(parts, id, Reply::from(refusal));
                 None
@@ -498,9 +493,9 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
-        if matches!(exchange.phase, Phase::Done) {
+        if matches!(exchange.phase(), Phase::Done) {
             self.finish(parts, id);
-        } else if let Some(upstream) = exchange.placement.upstream()
+        } else if let Some(upstream) = exchange.upstream()
             && !compressed(exchange).is_some_and(|body| body.is_full())
         {
             parts.conns.resume_reading(upstream);
@@ -561,7 +556,7 @@ impl Http {
         let Some(exchange) = exchange.filter(|exchange| exchange.is_called(call)) else {
             return;
         };
-        if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
+        if parts.conns.has_left(exchange.client()) && !outlives_client(exchange) {
             return self.abort(parts, id, Fault::ClientAborted);
         }
         if let Err(fault) = self.dispatcher.capacity_freed(parts, exchange, Some(call)) {

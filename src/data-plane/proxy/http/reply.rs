@@ -210,7 +210,7 @@ impl ConfiguredReply<'_> {
         exchange: &Exchange,
         request: &impl RequestView,
     ) -> Result<ConfiguredReply<'l>, Reply> {
-        let route = exchange.route.map(|at| listener.route(at));
+        let route = exchange.info().route.map(|at| listener.route(at));
         if route.is_some_and(|route| route.answers_preflight(request)) {
             return Ok(ConfiguredReply {
                 status: cors::PREFLIGHT_STATUS,
@@ -263,20 +263,20 @@ pub(crate) fn write_reply(
     date: &[u8; 29],
 ) -> Vec<u8> {
     let page = exchange.listener().and_then(|listener| {
-        let mut pages = listener.error_pages(exchange.route).iter();
+        let mut pages = listener.error_pages(exchange.info().route).iter();
         pages.find(|page| page.status.contains(&reply.status))
     });
     let page = page.map(|page| {
         let (kind, text) = page.page();
         (kind, render(exchange, reply.status, kind, text))
     });
-    let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
+    let refusal = exchange.facts().and_then(|facts| facts.refusal());
     let page_of_refusal = refusal.and_then(|refusal| refusal.page.as_ref());
     let reply = LocalReply {
         page: page_of_refusal
             .map(|(kind, text)| (&**kind, &**text))
             .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
-        grpc_status: exchange.grpc.map(|_| grpc::status_of(reply)),
+        grpc_status: exchange.info().grpc.map(|_| grpc::status_of(reply)),
         retry_after: reply.retry_after.or_else(|| {
             (reply.status == 503)
                 .then(|| retry_after_of(exchange, reply.fault, unix_micros / 1000, chance))
@@ -304,20 +304,20 @@ fn render<'p>(exchange: &Exchange, status: u16, kind: &str, text: &'p Template) 
 fn write_local(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
     let wants_id = exchange.listener().is_some_and(|l| l.config.request_id);
     let mut digits = [0; 16];
-    let id = (wants_id && exchange.number != 0).then(|| id_of(exchange, &mut digits));
+    let id = (wants_id && exchange.log().number != 0).then(|| id_of(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, false);
     let mut room = None;
     let answer = LocalReply {
-        close: exchange.persistence.is_over(),
-        head_only: exchange.method == Method::Head,
+        close: exchange.persistence().is_over(),
+        head_only: exchange.info().method == Method::Head,
         request_id: id,
         own: marks.as_mut().map_or(&[], |marks| marks.fields(&mut room)),
-        version: exchange.version,
+        version: exchange.info().version,
         ..reply
     };
     let mut written = Vec::new();
     http::write_local_reply(&mut written, &answer, date);
-    match exchange.facts.as_deref() {
+    match exchange.facts() {
         Some(facts) => edit_response(exchange, facts, written),
         None => written,
     }
@@ -331,7 +331,7 @@ fn retry_after_of(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u
         Fault::NoBackend => Some(Return::Backend),
         _ => None,
     };
-    let (Some(awaited), Some(group)) = (awaited, exchange.placement.group()) else {
+    let (Some(awaited), Some(group)) = (awaited, exchange.placement().group()) else {
         return 1;
     };
     retry_after(group.standing.returns(awaited), unix_millis, chance >> 32)
@@ -351,7 +351,7 @@ pub(super) fn refusal_of<D: Driver>(
         RouteDecision::Shed => parts.pressure.count_shed(Shed::Answered),
         RouteDecision::Denied(_) => {}
         RouteDecision::Unauthenticated(_) => {
-            let refusal = exchange.facts.as_ref().and_then(|facts| facts.refusal());
+            let refusal = exchange.facts().and_then(|facts| facts.refusal());
             return Reply {
                 status: refusal.map_or(reply.status, |refusal| refusal.status),
                 ..reply

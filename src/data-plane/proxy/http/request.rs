@@ -27,7 +27,7 @@ use super::connection_age::retire_if_old;
 use super::route::incoming_request::IncomingRequest;
 use super::route::{MatchedBy, RouteDecision, Routed, assign};
 use super::rules::{collect_facts, edit_request, id_of, keeps_facts};
-use crate::exchange::{Exchange, Exchanges, Persistence, head_limits};
+use crate::exchange::{Exchange, Exchanges, head_limits};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::Roles;
@@ -78,12 +78,9 @@ pub(crate) fn begin_exchange<'e, D: Driver>(
     let closes = announce_end_if_due(parts, accepted_by, request.client, head.keeps_alive());
     let is_old = unlikely(limits.age_max)
         .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
-    if !head.keeps_alive() {
-        exchange.persistence = Persistence::ClientCloses;
-    } else if is_last || closes || is_old {
-        exchange.persistence = Persistence::WeirCloses;
+    if is_last || closes || is_old {
+        exchange.end_keep_alive();
     }
-    exchange.label.copy_from(head);
     Some(exchange)
 }
 
@@ -98,12 +95,12 @@ pub(crate) fn apply_route<D: Driver>(
 ) -> Option<Trace> {
     let Routed { decision, matched } = routed;
     let listener = request.listener;
-    exchange.route = matched.route;
-    exchange.named_client = request.source.client;
+    exchange.set_route(matched.route);
+    exchange.set_named_client(request.source.client);
     let named = request.source.client;
-    exchange.label.client = named.or_else(|| parts.conns.address(request.client));
+    exchange.log_mut().label.client = named.or_else(|| parts.conns.address(request.client));
     let limits = matched.route.and_then(|at| listener.route(at).limits);
-    exchange.placement.limits = limits.map(Box::new);
+    exchange.placement_mut().limits = limits.map(Box::new);
     if unlikely(listener.tls.is_some()) {
         note_handshake(parts, exchange, listener);
     }
@@ -131,13 +128,13 @@ fn keep_facts<D: Driver>(
 ) {
     if unlikely(keeps_facts(request, exchange)) {
         let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
-        exchange.facts = Some(collect_facts(parts, request, exchange, shard));
+        *exchange.facts_mut() = Some(collect_facts(parts, request, exchange, shard));
     }
     if let Some(client) = parts.conns.client(request.client) {
         // The route may have lost its authentication while the request waited for the result.
         client.forget_authentication();
     }
-    if unlikely(exchange.facts.is_some() || !request.listener.trusted_proxies.is_empty()) {
+    if unlikely(exchange.facts().is_some() || !request.listener.trusted_proxies.is_empty()) {
         exchange.request.drop_trailers();
     }
 }
@@ -172,8 +169,8 @@ pub(crate) fn write_head(
         b"" => default_host(exchange),
         _ => String::new(),
     };
-    let certificate = unlikely(exchange.certificate.as_ref()).filter(|_| {
-        let settings = listener.tls_of_site(exchange.route);
+    let certificate = unlikely(exchange.info().certificate.as_ref()).filter(|_| {
+        let settings = listener.tls_of_site(exchange.info().route);
         settings.is_some_and(|tls| tls.forwards_certificate)
     });
     let edits = RequestEdits {
@@ -201,7 +198,7 @@ pub(crate) fn write_head(
     };
     let mut written = Vec::with_capacity(head.head_len() + ADDED_BYTES);
     http::write_request(&mut written, head, &edits);
-    match unlikely(exchange.facts.as_deref()) {
+    match unlikely(exchange.facts()) {
         Some(facts) => edit_request(exchange, facts, written),
         None => written,
     }
@@ -212,9 +209,9 @@ pub(crate) fn write_head(
 #[cold]
 fn default_host(exchange: &Exchange) -> String {
     let backend = exchange
-        .placement
+        .placement()
         .backend()
-        .or_else(|| exchange.placement.group()?.backends.first());
+        .or_else(|| exchange.placement().group()?.backends.first());
     backend.map_or_else(String::new, |backend| backend.address.host())
 }
 
@@ -250,7 +247,7 @@ pub(crate) fn with_proxy_header<D: Driver>(
 ) -> Vec<u8> {
     match unlikely(
         exchange
-            .placement
+            .placement()
             .group()
             .filter(|group| group.proxy_protocol.is_some()),
     ) {
@@ -267,8 +264,8 @@ fn prepend_header<D: Driver>(
     head: &[u8],
 ) -> Vec<u8> {
     let mut written = header_for(group, || {
-        let ends = endpoints(&parts.conns, exchange.client)?;
-        let client = exchange.named_client.unwrap_or(ends.client);
+        let ends = endpoints(&parts.conns, exchange.client())?;
+        let client = exchange.info().named_client.unwrap_or(ends.client);
         Some(Endpoints { client, ..ends })
     })
     .unwrap_or_default();

@@ -72,7 +72,7 @@ pub(crate) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exch
         head,
         ..
     } = *request;
-    let group = exchange.placement.group();
+    let group = exchange.placement().group();
     let has_rules = listener.has_rules && exchange.site().is_none_or(|site| site.has_rules)
         || group.is_some_and(|group| group.rules.is_some());
     has_rules || source.is_trusted && trusted_id(source, head).is_some()
@@ -93,12 +93,12 @@ fn trusted_id<'h>(source: RequestSource, head: &'h RequestHead<'_, '_>) -> Optio
 /// `digits`. It is empty if the request has none.
 #[inline]
 pub(crate) fn id_of<'e>(exchange: &'e Exchange, digits: &'e mut [u8; 16]) -> &'e [u8] {
-    let facts = unlikely(exchange.facts.as_ref());
+    let facts = unlikely(exchange.facts());
     match facts.and_then(|facts| facts.request_id.as_deref()) {
         Some(id) => id,
-        None if exchange.number == 0 => b"",
+        None if exchange.log().number == 0 => b"",
         None => {
-            *digits = hex::digits(exchange.number);
+            *digits = hex::digits(exchange.log().number);
             digits
         }
     }
@@ -138,7 +138,7 @@ pub(crate) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
     if !levels.clone().any(|rules| rules.needs_request) || !AddressChanges::concern(&head) {
         return head;
     }
-    let backend = exchange.placement.backend().map(|backend| BackendOrigin {
+    let backend = exchange.placement().backend().map(|backend| BackendOrigin {
         is_tls: backend.tls.is_some(),
         port: backend.address.socket_addr().map(|address| address.port()),
     });
@@ -161,10 +161,10 @@ pub(crate) fn edit_response(
     }
     let [listener, route, group] = levels_of(exchange);
     // If weir refuses a request, the response may also be a redirect to a login.
-    let is_refused = exchange.fault.is_some();
-    let is_error = is_refused || exchange.status >= 400;
+    let is_refused = exchange.outcome().fault.is_some();
+    let is_error = is_refused || exchange.outcome().status >= 400;
     // The rules of a route are meant for its own `return`, whatever the status.
-    let is_return = !is_refused && exchange.placement.group().is_none();
+    let is_return = !is_refused && exchange.placement().group().is_none();
     let levels = [
         (group, is_error),
         (route, is_error && !is_return),
@@ -175,7 +175,9 @@ pub(crate) fn edit_response(
     let cookies = facts.grant().and_then(|grant| grant.response.as_ref());
     let levels = levels
         .into_iter()
-        .filter_map(|(rules, is_error)| Some(rules?.response_changes(exchange.status, is_error)))
+        .filter_map(|(rules, is_error)| {
+            Some(rules?.response_changes(exchange.outcome().status, is_error))
+        })
         .flatten();
     let of_rules = of_authentication.into_iter().chain(levels);
     let levels: Vec<_> = of_rules.chain(cookies).collect();
@@ -193,12 +195,12 @@ pub(crate) fn edit_response(
 }
 
 fn route_of(exchange: &Exchange) -> Option<&Route> {
-    Some(exchange.listener()?.route(exchange.route?))
+    Some(exchange.listener()?.route(exchange.info().route?))
 }
 
 /// Returns the head of the request as the client sent it; it is empty unless something needs it.
 pub(crate) fn request_of(exchange: &Exchange) -> HeadText<'_> {
-    HeadText(exchange.facts.as_ref().map_or(&[], |facts| &facts.head))
+    HeadText(exchange.facts().map_or(&[], |facts| &facts.head))
 }
 
 /// Returns the rules of site, route and group.
@@ -208,7 +210,7 @@ fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
         exchange.site().and_then(|site| site.rules.as_deref()),
         route.and_then(|route| route.rules.as_deref()),
         exchange
-            .placement
+            .placement()
             .group()
             .and_then(|group| group.rules.as_deref()),
     ]
@@ -217,10 +219,10 @@ fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
 /// Calls `edit` with the values of the variables. Of a request that could not be read, little is
 /// known.
 pub(crate) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variables<'_>) -> T) -> T {
-    let (placement, facts) = (&exchange.placement, exchange.facts.as_deref());
+    let (placement, facts) = (exchange.placement(), exchange.facts());
     edit(&Variables {
         client: facts.and_then(|facts| facts.client),
-        certificate: exchange.certificate.as_deref(),
+        certificate: exchange.info().certificate.as_deref(),
         scheme: facts.map_or("", |facts| facts.scheme),
         host: facts.map_or(&[], |facts| &facts.host),
         request_id: id_of(exchange, &mut [0; 16]),
@@ -229,7 +231,7 @@ pub(crate) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
             .map_or("", |group| original_name(&group.name)),
         shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
         backend: placement.backend().map_or("", |backend| &backend.id),
-        status: exchange.status,
+        status: exchange.outcome().status,
         request: request_of(exchange),
     })
 }

@@ -14,7 +14,7 @@ use weir_base::decision::SelectionReason;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::tls_suite::TlsSuite;
 use weir_config::CertificateField;
-use weir_http::{Method, RequestHead, ResponseHead, UnreadableRequest, Version};
+use weir_http::{RequestHead, ResponseHead, UnreadableRequest, Version};
 use weir_state::RequestSums;
 use weir_telemetry::access_log::frame::RecordTexts;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
@@ -28,7 +28,7 @@ use weir_tls::ClientCertificate;
 use self::refusals::RecentRefusals;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
-use crate::exchange::{Exchange, RequestFacts, bytes_sent};
+use crate::exchange::{Exchange, RequestFacts, RequestLog, bytes_sent};
 use crate::transport::clock::{IterationSample, LoopTime};
 use crate::upstreams::placement::Placement;
 
@@ -115,6 +115,7 @@ impl Journal {
         is_trusted: bool,
         shard: Option<&str>,
     ) -> Option<Trace> {
+        let (info, log) = exchange.info_and_log_mut();
         let trace = self.traces.as_mut().map(|traces| {
             let may_decide = is_trusted || listener.trusted_proxies.is_empty();
             traces.of(head, may_decide)
@@ -122,28 +123,32 @@ impl Journal {
         let sampled = trace.filter(|trace| trace.context.is_sampled());
         let readers = Readers {
             spans: sampled.is_some(),
-            log: exchange
+            log: info
                 .route
                 .map_or(SiteLog::Shared, |at| listener.site(at).log),
             ..Readers::default()
         };
         let is_reportable = self.is_reportable(readers);
         // A log that is started later does not get this request, whose texts are not copied.
-        exchange.readers = if is_reportable {
+        log.readers = if is_reportable {
             readers
         } else {
             Readers::NONE
         };
         if unlikely(listener.config.request_id || is_reportable) {
-            exchange.number = self.next_number();
+            log.number = self.next_number();
         }
         if is_reportable {
-            let client = exchange.certificate.as_deref();
-            let facts = exchange.facts.as_deref();
-            let route = exchange.route.map(|at| &*listener.route(at).name);
-            let record = &mut exchange.record;
+            let client = info.certificate.as_deref();
+            let facts = info.facts.as_deref();
+            let route = info.route.map(|at| &*listener.route(at).name);
+            let record = &mut log.record;
             write_texts(record, head, route, shard, client, facts, sampled);
-            for name in self.log.iter().flat_map(|log| &log.captured().request) {
+            for name in self
+                .log
+                .iter()
+                .flat_map(|sender| &sender.captured().request)
+            {
                 record.capture(head.field(name).unwrap_or_default());
             }
         }
@@ -153,12 +158,11 @@ impl Journal {
     /// Begins the record of a request whose head is invalid or incomplete: `head` is what has
     /// arrived.
     #[cold]
-    pub(super) fn begin_unreadable(&mut self, exchange: &mut Exchange, head: &[u8]) {
+    pub(super) fn begin_unreadable(&mut self, log: &mut RequestLog, head: &[u8]) {
         let seen = UnreadableRequest::new(head);
-        exchange.method = Method::at_start(head);
-        exchange.bytes_received = head.len() as u64;
-        exchange.number = self.next_number();
-        exchange.record.write(&RecordTexts {
+
+        log.number = self.next_number();
+        log.record.write(&RecordTexts {
             method: seen.method,
             target: seen.target,
             host: seen.host,
@@ -205,23 +209,26 @@ impl Journal {
         now: LoopTime,
         client: impl Fn() -> (Option<SocketAddr>, Option<TlsSuite>),
     ) {
-        let duration = now.micros.saturating_sub(exchange.times.started);
+        let duration = now.micros.saturating_sub(exchange.outcome().times.started);
         if let Some(listener) = exchange.listener() {
             let stats = listener.stats.of(self.worker);
-            stats.requests.inc(exchange.status);
+            stats.requests.inc(exchange.outcome().status);
             stats.latency.record_micros(duration);
-            stats.bytes_received.add(exchange.bytes_received);
-            let account = listener.account(exchange.route);
-            match exchange.placement.backend() {
+            stats.bytes_received.add(exchange.outcome().bytes_received);
+            let account = listener.account(exchange.info().route);
+            match exchange.placement().backend() {
                 Some(backend) => {
                     let answered = &backend.stats.of(self.worker).answered;
-                    answered.inc(account.serial, exchange.status);
+                    answered.inc(account.serial, exchange.outcome().status);
                 }
-                None => account.unplaced.of(self.worker).inc(exchange.status),
+                None => account
+                    .unplaced
+                    .of(self.worker)
+                    .inc(exchange.outcome().status),
             }
-            if let Some(fault) = unlikely(exchange.fault) {
+            if let Some(fault) = unlikely(exchange.outcome().fault) {
                 stats.faults[fault as usize].inc();
-                if exchange.status < 500 && fault.status() >= 500 {
+                if exchange.outcome().status < 500 && fault.status() >= 500 {
                     stats.broken.inc();
                 }
             }
@@ -230,13 +237,16 @@ impl Journal {
             }
             self.count_request(exchange, duration);
         }
-        let (times, connect) = (exchange.times, exchange.connect_micros().unwrap_or(0));
+        let (times, connect) = (
+            exchange.outcome().times,
+            connect_micros(exchange).unwrap_or(0),
+        );
         self.stats.phases.record(times.head, times.queue, connect);
-        if self.is_reportable(exchange.readers) {
+        if self.is_reportable(exchange.log().readers) {
             let (client, tls) = client();
-            if let Some(client) = exchange.named_client.or(client) {
-                let record = exchange.to_record(client, tls, duration, now);
-                self.push(&record, &mut exchange.record);
+            if let Some(client) = exchange.info().named_client.or(client) {
+                let record = record_of_exchange(exchange, client, tls, duration, now);
+                self.push(&record, &mut exchange.log_mut().record);
             }
         }
     }
@@ -244,19 +254,21 @@ impl Journal {
     /// Counts a request for its client, host, path and backend.
     #[inline(always)]
     fn count_request(&mut self, exchange: &Exchange, duration_micros: u64) {
-        let times = exchange.times;
+        let times = exchange.outcome().times;
         let sums = RequestSums {
             requests: 1,
-            errors: u64::from(exchange.status >= 400 || exchange.fault.is_some()),
-            bytes: exchange.bytes_received + exchange.bytes_sent,
-            micros: match exchange.status {
+            errors: u64::from(
+                exchange.outcome().status >= 400 || exchange.outcome().fault.is_some(),
+            ),
+            bytes: exchange.outcome().bytes_received + exchange.outcome().bytes_sent,
+            micros: match exchange.outcome().status {
                 101 => times.answered.saturating_sub(times.started),
                 _ => duration_micros,
             },
         };
-        self.count_ends(exchange.label.client, &exchange.placement, sums);
-        if !exchange.label.is_unreadable() {
-            let [_, host, target] = exchange.label.texts();
+        self.count_ends(exchange.log().label.client, exchange.placement(), sums);
+        if !exchange.log().label.is_unreadable() {
+            let [_, host, target] = exchange.log().label.texts();
             self.top.count_url(host, target, sums);
         }
     }
@@ -308,79 +320,77 @@ impl Journal {
     }
 }
 
-impl Exchange {
-    fn connect_micros(&self) -> Option<u64> {
-        let attempt = self.placement.attempt.as_ref()?;
-        attempt.connect_micros.map(u64::from)
-    }
+fn connect_micros(exchange: &Exchange) -> Option<u64> {
+    let attempt = exchange.placement().attempt.as_ref()?;
+    attempt.connect_micros.map(u64::from)
+}
 
-    fn to_record(
-        &self,
-        client: SocketAddr,
-        tls: Option<TlsSuite>,
-        duration_micros: u64,
-        now: LoopTime,
-    ) -> AccessRecord {
-        let attempt = self.placement.attempt.as_ref();
-        let begun = self.times.started + self.times.head;
-        let sent = attempt.map_or(begun, |attempt| attempt.sent_micros);
-        AccessRecord {
-            ended_unix_micros: now.unix_micros(),
-            listener: self.listener,
-            client,
-            backend: self.placement.backend().map(|backend| backend.slot),
-            status: self.status,
-            version: self.version,
-            tls,
-            retries: self.placement.attempts.retries(),
-            bytes_received: self.bytes_received,
-            bytes_sent: self.bytes_sent,
-            body_bytes_sent: bytes_sent(self),
-            duration_micros,
-            upstream_micros: match self.times.answered {
-                // The backend has not responded.
-                0 if attempt.is_some() => now.micros.saturating_sub(sent),
-                answered => answered.saturating_sub(sent),
-            },
-            head_micros: self.times.head,
-            queue_micros: self.times.queue,
-            connect_micros: self.connect_micros(),
-            handed_micros: sent.saturating_sub(self.times.started),
-            reached: self.reached(),
-            reason: attempt.map_or(SelectionReason::Nobody, |attempt| attempt.reason),
-            readers: self.readers,
-            stickiness: self.stickiness(),
-            epoch: self.placement.epoch.0,
-            fault: self.fault,
-            request_number: self.number,
-        }
+fn record_of_exchange(
+    exchange: &Exchange,
+    client: SocketAddr,
+    tls: Option<TlsSuite>,
+    duration_micros: u64,
+    now: LoopTime,
+) -> AccessRecord {
+    let attempt = exchange.placement().attempt.as_ref();
+    let begun = exchange.outcome().times.started + exchange.outcome().times.head;
+    let sent = attempt.map_or(begun, |attempt| attempt.sent_micros);
+    AccessRecord {
+        ended_unix_micros: now.unix_micros(),
+        listener: exchange.info().listener,
+        client,
+        backend: exchange.placement().backend().map(|backend| backend.slot),
+        status: exchange.outcome().status,
+        version: exchange.info().version,
+        tls,
+        retries: exchange.placement().attempts.retries(),
+        bytes_received: exchange.outcome().bytes_received,
+        bytes_sent: exchange.outcome().bytes_sent,
+        body_bytes_sent: bytes_sent(exchange),
+        duration_micros,
+        upstream_micros: match exchange.outcome().times.answered {
+            // The backend has not responded.
+            0 if attempt.is_some() => now.micros.saturating_sub(sent),
+            answered => answered.saturating_sub(sent),
+        },
+        head_micros: exchange.outcome().times.head,
+        queue_micros: exchange.outcome().times.queue,
+        connect_micros: connect_micros(exchange),
+        handed_micros: sent.saturating_sub(exchange.outcome().times.started),
+        reached: reached(exchange),
+        reason: attempt.map_or(SelectionReason::Nobody, |attempt| attempt.reason),
+        readers: exchange.log().readers,
+        stickiness: stickiness(exchange),
+        epoch: exchange.placement().epoch.0,
+        fault: exchange.outcome().fault,
+        request_number: exchange.log().number,
     }
+}
 
-    /// Returns how far the request got.
-    fn reached(&self) -> Reached {
-        match (self.fault, self.placement.backend()) {
-            (None, _) => Reached::End,
-            (Some(_), None) if self.times.queue > 0 => Reached::Queue,
-            (Some(_), None) if self.label.is_unreadable() => Reached::Head,
-            (Some(_), None) => Reached::Route,
-            (Some(_), Some(_)) if self.connect_micros().is_none() => Reached::Connect,
-            (Some(_), Some(_)) if self.times.answered == 0 => Reached::Answer,
-            (Some(_), Some(_)) => Reached::Body,
-        }
+/// Returns how far the request got.
+fn reached(exchange: &Exchange) -> Reached {
+    match (exchange.outcome().fault, exchange.placement().backend()) {
+        (None, _) => Reached::End,
+        (Some(_), None) if exchange.outcome().times.queue > 0 => Reached::Queue,
+        (Some(_), None) if exchange.log().label.is_unreadable() => Reached::Head,
+        (Some(_), None) => Reached::Route,
+        (Some(_), Some(_)) if connect_micros(exchange).is_none() => Reached::Connect,
+        (Some(_), Some(_)) if exchange.outcome().times.answered == 0 => Reached::Answer,
+        (Some(_), Some(_)) => Reached::Body,
     }
+}
 
-    fn stickiness(&self) -> Stickiness {
-        let placement = &self.placement;
-        let sticky = placement.group().and_then(|group| group.sticky.as_ref());
-        let backend = placement.attempt.as_ref().map(|attempt| attempt.backend);
-        let named = placement.affinity.preferred;
-        Stickiness {
-            looked: sticky
-                .zip(backend)
-                .is_some_and(|(sticky, backend)| sticky.set_cookie(backend).is_some()),
-            named: named.is_some(),
-            moved: named != backend,
-        }
+fn stickiness(exchange: &Exchange) -> Stickiness {
+    let placement = exchange.placement();
+    let sticky = placement.group().and_then(|group| group.sticky.as_ref());
+    let backend = placement.attempt.as_ref().map(|attempt| attempt.backend);
+    let named = placement.affinity.preferred;
+    Stickiness {
+        looked: sticky
+            .zip(backend)
+            .is_some_and(|(sticky, backend)| sticky.set_cookie(backend).is_some()),
+        named: named.is_some(),
+        moved: named != backend,
     }
 }
 

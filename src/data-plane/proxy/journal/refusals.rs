@@ -40,8 +40,8 @@ impl RecentRefusals {
         head: MaskedHead,
         now: LoopTime,
     ) {
-        let placement = matches!(cause, RefusalCause::Response(_)).then_some(&exchange.placement);
-        let [method, host, target] = exchange.label.texts();
+        let placement = matches!(cause, RefusalCause::Response(_)).then_some(exchange.placement());
+        let [method, host, target] = exchange.log().label.texts();
         let request = format!("{} {}{}", lossy(method), lossy(host), masked_target(target));
         let listener = exchange.listener().map(|it| it.config.name.to_string());
         let message = RefusedMessage {
@@ -49,7 +49,7 @@ impl RecentRefusals {
             listener: listener.unwrap_or_default(),
             group: placement.and_then(|it| Some(it.group()?.name.to_string())),
             backend: placement.and_then(|it| Some(it.backend()?.id.to_string())),
-            client: client_text(exchange.label.client),
+            client: client_text(exchange.log().label.client),
             request: (!method.is_empty()).then_some(request),
             reason: cause.text().to_owned(),
             head: head.lines,

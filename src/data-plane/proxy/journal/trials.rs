@@ -35,7 +35,8 @@ impl TrialRequests {
         peer: Option<SocketAddr>,
         now_micros: u64,
     ) {
-        let (Some(site), Some(client)) = (exchange.site(), exchange.named_client.or(peer)) else {
+        let (Some(site), Some(client)) = (exchange.site(), exchange.info().named_client.or(peer))
+        else {
             return;
         };
         let (Some(of_site), Some(cell)) = (
@@ -46,11 +47,11 @@ impl TrialRequests {
         };
         // Before the trial was opened, clients on trial got the present site.
         let is_as_split = cell.is_on_trial() == is_trial_name(site.name());
-        if !is_as_split || !trial.is_open() || exchange.detached.is_some() {
+        if !is_as_split || !trial.is_open() || exchange.is_detached() {
             return;
         }
         let request = judged(exchange, now_micros);
-        let group = exchange.placement.group();
+        let group = exchange.placement().group();
         let of_group = group.and_then(|group| trial.groups.get(original_name(&group.name)));
         for tally in [of_site].into_iter().chain(of_group) {
             tally.count(cell, request, || self.describe(exchange, request));
@@ -69,16 +70,18 @@ impl TrialRequests {
 
     /// Returns a line such as `GET shop.example.org/cart: 502 from green/g1 after 3 ms`.
     fn describe(&self, exchange: &Exchange, request: JudgedRequest) -> String {
-        let kept = self.lines.get(exchange.client.index() as usize % LINES_MAX);
+        let kept = self
+            .lines
+            .get(exchange.client().index() as usize % LINES_MAX);
         let line = match kept {
-            Some((owner, line)) if *owner == Some(exchange.client) => &line[..],
+            Some((owner, line)) if *owner == Some(exchange.client()) => &line[..],
             _ => b"a request",
         };
         let mut text = format!("{}: {}", line.escape_ascii(), status_of(exchange));
-        if let Some(fault) = exchange.fault {
+        if let Some(fault) = exchange.outcome().fault {
             let _ = write!(text, " ({})", fault.name());
         }
-        let placement = &exchange.placement;
+        let placement = exchange.placement();
         if let (Some(group), Some(backend)) = (placement.group(), placement.backend()) {
             let _ = write!(text, " from {}/{}", group.name, backend.id);
         }
@@ -90,12 +93,15 @@ impl TrialRequests {
 /// Returns the result and the latency of an exchange. The latency ends with the head of the
 /// response, because the time of a download or a tunnel says nothing about a change.
 fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
-    let times = exchange.times;
+    let times = exchange.outcome().times;
     let answered = match times.answered {
         0 => now_micros,
         answered => answered,
     };
-    let has_broken = exchange.fault.is_some_and(|fault| fault.status() >= 500);
+    let has_broken = exchange
+        .outcome()
+        .fault
+        .is_some_and(|fault| fault.status() >= 500);
     let status = status_of(exchange);
     JudgedRequest {
         result: if has_broken || status >= 500 {
@@ -111,6 +117,6 @@ fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
 
 /// Returns the status of a response; for a gRPC call, the one that corresponds to its result.
 fn status_of(exchange: &Exchange) -> u16 {
-    let of_call = exchange.grpc.and_then(|call| call.status);
-    of_call.unwrap_or(exchange.status)
+    let outcome = exchange.outcome();
+    outcome.call_status.unwrap_or(outcome.status)
 }

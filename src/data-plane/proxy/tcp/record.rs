@@ -30,9 +30,8 @@ pub(super) fn record_relay<D: Driver>(
     match relay.origin {
         Origin::Tunnel(upgraded) => {
             let mut exchange = upgraded.exchange;
-            exchange.fault = fault;
-            exchange.bytes_sent += bytes[1];
-            exchange.placement = relay.placement;
+            exchange.tunnel_ended(fault, bytes[1]);
+            *exchange.placement_mut() = relay.placement;
             parts.record(&mut exchange);
         }
         Origin::Tcp(_) if fault == Some(Fault::TlsFailed) => {

@@ -19,7 +19,7 @@ pub(crate) struct UpgradedRequest {
 impl UpgradedRequest {
     /// Keeps only the host of the head, because a tunnel may last for days.
     fn new(mut exchange: Exchange) -> UpgradedRequest {
-        let original = std::mem::take(&mut exchange.original);
+        let original = std::mem::take(exchange.original_mut());
         let mut storage = FieldStorage::new();
         let head = exchange.listener().and_then(|listener| {
             parse_request(
@@ -49,20 +49,20 @@ pub(crate) fn open_tunnel<D: Driver>(
         ahead,
         early,
     } = switched;
-    let listener = exchange.listener;
+    let listener = exchange.info().listener;
     let accepted_by = parts
         .conns
         .client(client)
         .map_or(listener, |client| client.listener);
-    let table = PinnedTable::clone(&exchange.placement.table);
-    let placement = std::mem::replace(&mut exchange.placement, Placement::new(table));
+    let table = PinnedTable::clone(&exchange.placement().table);
+    let placement = std::mem::replace(exchange.placement_mut(), Placement::new(table));
     let timeout = placement.tunnel_timeout();
     let id = RelayId(relays.0.insert_with(|_| Relay {
         client,
         accepted_by,
         listener,
         placement,
-        started_micros: exchange.times.started,
+        started_micros: exchange.outcome().times.started,
         queue_micros: 0,
         idle: timeout.map_or(0, |timeout| timeout.few_ticks()),
         lost: None,

@@ -92,8 +92,8 @@ impl<'r> RelayedClient<'r> {
         let mut position = relay.site();
         let name = match &relay.origin {
             Origin::Tunnel(upgraded) => {
-                had_certificate = upgraded.exchange.certificate.is_some();
-                position = upgraded.exchange.route;
+                had_certificate = upgraded.exchange.info().certificate.is_some();
+                position = upgraded.exchange.info().route;
                 Some(&*upgraded.host)
             }
             Origin::Tcp(Some(name)) => str::from_utf8(&name.text).ok(),

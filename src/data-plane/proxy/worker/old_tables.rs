@@ -53,8 +53,8 @@ impl OldTables {
                 Some(Role::Client(client)) => {
                     let exchange = client.exchange.and_then(|id| http.exchanges.find(id));
                     let Some(exchange) = exchange else { continue };
-                    if matches!(exchange.phase, Phase::Buffering) {
-                        buffering.push(exchange.id);
+                    if matches!(exchange.phase(), Phase::Buffering) {
+                        buffering.push(exchange.id());
                     } else if needs_no_other(exchange, conns) {
                         move_exchange(exchange, &mut present);
                     }
@@ -78,12 +78,12 @@ impl OldTables {
 
 /// Whether a request can no longer be sent to another backend.
 fn needs_no_other<D: Driver>(exchange: &Exchange, conns: &Connections<D>) -> bool {
-    if exchange.other.is_some() || exchange.copy.is_some() || exchange.buffered.is_some() {
+    if exchange.attempts().is_hedged() || exchange.copy.is_some() || exchange.buffered.is_some() {
         return false;
     }
-    match exchange.placement.upstream() {
+    match exchange.upstream() {
         Some(upstream) => has_taken(upstream, conns),
-        None => matches!(exchange.phase, Phase::Relaying | Phase::Done),
+        None => matches!(exchange.phase(), Phase::Relaying | Phase::Done),
     }
 }
 
@@ -98,18 +98,19 @@ fn has_taken<D: Driver>(upstream: Key, conns: &Connections<D>) -> bool {
 }
 
 fn move_exchange(exchange: &mut Exchange, present: &mut Present<'_>) {
-    if PinnedTable::ptr_eq(&exchange.placement.table, present.table) {
+    if PinnedTable::ptr_eq(&exchange.placement().table, present.table) {
         return;
     }
-    let Some(listener) = present.table.listener(exchange.listener) else {
+    let Some(listener) = present.table.listener(exchange.info().listener) else {
         return;
     };
-    let before = exchange.listener().zip(exchange.route);
+    let before = exchange.listener().zip(exchange.info().route);
     let route = before.and_then(|(before, at)| {
         listener.position_of(before.site(at).name(), &before.route(at).name)
     });
-    if route.is_some() == exchange.route.is_some() && present.take(&mut exchange.placement) {
-        exchange.route = route;
+    if route.is_some() == exchange.info().route.is_some() && present.take(exchange.placement_mut())
+    {
+        exchange.set_route(route);
     }
 }
 
@@ -123,10 +124,10 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
         Origin::Tunnel(upgraded) => {
             let exchange = &mut upgraded.exchange;
             // The placement of a tunnel is with the relay, its route is with the exchange.
-            std::mem::swap(&mut exchange.placement, &mut relay.placement);
+            std::mem::swap(exchange.placement_mut(), &mut relay.placement);
             move_exchange(exchange, present);
-            std::mem::swap(&mut exchange.placement, &mut relay.placement);
-            exchange.placement = Placement::new(PinnedTable::clone(&relay.placement.table));
+            std::mem::swap(exchange.placement_mut(), &mut relay.placement);
+            *exchange.placement_mut() = Placement::new(PinnedTable::clone(&relay.placement.table));
         }
         Origin::Tcp(name) => {
             let Some(listener) = present.table.listener(relay.listener) else {

@@ -14,7 +14,9 @@ use weir_http::RefusalReason;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
-use crate::exchange::{Action, Event, Exchange, Phase, RefusalCause, Silence, failure_of};
+use crate::exchange::{
+    Action, ClientBytes, Event, Exchange, Phase, RefusalCause, Silence, failure_of,
+};
 use crate::http::Http;
 use crate::http::client::{request_progress, resume_client};
 use crate::http::grpc::end_call;
@@ -53,8 +55,8 @@ pub(crate) fn carry_out<D: Driver>(
         return true;
     };
     if event.counts_for_backend(action)
-        && let Some(group) = exchange.placement.group()
-        && let Some(attempt) = &exchange.placement.attempt
+        && let Some(group) = exchange.placement().group()
+        && let Some(attempt) = &exchange.placement().attempt
     {
         event.count(group, attempt, parts.worker, now.micros);
     }
@@ -63,7 +65,7 @@ pub(crate) fn carry_out<D: Driver>(
     }
     if let Some((fault, reason)) = failure_of(exchange, event, action) {
         let failures = &mut parts.upstreams.failures;
-        failures.add_attempt(&exchange.placement, fault, reason);
+        failures.add_attempt(exchange.placement(), fault, reason);
     }
     match action {
         Action::Retry(next, _) => {
@@ -82,15 +84,15 @@ pub(crate) fn carry_out<D: Driver>(
         Action::Continue => {}
         Action::Hedge => Dispatcher::hedge(parts, exchange),
         Action::DropAttempt(_) => {
-            let ended = exchange.drop_attempt(parts.worker);
-            let left = exchange.time_left(now.micros);
-            parts.conns.set_deadline(exchange.client, left);
+            let ended = exchange.attempts_mut().drop_selected(parts.worker);
+            let left = exchange.attempts().time_left(now.micros);
+            parts.conns.set_deadline(exchange.client(), left);
             if let Some(ended) = ended {
                 parts.upstreams.close(&mut parts.conns, ended);
             }
         }
         Action::FailConnection => {
-            if let Some(upstream) = exchange.placement.upstream() {
+            if let Some(upstream) = exchange.upstream() {
                 upstream_failed(http, parts, upstream, Errno::TIMEDOUT);
             }
         }
@@ -110,7 +112,7 @@ pub(crate) fn exchange_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id:
     if exchange.is_queued() {
         return wait_due(http, parts, id);
     }
-    let (client, upstream) = (exchange.client, exchange.placement.upstream());
+    let (client, upstream) = (exchange.client(), exchange.upstream());
     let conns = &mut parts.conns;
     let client_takes = conns.has_taken_bytes(client);
     if upstream.is_some_and(|upstream| conns.has_taken_bytes(upstream)) || client_takes {
@@ -143,7 +145,7 @@ fn wait_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
     if let Some(exchange) = http.exchanges.at(id)
         && exchange.ticket().is_none()
     {
-        let client = exchange.client;
+        let client = exchange.client();
         return authentication::give_up(http, parts, client);
     }
     reroute::follow_table(http, parts, id);
@@ -151,14 +153,14 @@ fn wait_due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
     let Some(exchange) = exchange.filter(|exchange| exchange.ticket().is_some()) else {
         return;
     };
-    if exchange.pause.is_some() {
+    if exchange.attempts().pause().is_some() {
         return restart::due(http, parts, id);
     }
-    let Phase::Queued(waiting) = &exchange.phase else {
+    let Phase::Queued(waiting) = exchange.phase() else {
         return;
     };
     match waiting.end.next_check(parts.conns.clock.now.micros) {
-        Some(wait) => parts.conns.set_deadline(exchange.client, wait),
+        Some(wait) => parts.conns.set_deadline(exchange.client(), wait),
         None => on_event(http, parts, id, Event::TimedOut(Silence::default())),
     }
 }
@@ -188,9 +190,9 @@ pub(crate) fn send_hedges<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
             .exchanges
             .find(id)
             .filter(|exchange| exchange.awaits_hedge(due))
-            && let Some(upstream) = exchange.placement.upstream()
+            && let Some(upstream) = exchange.upstream()
         {
-            exchange.hedge_due = 0;
+            exchange.attempts_mut().forget_planned_hedge();
             let answering = parts.conns.has_failed(upstream)
                 || parts
                     .conns
@@ -215,9 +217,12 @@ pub(crate) fn upstream_connected<D: Driver>(http: &mut Http, parts: &mut Parts<D
     let Some(exchange) = upstream.exchange.and_then(|id| http.exchanges.at(id)) else {
         return;
     };
-    exchange.select(key);
-    exchange.connected(parts.conns.clock.now.micros);
-    if let (Some(group), Some(attempt)) = (exchange.placement.group(), &exchange.placement.attempt)
+    exchange.attempts_mut().select(key);
+    exchange
+        .attempts_mut()
+        .connected(parts.conns.clock.now.micros);
+    if let (Some(group), Some(attempt)) =
+        (exchange.placement().group(), &exchange.placement().attempt)
     {
         accepted(group, attempt.backend);
     }
@@ -232,8 +237,8 @@ pub(crate) fn upstream_flushed<D: Driver>(http: &mut Http, parts: &mut Parts<D>,
     };
     if unlikely(exchange.buffered.is_some()) {
         continue_buffered(parts, exchange);
-    } else if unlikely(parts.conns.is_paused(exchange.client)) {
-        resume_client(parts, exchange.client);
+    } else if unlikely(parts.conns.is_paused(exchange.client())) {
+        resume_client(parts, exchange.client());
     }
 }
 
@@ -252,24 +257,23 @@ pub(crate) fn upstream_ended<D: Driver>(http: &mut Http, parts: &mut Parts<D>, k
     else {
         return parts.upstreams.close(&mut parts.conns, key);
     };
-    let id = exchange.id;
-    if !matches!(exchange.phase, Phase::Relaying) {
+    let id = exchange.id();
+    if !matches!(exchange.phase(), Phase::Relaying) {
         return upstream_failed(http, parts, key, Errno::PIPE);
     }
     if exchange.response.is_until_close()
         && tls::lacks_close(&parts.conns, key)
         && !exchange
-            .placement
+            .placement()
             .group()
             .is_some_and(|group| group.legacy_responses)
     {
-        exchange.refusal = Some(RefusalCause::Response(RefusalReason::NoCloseNotify));
+        exchange.set_refusal(RefusalCause::Response(RefusalReason::NoCloseNotify));
         return on_event(http, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
     }
     let mut last = Vec::new();
     let is_complete = exchange.response.finish_at_eof(&mut last).is_ok();
-    exchange.count_sent(last.len() as u64, parts.worker);
-    parts.conns.send_bytes(exchange.client, &last);
+    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&last));
     if is_complete {
         http.response_progress(parts, id, key, false)
     } else {
@@ -296,8 +300,8 @@ pub(crate) fn upstream_send_failed<D: Driver>(
     parts.conns.give_back_all(unsent);
     if let Some(exchange) = http.exchanges.at(id) {
         exchange.discards_request = true;
-        parts.conns.cancel_transfer(exchange.client);
-        resume_client(parts, exchange.client);
+        parts.conns.cancel_transfer(exchange.client());
+        resume_client(parts, exchange.client());
     }
 }
 
@@ -337,8 +341,8 @@ pub(crate) fn upstream_lost<D: Driver>(
         parts.conns.give_back_all(unsent);
         return parts.upstreams.close(&mut parts.conns, key);
     };
-    exchange.select(key);
-    if let Some(backend) = exchange.placement.backend()
+    exchange.attempts_mut().select(key);
+    if let Some(backend) = exchange.placement().backend()
         && !is_established
         && is_refusal(error)
     {
@@ -346,11 +350,16 @@ pub(crate) fn upstream_lost<D: Driver>(
         backend.standing.begin_refusing(now);
     }
     let now = parts.conns.clock.now.micros;
-    if is_established && exchange.grpc.is_some_and(|call| call.has_expired(now)) {
+    if is_established
+        && exchange
+            .info()
+            .grpc
+            .is_some_and(|call| call.has_expired(now))
+    {
         // Backends know the deadline, too, and may reset the stream when it has passed.
         event = Event::Expired;
     }
-    let (id, action) = (exchange.id, exchange.on_event(event));
+    let (id, action) = (exchange.id(), exchange.on_event(event));
     carry_out(http, parts, id, event, action, unsent);
 }
 

@@ -14,10 +14,9 @@ use weir_base::cold::unlikely;
 use weir_base::id::ListenerSlot;
 use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
-use weir_telemetry::access_log::Readers;
 
 use crate::exchange::detached::DetachedKind;
-use crate::exchange::{DispatchReason, Exchange, MirrorCopy, Persistence, request_limits};
+use crate::exchange::{DispatchReason, Exchange, MirrorCopy, RequestInfo, request_limits};
 use crate::http::Http;
 use crate::http::client::{Client, request_progress};
 use crate::http::detached::{client_address, detach};
@@ -68,8 +67,8 @@ fn begin<D: Driver>(
         return;
     };
     let config = &request.table.group(mirror.group).config;
-    let serving = exchange.placement.group();
-    if exchange.wants_upgrade
+    let serving = exchange.placement().group();
+    if exchange.info().wants_upgrade
         || serving.is_some_and(|group| Arc::ptr_eq(&group.config, config))
         || !is_chosen(parts, mirror.config.percent)
     {
@@ -131,19 +130,19 @@ fn write_copy<D: Driver>(
     placement.limits = Some(Box::new(RouteLimits {
         retries: Some(0),
         ..exchange
-            .placement
+            .placement()
             .limits
             .as_deref()
             .copied()
             .unwrap_or_default()
     }));
-    let own = std::mem::replace(&mut exchange.placement, placement);
+    let own = std::mem::replace(exchange.placement_mut(), placement);
     assign(parts, exchange, request, mirror.group, None);
     let rules = request.table.group(mirror.group).rules.as_deref();
-    let lacks_facts = exchange.facts.is_none() && rules.is_some();
+    let lacks_facts = exchange.facts().is_none() && rules.is_some();
     if lacks_facts {
-        exchange.facts = Some(collect_facts(parts, request, exchange, None));
-    } else if let Some(facts) = &mut exchange.facts
+        *exchange.facts_mut() = Some(collect_facts(parts, request, exchange, None));
+    } else if let Some(facts) = exchange.facts_mut()
         && rules.is_some_and(|rules| rules.needs_request)
     {
         facts.keep_head(request.head);
@@ -153,9 +152,9 @@ fn write_copy<D: Driver>(
     });
     let head = with_proxy_header(parts, exchange, written);
     if lacks_facts {
-        exchange.facts = None;
+        *exchange.facts_mut() = None;
     }
-    (std::mem::replace(&mut exchange.placement, own), head)
+    (std::mem::replace(exchange.placement_mut(), own), head)
 }
 
 /// Adds the next bytes from the client to the copies of its request, and sends them if they are
@@ -195,7 +194,7 @@ fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, 
     if reroute::supersedes(parts, original, copy.placement.epoch) {
         return parts.conns.stats.mirror.outdated.inc();
     }
-    let (method, grpc) = (original.method, original.grpc);
+    let RequestInfo { method, grpc, .. } = *original.info();
     let address = client_address(parts, original);
     let sender = address.map(|address| address.ip());
     if !http.detached.admits(DetachedKind::Mirrored, sender) {
@@ -215,20 +214,16 @@ fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, 
         return;
     };
     client.exchange = Some(id);
-    exchange.placement = copy.placement;
-    exchange.request = copy.body;
-    exchange.method = method;
-    exchange.grpc = grpc;
-    exchange.named_client = address;
-    exchange.persistence = Persistence::ClientCloses;
-    exchange.readers = Readers::NONE;
+    exchange.describe_copy(copy.placement, copy.body, method, grpc);
+    exchange.set_named_client(address);
+
     let reason = DispatchReason::NewRequest;
     if let Err(fault) = http.dispatcher.dispatch(parts, exchange, reason) {
         parts.conns.stats.mirror.no_backend.inc();
         return http.abort(parts, id, fault);
     }
     parts.conns.stats.mirror.sent.inc();
-    if let Some(upstream) = exchange.placement.upstream() {
+    if let Some(upstream) = exchange.upstream() {
         parts.conns.send_bytes(upstream, &copy.bytes);
     }
     request_progress(parts, exchange);

@@ -43,9 +43,7 @@ use super::buffering;
 use super::client::{request_progress, resume_client};
 use super::route::reroute;
 use crate::exchange::detached::is_mirrored;
-use crate::exchange::{
-    DispatchReason, Event, Exchange, Exchanges, Fallback, NextAttempt, Phase, QueuedRequest,
-};
+use crate::exchange::{DispatchReason, Event, Exchange, Exchanges, Fallback, NextAttempt};
 use crate::parts::Parts;
 use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::placement::{Placement, SentAttempt, WaitEnd};
@@ -80,8 +78,8 @@ impl Dispatcher {
         reason: DispatchReason,
     ) -> Result<(), Fault> {
         let must_wait = reason == DispatchReason::NewRequest
-            && exchange.placement.must_wait(true, parts.worker)
-            && !restart::is_outage(&exchange.placement, parts.conns.clock.now);
+            && exchange.placement().must_wait(true, parts.worker)
+            && !restart::is_outage(exchange.placement(), parts.conns.clock.now);
         let started = if unlikely(must_wait) {
             Err(Fault::GroupFull)
         } else {
@@ -132,7 +130,9 @@ impl Dispatcher {
         admitted: Option<Attempt>,
     ) -> Result<(), Fault> {
         let mut pooled = may_reuse(parts, exchange);
-        let (client, placement) = (exchange.client, &mut exchange.placement);
+        let id = exchange.id();
+        let client = exchange.client();
+        let placement = exchange.placement_mut();
         let is_first = admitted.is_none() && !placement.attempts.has_failed();
         let mut private = None;
         if unlikely(private::is_in_use(&parts.upstreams)) && is_first {
@@ -152,8 +152,9 @@ impl Dispatcher {
             );
         }
         let (attempt, connection) = chosen?;
-        placement.attempt = assign_connection(parts, exchange.id, placement, attempt, connection);
-        if let (Some(call), Some(upstream)) = (unlikely(exchange.grpc), placement.upstream()) {
+        placement.attempt = assign_connection(parts, id, placement, attempt, connection);
+        if let (Some(call), Some(upstream)) = (unlikely(exchange.info().grpc), exchange.upstream())
+        {
             call.limit(&mut parts.conns, upstream);
         }
         if is_first
@@ -161,8 +162,9 @@ impl Dispatcher {
             && self.hedges.len() < PLANNED_MAX
         {
             let delay = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
-            exchange.hedge_due = parts.conns.clock.now.micros.saturating_add(delay);
-            self.hedges.push(Reverse((exchange.hedge_due, exchange.id)));
+            let due = parts.conns.clock.now.micros.saturating_add(delay);
+            exchange.attempts_mut().plan_hedge(due);
+            self.hedges.push(Reverse((due, id)));
         }
         Ok(())
     }
@@ -185,7 +187,7 @@ impl Dispatcher {
         };
         match started {
             Err(fault) if restart::keeps_waiting(parts, exchange, fault) => {
-                exchange.placement.attempts.wait();
+                exchange.placement_mut().attempts.wait();
                 if let (Some(ticket), Some(call)) = (exchange.ticket(), call) {
                     ticket.wait_again(call);
                 }
@@ -193,7 +195,7 @@ impl Dispatcher {
             Err(fault) => return Err(fault),
             Ok(()) => {
                 let waited = exchange.end_wait(parts.conns.clock.now.micros);
-                if let (Some(waited), Some(upstream)) = (waited, exchange.placement.upstream()) {
+                if let (Some(waited), Some(upstream)) = (waited, exchange.upstream()) {
                     waited.ticket.into_iter().for_each(Ticket::served);
                     parts.conns.send_bytes(upstream, &waited.bytes);
                 }
@@ -215,7 +217,7 @@ impl Dispatcher {
         let Some(waited) = exchange.end_wait(parts.conns.clock.now.micros) else {
             return Ok(());
         };
-        match exchange.placement.attempts.failure() {
+        match exchange.placement().attempts.failure() {
             Some((_, fault)) => {
                 let reason = DispatchReason::AttemptFailed(fault);
                 self.start_retry(parts, exchange, fault)
@@ -223,12 +225,12 @@ impl Dispatcher {
             }
             None => self.dispatch(parts, exchange, DispatchReason::NewRequest)?,
         }
-        if let Phase::Queued(waiting) = &mut exchange.phase {
+        if let Some(waiting) = exchange.waiting_mut() {
             waiting.bytes = waited.bytes;
             // A move to another queue does not prolong the wait.
             waiting.end = waiting.end.min(waited.end);
             request_progress(parts, exchange);
-        } else if let Some(upstream) = exchange.placement.upstream() {
+        } else if let Some(upstream) = exchange.upstream() {
             parts.conns.send_bytes(upstream, &waited.bytes);
             continue_after_wait(parts, exchange);
         }
@@ -253,14 +255,18 @@ impl Dispatcher {
             return;
         }
         let pooled = may_reuse(parts, exchange);
-        let placement = &mut exchange.placement;
+        let id = exchange.id();
+        let placement = exchange.placement_mut();
         let Some((attempt, connection)) = parts.upstreams.hedge(&parts.conns, placement, pooled)
         else {
             return;
         };
-        let hedge = assign_connection(parts, exchange.id, placement, attempt, connection);
-        exchange.other = hedge.map(Box::new);
-        if let Some(upstream) = exchange.other.as_ref().and_then(|other| other.upstream) {
+        let Some(hedge) = assign_connection(parts, id, placement, attempt, connection) else {
+            return;
+        };
+        let upstream = hedge.upstream;
+        exchange.attempts_mut().add_hedge(hedge);
+        if let Some(upstream) = upstream {
             match &exchange.copy {
                 Some(copy) => parts.conns.send_bytes(upstream, copy.bytes()),
                 None => buffering::rewind(parts, exchange, Some(upstream)),
@@ -285,7 +291,7 @@ impl Dispatcher {
             unsent.prepend(std::mem::take(&mut exchange.copy_rest));
             unsent.push_front(copy);
         }
-        let placement = &mut exchange.placement;
+        let placement = exchange.placement_mut();
         let attempt = placement.attempt.as_mut();
         let kept = attempt.map(|it| (it.reason, std::mem::take(&mut it.permits)));
         if let Some(upstream) = placement.end_attempt(parts.worker) {
@@ -302,7 +308,10 @@ impl Dispatcher {
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
                 placement.attempts.failed(backend, fault);
                 let is_unsent = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
-                if is_unsent && exchange.other.is_none() && reroute::is_outdated(parts, exchange) {
+                if is_unsent
+                    && !exchange.attempts().is_hedged()
+                    && reroute::is_outdated(parts, exchange)
+                {
                     reroute::suspend(parts, exchange);
                     Ok(())
                 } else {
@@ -313,7 +322,7 @@ impl Dispatcher {
         let reason = DispatchReason::AttemptFailed(fault);
         match started.or_else(|refusal| self.fall_back(parts, exchange, reason, refusal)) {
             Ok(()) => {
-                let upstream = exchange.placement.upstream();
+                let upstream = exchange.upstream();
                 if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
                     // If this attempt fails too, that counts against the backend, even if the
                     // connection has served other requests.
@@ -337,7 +346,7 @@ impl Dispatcher {
         exchange: &mut Exchange,
         fault: Fault,
     ) -> Result<(), Fault> {
-        if exchange.pause.is_some() && restart::was_refused(&exchange.placement) {
+        if exchange.attempts().pause().is_some() && restart::was_refused(exchange.placement()) {
             return Err(fault);
         }
         self.start_attempt(parts, exchange, None)
@@ -354,23 +363,25 @@ impl Dispatcher {
         result: ExchangeResult,
     ) -> bool {
         let (worker, now) = (parts.worker, parts.conns.clock.now);
-        let Some(mut replaced) = exchange.placement.attempt.take() else {
+        let Some(mut replaced) = exchange.placement_mut().attempt.take() else {
             return false;
         };
-        let attempts = &mut exchange.placement.attempts;
+        let attempts = &mut exchange.placement_mut().attempts;
         attempts.failed(replaced.backend, event.fault());
         if self
             .dispatch(parts, exchange, DispatchReason::BetterBackend)
             .is_err()
         {
-            exchange.placement.attempt = Some(replaced);
+            exchange.placement_mut().attempt = Some(replaced);
             return false;
         }
-        if let Some(group) = exchange.placement.group() {
+        if let Some(group) = exchange.placement().group() {
             event.count(group, &replaced, worker, now.micros);
             replaced.end(group, worker);
             let probe = &mut replaced.permits.probe;
-            let (named, conns, key) = (&exchange.named_client, &parts.conns, exchange.client);
+            let named = exchange.info().named_client;
+            let key = exchange.client();
+            let conns = &parts.conns;
             parts.upstreams.record_at(
                 group,
                 replaced.backend,
@@ -404,37 +415,31 @@ pub(crate) fn enqueue<D: Driver>(
     if is_mirrored(exchange) {
         return Err(LimitReached);
     }
-    let placement = &mut exchange.placement;
-    let ticket = parts
-        .upstreams
-        .enter_queue(placement, exchange.client, true)?;
+    let client = exchange.client();
+    let placement = exchange.placement_mut();
+    let ticket = parts.upstreams.enter_queue(placement, client, true)?;
     let now = parts.conns.clock.now.micros;
     let end = WaitEnd::after(placement.queue_timeout(), now);
-    exchange.phase = Phase::Queued(Box::new(QueuedRequest {
-        ticket: Some(ticket),
-        bytes: Vec::new(),
-        since_micros: now,
-        end,
-    }));
+    placement.attempt = None;
+    exchange.queue(Some(ticket), end, now);
     parts
         .conns
-        .set_deadline(exchange.client, end.first_check(now));
-    parts.conns.cancel_transfer(exchange.client);
-    placement.attempt = None;
+        .set_deadline(exchange.client(), end.first_check(now));
+    parts.conns.cancel_transfer(exchange.client());
     restart::watch(parts, exchange);
     Ok(())
 }
 
 /// Continues with a request whose backend has got the bytes that waited.
 fn continue_after_wait<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    if exchange.pause.is_none() || exchange.has_request() {
+    if exchange.attempts().pause().is_none() || exchange.has_request() {
         request_progress(parts, exchange);
-        resume_client(parts, exchange.client);
+        resume_client(parts, exchange.client());
     } else {
         // The attempt may be refused again. Reading resumes when the backend has taken what waits,
         // or else that would grow with each probe.
         let timeout = exchange.request_timeout();
-        parts.conns.set_deadline(exchange.client, timeout);
+        parts.conns.set_deadline(exchange.client(), timeout);
         buffering::send(parts, exchange);
     }
 }
@@ -445,10 +450,10 @@ fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut requ
         parts.conns.give_back_all(std::mem::take(&mut request));
         buffering::rewind(parts, exchange, None);
     }
-    let upstream = exchange.placement.upstream();
+    let upstream = exchange.upstream();
     while let Some(segment) = request.pop() {
-        match (&mut exchange.phase, upstream) {
-            (Phase::Queued(waiting), _) => {
+        match (exchange.waiting_mut(), upstream) {
+            (Some(waiting), _) => {
                 waiting.bytes.extend_from_slice(segment.bytes());
                 parts.conns.give_back(segment);
             }
@@ -513,15 +518,20 @@ pub(crate) fn drop_copy<D: Driver>(conns: &mut Connections<D>, exchange: &mut Ex
 /// Returns whether a request may use a connection on which another client was served.
 #[inline(always)]
 fn may_reuse<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
-    if unlikely(exchange.pause.is_some_and(|pause| pause.is_probe)) {
+    if unlikely(
+        exchange
+            .attempts()
+            .pause()
+            .is_some_and(|pause| pause.is_probe),
+    ) {
         return false;
     }
-    let group = exchange.placement.group();
+    let group = exchange.placement().group();
     // Requests always share HTTP/2 connections.
     if !unlikely(group.is_some_and(|group| group.reuse == Reuse::Safe && group.http2.is_none())) {
         return true;
     }
-    let client = parts.conns.client(exchange.client);
+    let client = parts.conns.client(exchange.client());
     client.is_some_and(|client| client.requests > 0)
 }
 

@@ -60,7 +60,7 @@ pub(crate) fn begin<D: Driver>(
     refusal: Fault,
     fault: Fault,
 ) -> Result<(), Fault> {
-    let placement = &exchange.placement;
+    let placement = exchange.placement();
     if reason == DispatchReason::BetterBackend
         || !matches!(refusal, Fault::ConnectFailed | Fault::NoBackend)
         || placement
@@ -69,7 +69,7 @@ pub(crate) fn begin<D: Driver>(
     {
         return Err(fault);
     }
-    let pause = exchange.pause;
+    let pause = exchange.attempts().pause();
     let (pause, fault) = match phase_of(placement, parts.conns.clock.now) {
         RestartPhase::Restarting => (pause.unwrap_or_default(), Fault::NoBackend),
         RestartPhase::Outage => (pause.ok_or(Fault::NoBackend)?, Fault::NoBackend),
@@ -85,8 +85,8 @@ pub(crate) fn begin<D: Driver>(
             (pause, fault)
         }
     };
-    exchange.pause = Some(pause);
-    exchange.placement.attempts.start_over();
+    exchange.attempts_mut().set_pause(Some(pause));
+    exchange.placement_mut().attempts.start_over();
     enqueue(parts, exchange).map_err(|_| fault)
 }
 
@@ -94,37 +94,42 @@ pub(crate) fn begin<D: Driver>(
 /// one. Returns whether the group refuses connections.
 pub(crate) fn watch<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
     let now = parts.conns.clock.now;
-    let is_refusing = phase_of(&exchange.placement, now) != RestartPhase::Normal;
+    let is_refusing = phase_of(exchange.placement(), now) != RestartPhase::Normal;
     if is_refusing {
-        exchange.pause.get_or_insert_default();
+        let pause = exchange.attempts().pause().unwrap_or_default();
+        exchange.attempts_mut().set_pause(Some(pause));
     }
-    if exchange.pause.is_some() {
+    if exchange.attempts().pause().is_some() {
         let wait = time_left(exchange, now).min(PROBE_INTERVAL);
-        parts.conns.set_deadline(exchange.client, ticks(wait));
+        parts.conns.set_deadline(exchange.client(), ticks(wait));
     }
     is_refusing
 }
 
 /// Returns how much longer a request may wait. Its earlier waits count.
 fn time_left(exchange: &Exchange, now: LoopTime) -> Duration {
-    let (Phase::Queued(waiting), Some(group)) = (&exchange.phase, exchange.placement.group())
+    let (Phase::Queued(waiting), Some(group)) = (exchange.phase(), exchange.placement().group())
     else {
         return Duration::ZERO;
     };
-    let waited = exchange.times.queue + now.micros.saturating_sub(waiting.since_micros);
+    let waited = exchange.outcome().times.queue + now.micros.saturating_sub(waiting.since_micros);
     let timeout = group.queue.limits.timeout;
     timeout.saturating_sub(Duration::from_micros(waited))
 }
 
 /// Prepares the next attempt of a waiting request; returns false if it must keep waiting.
 pub(crate) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
-    let is_probe = exchange.pause.is_some_and(|pause| pause.is_probe);
+    let is_probe = exchange
+        .attempts()
+        .pause()
+        .is_some_and(|pause| pause.is_probe);
     if !is_probe && watch(parts, exchange) {
         return false;
     }
-    let placement = &mut exchange.placement;
+    let is_paused = exchange.attempts().pause().is_some();
+    let placement = exchange.placement_mut();
     if let Some(index) = placement.group
-        && exchange.pause.is_some()
+        && is_paused
         && !placement.attempts.has_failed()
     {
         let group = placement.table.group(index);
@@ -143,15 +148,17 @@ pub(crate) fn keeps_waiting<D: Driver>(
     let is_refused = match fault {
         Fault::NoBackend => watch(parts, exchange),
         Fault::ConnectFailed => {
-            watch(parts, exchange) || exchange.pause.is_some() && was_refused(&exchange.placement)
+            watch(parts, exchange)
+                || exchange.attempts().pause().is_some() && was_refused(exchange.placement())
         }
         _ => false,
     };
-    let attempts = &mut exchange.placement.attempts;
-    if is_refused || exchange.pause.is_some() && !attempts.has_failed() {
+    let is_paused = exchange.attempts().pause().is_some();
+    let attempts = &mut exchange.placement_mut().attempts;
+    if is_refused || is_paused && !attempts.has_failed() {
         attempts.start_over();
     }
-    is_refused || fault == Fault::GroupFull && exchange.placement.keeps_place()
+    is_refused || fault == Fault::GroupFull && exchange.placement().keeps_place()
 }
 
 /// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.
@@ -163,28 +170,28 @@ pub(crate) fn due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exchange
     };
     let left = time_left(exchange, now);
     if left.is_zero() {
-        let fault = match phase_of(&exchange.placement, now) {
+        let fault = match phase_of(exchange.placement(), now) {
             RestartPhase::Normal => Fault::GroupFull,
             RestartPhase::Restarting | RestartPhase::Outage => Fault::NoBackend,
         };
         return http.respond(parts, id, Reply::from(fault));
     }
     let wait = ticks(left.min(PROBE_INTERVAL));
-    parts.conns.set_deadline(exchange.client, wait);
-    let group = exchange.placement.group();
+    parts.conns.set_deadline(exchange.client(), wait);
+    let group = exchange.placement().group();
     if !group.is_some_and(|group| group.standing.take_probe(now.unix_micros())) {
         return;
     }
-    if parts.conns.has_left(exchange.client) && !outlives_client(exchange) {
+    if parts.conns.has_left(exchange.client()) && !outlives_client(exchange) {
         return http.abort(parts, id, Fault::ClientAborted);
     }
-    let pause = exchange.pause;
-    exchange.pause = pause.map(|pause| Pause {
+    let pause = exchange.attempts().pause();
+    exchange.attempts_mut().set_pause(pause.map(|pause| Pause {
         is_probe: true,
         ..pause
-    });
+    }));
     let resumed = http.dispatcher.capacity_freed(parts, exchange, None);
-    exchange.pause = pause;
+    exchange.attempts_mut().set_pause(pause);
     if let Err(fault) = resumed {
         http.respond(parts, id, Reply::from(fault));
     }

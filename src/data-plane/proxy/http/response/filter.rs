@@ -10,7 +10,7 @@ use weir_base::slab::Key;
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
-use crate::exchange::{ChangedBody, CompressedBody, Event, Exchange, RefusalCause};
+use crate::exchange::{ChangedBody, ClientBytes, CompressedBody, Event, Exchange, RefusalCause};
 use crate::http::Http;
 use crate::http::compressor::Compressor;
 use crate::http::dispatch::events::on_event;
@@ -27,7 +27,7 @@ pub(crate) fn finish_head<D: Driver>(
     exchange: &mut Exchange,
     head: Vec<u8>,
 ) -> Vec<u8> {
-    let Some(facts) = exchange.facts.as_deref() else {
+    let Some(facts) = exchange.facts() else {
         return head;
     };
     if facts.defers_response_rules {
@@ -40,7 +40,7 @@ pub(crate) fn finish_head<D: Driver>(
             facts,
             page::replaced_head(&head, kind, text.len()),
         );
-        let text = if exchange.method == Method::Head {
+        let text = if exchange.info().method == Method::Head {
             ""
         } else {
             &text
@@ -60,11 +60,15 @@ pub(crate) fn finish_head<D: Driver>(
 
 /// Returns the media type and the text of the page that replaces the body of a response.
 fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str, String)> {
-    if exchange.status < 400 || exchange.grpc.is_some() {
+    if exchange.outcome().status < 400 || exchange.info().grpc.is_some() {
         return None;
     }
-    let mut pages = exchange.listener()?.error_pages(exchange.route).iter();
-    let found = pages.find(|page| page.intercept && page.status.contains(&exchange.status));
+    let mut pages = exchange
+        .listener()?
+        .error_pages(exchange.info().route)
+        .iter();
+    let found =
+        pages.find(|page| page.intercept && page.status.contains(&exchange.outcome().status));
     let (kind, text) = found.filter(|_| page::may_replace(head))?.page();
     let text = with_variables(exchange, |it| page::render(kind, text, it).into_owned());
     Some((kind, text))
@@ -77,18 +81,26 @@ fn compress<D: Driver>(
     exchange: &Exchange,
     head: &mut Vec<u8>,
 ) -> Option<CompressedBody> {
-    let route = exchange.listener()?.route(exchange.route?);
+    let route = exchange.listener()?.route(exchange.info().route?);
     let settings = route.responses.compression.as_ref()?;
-    let codings = compression::negotiate(settings, request_of(exchange), exchange.status, head);
+    let codings = compression::negotiate(
+        settings,
+        request_of(exchange),
+        exchange.outcome().status,
+        head,
+    );
     // Without chunks, a client of HTTP/1.0 could not keep its connection.
-    if codings.is_empty() || exchange.version == Version::Http10 || exchange.grpc.is_some() {
+    if codings.is_empty()
+        || exchange.info().version == Version::Http10
+        || exchange.info().grpc.is_some()
+    {
         return None;
     }
     if compressor.is_behind() {
         parts.conns.stats.compression.skipped.inc();
         return None;
     }
-    let has_body = exchange.method != Method::Head;
+    let has_body = exchange.info().method != Method::Head;
     *head = compression::compressed_head(head, has_body);
     if !has_body {
         CompressedBody::name_coding(head, codings[0]);
@@ -115,8 +127,7 @@ pub(crate) fn relay<D: Driver>(
         let taken = exchange.response.transcode(input, &mut Vec::new());
         let response = &exchange.response;
         let is_clean = taken == Ok(input.len()) && response.is_done() && !response.was_legacy();
-        exchange.count_sent(head.len() as u64, parts.worker);
-        parts.conns.send_bytes(exchange.client, &head);
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&head));
         return http.response_done(parts, id, is_clean);
     };
     let result = body.receive(head, &mut exchange.response, input);
@@ -130,7 +141,7 @@ pub(crate) fn relay<D: Driver>(
             http.response_progress(parts, id, key, is_clean);
         }
         Err(refusal) => {
-            exchange.refusal = Some(RefusalCause::Response(refusal.reason));
+            exchange.set_refusal(RefusalCause::Response(refusal.reason));
             on_event(http, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
         }
     }

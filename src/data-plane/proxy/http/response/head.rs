@@ -10,12 +10,13 @@ use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
 use weir_http::{
-    self as http, Body, Framing, OwnField, RefusalReason, ResponseEdits, ResponseHead, Version,
+    self as http, Framing, OwnField, RefusalReason, ResponseEdits, ResponseHead, Version,
 };
 use weir_runtime::driver::Driver;
 
 use super::filter::finish_head;
-use crate::exchange::{Exchange, Persistence, Phase, response_limits};
+use crate::exchange::grpc::status_in_head;
+use crate::exchange::{ClientBytes, Exchange};
 use crate::http::buffering;
 use crate::http::compressor::Compressor;
 use crate::http::dispatch::drop_copy;
@@ -61,14 +62,14 @@ pub(crate) fn interim_response<D: Driver>(
 ) -> ResponseOutcome {
     let (length, date) = (head.head_len(), parts.conns.clock.date());
     if head.status() == 101 {
-        if !exchange.wants_upgrade || head.upgrade().is_none() {
+        if !exchange.info().wants_upgrade || head.upgrade().is_none() {
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
         }
-        exchange.status = 101;
-        parts.journal.capture(&mut exchange.record, head);
+        exchange.upgraded();
+        parts.journal.capture(&mut exchange.log_mut().record, head);
         parts.record_result(exchange, ExchangeResult::Answered);
         let mut written = write_head(exchange, head, true, &date);
-        if let Some(facts) = exchange.facts.as_deref() {
+        if let Some(facts) = exchange.facts() {
             written = edit_response(exchange, facts, written);
         }
         return ResponseOutcome::Switched(written, length);
@@ -79,14 +80,13 @@ pub(crate) fn interim_response<D: Driver>(
     }
     parts
         .conns
-        .set_deadline(exchange.client, exchange.request_timeout());
-    let is_wanted = head.status() != 100 || exchange.wants_continue;
+        .set_deadline(exchange.client(), exchange.request_timeout());
+    let is_wanted = head.status() != 100 || exchange.info().wants_continue;
     // Clients of HTTP/1.0 do not understand interim responses (RFC 9110 section 15.2).
-    if exchange.version != Version::Http10 && is_wanted {
+    if exchange.info().version != Version::Http10 && is_wanted {
         settle(parts, exchange);
         let written = write_head(exchange, head, false, &date);
-        exchange.count_sent(written.len() as u64, parts.worker);
-        parts.conns.send_bytes(exchange.client, &written);
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&written));
     }
     ResponseOutcome::Interim(length)
 }
@@ -94,7 +94,11 @@ pub(crate) fn interim_response<D: Driver>(
 /// Drops the other attempt of a hedged request, because the response to the selected one has begun.
 #[inline(always)]
 fn settle<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    if let Some(other) = unlikely(exchange.settle(parts.worker, parts.conns.clock.now)) {
+    if let Some(other) = unlikely(
+        exchange
+            .attempts_mut()
+            .settle(parts.worker, parts.conns.clock.now),
+    ) {
         parts.upstreams.close(&mut parts.conns, other);
     }
 }
@@ -109,32 +113,23 @@ pub(crate) fn begin_response<D: Driver>(
 ) -> Vec<u8> {
     settle(parts, exchange);
     parts.journal.forwarded.responses += 1;
-    parts.journal.capture(&mut exchange.record, head);
+    parts.journal.capture(&mut exchange.log_mut().record, head);
     let (worker, now, status) = (parts.worker, parts.conns.clock.now, head.status());
+    let framing = head.framing(exchange.info().method);
+    exchange.response_began(head, now.micros);
     // The limit on requests per connection was checked when this request began.
-    let closes = parts.closes_soon(exchange.listener);
-    let delivery = head.delivery(exchange.method, exchange.version);
-    let framing = head.framing(exchange.method);
-    exchange.response = Body::new(framing, delivery.output, response_limits());
-    exchange.phase = Phase::Relaying;
-    exchange.times.answered = now.micros;
-    exchange.status = status;
-    if delivery.until_close {
-        exchange.persistence = Persistence::UntilClose;
-    } else if closes || !exchange.has_request() {
-        // A response that overtakes its request leaves the rest of the request unread.
-        exchange.persistence.end();
+    if parts.closes_soon(exchange.info().listener) {
+        exchange.end_keep_alive();
     }
-    let judged = match unlikely(exchange.grpc.as_mut()) {
-        None => Some(status),
-        Some(call) => {
-            let attempt = exchange.placement.attempt.as_ref();
-            let is_probe = attempt.is_some_and(|attempt| attempt.permits.probe.is_some());
-            call.status_in_head(head, framing, is_probe)
-        }
-    };
-    if let Some(group) = exchange.placement.group()
-        && let Some(attempt) = &exchange.placement.attempt
+    let mut judged = Some(status);
+    if unlikely(exchange.info().grpc.is_some()) {
+        let attempt = exchange.placement().attempt.as_ref();
+        let is_probe = attempt.is_some_and(|attempt| attempt.permits.probe.is_some());
+        judged = status_in_head(head, framing, is_probe);
+        exchange.set_call_status(judged);
+    }
+    if let Some(group) = exchange.placement().group()
+        && let Some(attempt) = &exchange.placement().attempt
     {
         let latency = now.micros.saturating_sub(attempt.sent_micros);
         let stats = group.backends[attempt.backend.index()].stats.of(worker);
@@ -153,7 +148,7 @@ pub(crate) fn begin_response<D: Driver>(
     if let Some(status) = judged {
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
-    let upstream = exchange.placement.upstream();
+    let upstream = exchange.upstream();
     drop_copy(&mut parts.conns, exchange);
     if unlikely(exchange.buffered.is_some()) {
         buffering::send(parts, exchange);
@@ -161,13 +156,13 @@ pub(crate) fn begin_response<D: Driver>(
     if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
         upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;
         let asks = unlikely(status == 401) && private::asks_for_login(head);
-        if unlikely(asks || exchange.authenticates) {
-            upstream.owner = Some(exchange.client);
+        if unlikely(asks || exchange.info().authenticates) {
+            upstream.owner = Some(exchange.client());
         }
     }
     let date = parts.conns.clock.date();
     let written = write_head(exchange, head, false, &date);
-    if unlikely(exchange.facts.is_some()) && exchange.detached.is_none() {
+    if unlikely(exchange.facts().is_some()) && !exchange.is_detached() {
         finish_head(parts, compressor, exchange, written)
     } else {
         written
@@ -183,7 +178,7 @@ fn write_head(
     upgrade: bool,
     date: &[u8; 29],
 ) -> Vec<u8> {
-    let delivery = head.delivery(exchange.method, exchange.version);
+    let delivery = head.delivery(exchange.info().method, exchange.info().version);
     let config = exchange.listener().map(|listener| &listener.config);
     let wants_id = config.is_some_and(|config| config.request_id);
     let mut digits = [0; 16];
@@ -196,9 +191,9 @@ fn write_head(
     }
     let mut room = None;
     let edits = ResponseEdits {
-        method: exchange.method,
-        client: exchange.version,
-        close: exchange.persistence.is_over(),
+        method: exchange.info().method,
+        client: exchange.info().version,
+        close: exchange.persistence().is_over(),
         output: delivery.output,
         via: config.and_then(|config| config.via.as_deref()),
         request_id: id,
@@ -237,9 +232,9 @@ impl<'a> DecisionHeaders<'a> {
         let listener = exchange.listener();
         let is_wanted = listener.is_some_and(|listener| listener.config.decision_headers);
         let shown = is_wanted.then(|| {
-            let backend = exchange.placement.backend();
+            let backend = exchange.placement().backend();
             (
-                exchange.placement.epoch,
+                exchange.placement().epoch,
                 backend.map(|backend| &*backend.id),
             )
         });
@@ -288,9 +283,9 @@ impl<'a> DecisionHeaders<'a> {
 
 /// Returns the stickiness cookie to set, if the client does not have it already.
 fn cookie_of(exchange: &Exchange) -> Option<&[u8]> {
-    let sticky = exchange.placement.group()?.sticky.as_ref()?;
-    let backend = exchange.placement.attempt.as_ref()?.backend;
-    let preferred = exchange.placement.affinity.preferred;
+    let sticky = exchange.placement().group()?.sticky.as_ref()?;
+    let backend = exchange.placement().attempt.as_ref()?.backend;
+    let preferred = exchange.placement().affinity.preferred;
     sticky.set_cookie(Some(backend).filter(|_| preferred != Some(backend))?)
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn read_again<D: Driver>(
     let head_max = http
         .exchanges
         .at(id)
-        .and_then(|exchange| exchange.placement.group())
+        .and_then(|exchange| exchange.placement().group())
         .filter(|group| group.legacy_responses)
         .map_or(0, |group| group.head_bytes_max);
     let rewritten = (head_max > 0).then(|| rewrite_response(received.bytes()));
@@ -68,7 +68,7 @@ pub(crate) fn read_again<D: Driver>(
     }
     if let Some(exchange) = http.exchanges.at(id) {
         let cause = RefusalCause::Response(reason);
-        exchange.refusal = Some(cause);
+        exchange.set_refusal(cause);
         let head = MaskedHead::of_response(received.bytes(), &response_head_limits(exchange));
         let now = parts.conns.clock.now;
         parts.journal.refused.add(exchange, cause, head, now);
@@ -78,7 +78,10 @@ pub(crate) fn read_again<D: Driver>(
 }
 
 fn defer_response_rules(http: &mut Http, id: ExchangeId, defers: bool) {
-    let facts = http.exchanges.at(id).and_then(|it| it.facts.as_mut());
+    let facts = http
+        .exchanges
+        .at(id)
+        .and_then(|exchange| exchange.facts_mut().as_mut());
     if let Some(facts) = facts {
         facts.defers_response_rules = defers;
     }

@@ -32,7 +32,8 @@ use super::route::incoming_request::{HeadView, IncomingRequest};
 use super::{Http, buffering, compressor};
 use crate::exchange::detached::is_too_long;
 use crate::exchange::{
-    Action, Event, Exchange, Persistence, Phase, RefusalCause, Switched, response_head_limits,
+    Action, ClientBytes, Event, Exchange, Persistence, Phase, RefusalCause, Switched,
+    response_head_limits,
 };
 use crate::parts::Parts;
 use crate::transport::read_buffer::Input;
@@ -68,8 +69,8 @@ impl Http {
             parts.conns.give_back(segment);
             return None;
         };
-        exchange.select(key);
-        match exchange.phase {
+        exchange.attempts_mut().select(key);
+        match exchange.phase() {
             Phase::Awaiting if is_first => {
                 return self.read_response(parts, id, key, Input::Received(segment));
             }
@@ -89,7 +90,10 @@ impl Http {
         key: Key,
         segment: Segment,
     ) -> Option<Box<Switched>> {
-        let group = self.exchanges.at(id).and_then(|it| it.placement.group());
+        let group = self
+            .exchanges
+            .at(id)
+            .and_then(|exchange| exchange.placement().group());
         let head_max = group.map_or(0, |group| group.head_bytes_max);
         let upstream = parts.conns.upstream(key)?;
         let is_complete = upstream.stash.append_to_head(segment.bytes(), head_max);
@@ -123,7 +127,7 @@ impl Http {
                     let rest = input.into_rest(used, &mut parts.conns);
                     parts.conns.upstream(key)?.stash = rest;
                     // Interim responses may have filled the queue of a client that does not read.
-                    if parts.conns.is_congested(self.exchanges.at(id)?.client) {
+                    if parts.conns.is_congested(self.exchanges.at(id)?.client()) {
                         parts.conns.pause_reading(key);
                     }
                     return None;
@@ -199,8 +203,11 @@ impl Http {
             Input::Received(mut segment) if exchange.response.is_verbatim() => {
                 segment.advance(used);
                 let is_clean = exchange.take_response_body(&mut segment);
-                exchange.count_sent((segment.len() + head.len()) as u64, parts.worker);
-                parts.conns.send_message(exchange.client, &head, segment);
+                exchange.send_to_client(
+                    &mut parts.conns,
+                    parts.worker,
+                    ClientBytes::Message(&head, segment),
+                );
                 self.response_progress(parts, id, key, is_clean);
             }
             input => {
@@ -226,8 +233,7 @@ impl Http {
             return parts.conns.give_back(segment);
         }
         let is_clean = exchange.take_response_body(&mut segment);
-        exchange.count_sent(segment.len() as u64, parts.worker);
-        parts.conns.send(exchange.client, segment);
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Block(segment));
         self.response_progress(parts, id, key, is_clean);
     }
 
@@ -248,15 +254,14 @@ impl Http {
         }
         let result = exchange.response.transcode(input, &mut out);
         let legacy = exchange.response.was_legacy();
-        if unlikely(exchange.grpc.is_some()) {
+        if unlikely(exchange.info().grpc.is_some()) {
             record_end(parts, exchange, &out);
         }
-        exchange.count_sent(out.len() as u64, parts.worker);
-        parts.conns.send_bytes(exchange.client, &out);
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&out));
         match result {
             Ok(taken) => self.response_progress(parts, id, key, taken == input.len() && !legacy),
             Err(refusal) => {
-                exchange.refusal = Some(RefusalCause::Response(refusal.reason));
+                exchange.set_refusal(RefusalCause::Response(refusal.reason));
                 on_event(self, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
             }
         }
@@ -279,11 +284,11 @@ impl Http {
         if exchange.response.is_done() {
             return self.response_done(parts, id, is_clean);
         }
-        let client = exchange.client;
+        let client = exchange.client();
         parts
             .conns
             .set_deadline(client, exchange.response_timeout());
-        if unlikely(exchange.detached.is_some()) {
+        if unlikely(exchange.is_detached()) {
             if is_too_long(exchange, parts.conns.clock.now.micros) {
                 self.abort(parts, id, Fault::ClientAborted);
             }
@@ -310,8 +315,8 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
-        if let Some(attempt) = &exchange.placement.attempt
-            && let Some(group) = exchange.placement.group()
+        if let Some(attempt) = &exchange.placement().attempt
+            && let Some(group) = exchange.placement().group()
         {
             group.succeeded(attempt.backend, ExchangeResult::Whole);
         }
@@ -325,8 +330,8 @@ impl Http {
             && exchange.has_request()
             && !unlikely(exchange.has_unexpected_body())
             && !parts.listeners.is_draining();
-        if let Some(upstream) = exchange.placement.end_attempt(parts.worker) {
-            let placement = &exchange.placement;
+        if let Some(upstream) = exchange.placement_mut().end_attempt(parts.worker) {
+            let placement = exchange.placement();
             parts
                 .upstreams
                 .take_back(&mut parts.conns, upstream, placement, is_reusable);
@@ -347,7 +352,7 @@ impl Http {
         let Some(exchange) = self.exchanges.remove(id) else {
             return;
         };
-        let key = exchange.client;
+        let key = exchange.client();
         parts.conns.cancel_transfer(key);
         let Some(client) = parts.conns.client(key) else {
             return;
@@ -355,7 +360,7 @@ impl Http {
         client.exchange = None;
         client.forget_authentication();
         client.requests = client.requests.saturating_add(1);
-        let is_last = exchange.persistence.is_over();
+        let is_last = exchange.persistence().is_over();
         let is_unread = unlikely(is_last) && client.has_unread_input(&exchange);
         self.record(parts, exchange);
         if !unlikely(is_last) {
@@ -388,23 +393,23 @@ impl Http {
             return;
         };
         if reply.fault == Fault::NoBackend
-            && let Some(group) = exchange.placement.group()
+            && let Some(group) = exchange.placement().group()
             && group.backends.is_empty()
         {
             reply.status = group.config.empty_status.unwrap_or(reply.status);
         }
-        exchange.refusal = reply.refusal.or(exchange.refusal);
-        if !exchange.is_awaiting() || exchange.detached.is_some() {
+        if let Some(cause) = reply.refusal {
+            exchange.set_refusal(cause);
+        }
+        if !exchange.is_awaiting() || exchange.is_detached() {
             return self.abort(parts, id, reply.fault);
         }
         end_attempts(parts, exchange, reply.fault);
-        let (client, now) = (exchange.client, parts.conns.clock.now);
-        exchange.end_wait(now.micros);
-        exchange.phase = Phase::Done;
-        exchange.status = reply.status;
-        exchange.fault = Some(reply.fault);
-        if reply.close || !exchange.has_request() || is_last_request(parts, client) {
-            exchange.persistence.end();
+        let (client, now) = (exchange.client(), parts.conns.clock.now);
+        exchange.replied(reply.status, now.micros);
+        exchange.set_fault(reply.fault);
+        if reply.close || is_last_request(parts, client) {
+            exchange.end_keep_alive();
         }
         // Jitter for `Retry-After`. The client's index makes it differ between clients that are
         // answered in the same iteration, for which `now` is the same.
@@ -430,21 +435,20 @@ impl Http {
             Ok(reply) => reply,
             Err(refusal) => return self.respond(parts, id, refusal),
         };
-        let client = exchange.client;
-        let has_route = exchange.route.is_some();
+        let client = exchange.client();
+        let has_route = exchange.info().route.is_some();
         if !has_route {
-            exchange.readers = Readers::NONE;
+            exchange.log_mut().readers = Readers::NONE;
         }
         let is_monitor = !has_route && reply.page.is_none();
-        let is_ready = !parts.listeners.ends_after_request(exchange.listener)
+        let is_ready = !parts.listeners.ends_after_request(exchange.info().listener)
             && parts.conns.stats.not_ready.read() == 0;
         if is_monitor && !is_ready {
             reply.status = 503;
         }
-        exchange.phase = Phase::Done;
-        exchange.status = reply.status;
-        if !exchange.has_request() || is_last_request(parts, client) {
-            exchange.persistence.end();
+        exchange.replied(reply.status, parts.conns.clock.now.micros);
+        if is_last_request(parts, client) {
+            exchange.end_keep_alive();
         }
         let bytes = reply.write(exchange, &parts.conns.clock.date());
         send_local_reply(parts, exchange, &bytes);
@@ -456,15 +460,11 @@ impl Http {
         let Some(mut exchange) = self.exchanges.remove(id) else {
             return;
         };
-        let key = exchange.client;
+        let key = exchange.client();
         compressor::send_waiting_head(parts, &mut exchange);
         end_attempts(parts, &mut exchange, fault);
-        exchange.end_wait(parts.conns.clock.now.micros);
-        exchange.fault = Some(fault);
-        if exchange.status == 0 {
-            exchange.status = fault.status();
-        }
-        if exchange.persistence == Persistence::UntilClose {
+        exchange.aborted(fault, parts.conns.clock.now.micros);
+        if exchange.persistence() == Persistence::UntilClose {
             parts.conns.reset_on_close(key);
         }
         self.record(parts, exchange);
@@ -488,10 +488,9 @@ impl Http {
             if let Some(id) = upstream.exchange
                 && let Some(exchange) = self.exchanges.at(id)
             {
-                exchange.response.take_verbatim(taken);
-                exchange.count_sent(count, parts.worker);
+                exchange.count_spliced_response(count, parts.worker);
                 let wait = exchange.response_timeout();
-                parts.conns.set_deadline(exchange.client, wait);
+                parts.conns.set_deadline(exchange.client(), wait);
                 if is_over {
                     self.response_progress(parts, id, source, true);
                 } else {
@@ -505,7 +504,7 @@ impl Http {
             && let Some(exchange) = self.exchanges.at(id)
         {
             exchange.take_request_body(taken);
-            if let Some(backend) = exchange.placement.backend() {
+            if let Some(backend) = exchange.placement().backend() {
                 backend.stats.of(parts.worker).bytes_sent.add(count);
             }
             parts.conns.set_deadline(source, exchange.client_timeout());
@@ -526,12 +525,12 @@ impl Http {
             Role::Client(client) => {
                 let exchange = self.exchanges.at(client.exchange?)?;
                 let left = exchange.request.remaining().unwrap_or(0);
-                Some((exchange.placement.upstream()?, left))
+                Some((exchange.upstream()?, left))
             }
             Role::Upstream(upstream) => {
                 let exchange = self.exchanges.at(upstream.exchange?)?;
                 let left = exchange.response.remaining().unwrap_or(u64::MAX);
-                Some((exchange.client, left))
+                Some((exchange.client(), left))
             }
             Role::Relay(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
         }
@@ -547,9 +546,8 @@ impl Http {
         early: Vec<u8>,
     ) -> Option<Box<Switched>> {
         let mut exchange = self.exchanges.remove(id)?;
-        let client = exchange.client;
-        exchange.count_sent(head.len() as u64, parts.worker);
-        parts.conns.send_bytes(client, head);
+        let client = exchange.client();
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(head));
         drop_copy(&mut parts.conns, &mut exchange);
         let ahead = parts.conns.client(client)?.end_http();
         Some(Box::new(Switched {
@@ -566,11 +564,11 @@ impl Http {
 /// not wait until that is sent.
 #[inline(always)]
 pub(crate) fn response_queued<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
-    exchange.phase = Phase::Done;
+    exchange.response_queued();
     if can_finish_early(parts, exchange) {
         return true;
     }
-    let client = exchange.client;
+    let client = exchange.client();
     parts.conns.set_deadline(client, exchange.client_timeout());
     let is_sent = parts.conns.is_flushed(client);
     if !is_sent {

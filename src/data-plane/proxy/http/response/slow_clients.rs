@@ -40,7 +40,7 @@ impl SlowClientChecks {
         if !exchange.has_client_check && limit_of(conns, exchange).is_some() {
             exchange.has_client_check = true;
             let due = conns.clock.now.micros + PATIENCE_MICROS;
-            self.0.push_back((due, exchange.id));
+            self.0.push_back((due, exchange.id()));
         }
     }
 
@@ -52,9 +52,9 @@ impl SlowClientChecks {
         conns: &mut Connections<D>,
         exchange: &mut Exchange,
     ) -> bool {
-        if !conns.is_congested(exchange.client) {
+        if !conns.is_congested(exchange.client()) {
             false
-        } else if backlog::exists(conns, exchange.client) {
+        } else if backlog::exists(conns, exchange.client()) {
             !may_grow(conns, exchange)
         } else {
             self.plan(conns, exchange);
@@ -89,16 +89,16 @@ impl SlowClientChecks {
 /// not yet.
 fn limit_of<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<u64> {
     // The streams of an HTTP/2 connection share the limit.
-    let limit = configured_limit(exchange)? / backlog::sharers(conns, exchange.client);
+    let limit = configured_limit(exchange)? / backlog::sharers(conns, exchange.client());
     let is_unchanged = exchange.changed_body.is_none();
     let rest = exchange.response.remaining().filter(|_| is_unchanged);
     let fits = rest.is_none_or(|rest| rest <= limit);
-    (fits && limit > HELD_MAX as u64 && exchange.grpc.is_none()).then_some(limit)
+    (fits && limit > HELD_MAX as u64 && exchange.info().grpc.is_none()).then_some(limit)
 }
 
 fn configured_limit(exchange: &Exchange) -> Option<u64> {
     let route = exchange.matched_route();
-    let of_group = exchange.placement.group()?.config.response_buffering;
+    let of_group = exchange.placement().group()?.config.response_buffering;
     let limit = route.and_then(|route| route.response_buffering);
     Some(limit.unwrap_or(of_group).0?.0)
 }
@@ -114,9 +114,8 @@ pub(crate) fn check_clients<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
             continue;
         };
         exchange.has_client_check = false;
-        let (client, conns) = (exchange.client, &mut parts.conns);
-        let (Some(upstream), Some(limit)) =
-            (exchange.placement.upstream(), configured_limit(exchange))
+        let (client, conns) = (exchange.client(), &mut parts.conns);
+        let (Some(upstream), Some(limit)) = (exchange.upstream(), configured_limit(exchange))
         else {
             continue;
         };
@@ -127,7 +126,10 @@ pub(crate) fn check_clients<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
             http.abort(parts, id, Fault::Overload);
             continue;
         }
-        let address = exchange.named_client.or_else(|| conns.address(client));
+        let address = exchange
+            .info()
+            .named_client
+            .or_else(|| conns.address(client));
         let body = BodyBuffer::new(client, ClientMark::from(address), limit);
         backlog::attach(conns, client, body);
         conns.resume_reading(upstream);
@@ -143,7 +145,7 @@ pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, cl
         return;
     };
     let conns = &mut parts.conns;
-    match (&exchange.phase, exchange.placement.upstream()) {
+    match (exchange.phase(), exchange.upstream()) {
         (Phase::Relaying, Some(upstream)) => {
             conns.set_deadline(client, exchange.response_timeout());
             let is_held_up = compressed(exchange).is_some_and(|body| body.is_full());
@@ -158,5 +160,5 @@ pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, cl
 #[cold]
 fn may_grow<D: Driver>(conns: &mut Connections<D>, exchange: &Exchange) -> bool {
     let limit = limit_of(conns, exchange).unwrap_or(0);
-    backlog::make_room(conns, exchange.client, limit)
+    backlog::make_room(conns, exchange.client(), limit)
 }

@@ -230,13 +230,13 @@ pub(crate) fn assign<D: Driver>(
     former: Option<FormerOwner>,
 ) {
     let (table, view) = (request.table, HeadView::new(request, &parts.conns));
-    exchange.placement.group = Some(group);
-    exchange.placement.affinity = affinity(table.group(group), &view);
+    exchange.placement_mut().group = Some(group);
+    exchange.placement_mut().affinity = affinity(table.group(group), &view);
     if let Some(owner) = unlikely(former)
         && gets_same_request(table.group(owner.group), table.group(group))
     {
         table.shard(owner.rule).count_moved(parts.worker);
-        exchange.placement.former = Some(Box::new(PreviousOwner {
+        exchange.placement_mut().former = Some(Box::new(PreviousOwner {
             owner,
             affinity: affinity(table.group(owner.group), &view),
         }));

@@ -36,14 +36,14 @@ use super::authentication::Authentications;
 use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use super::{RouteDecision, Routed, route_request};
 use crate::exchange::detached::outlives_client;
-use crate::exchange::{Exchange, Persistence, Phase, QueuedRequest, request_limits};
+use crate::exchange::{Exchange, Phase, request_limits};
 use crate::http::dispatch::mirror::NO_LISTENER;
 use crate::http::reply::{NO_LONGER_SERVED, Reply, TOO_LARGE, refusal_of};
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
 use crate::http::{Http, buffering};
 use crate::parts::Parts;
 use crate::transport::{ExchangeId, Roles, streams};
-use crate::upstreams::placement::{PinnedTable, Placement, WaitEnd};
+use crate::upstreams::placement::{PinnedTable, WaitEnd};
 
 /// What the latest table says about a waiting request.
 enum Rerouted {
@@ -58,25 +58,21 @@ enum Rerouted {
 
 /// Reports whether there is a newer table than the one that has routed a request.
 pub(crate) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
-    exchange.listener != NO_LISTENER && exchange.original.epoch() < parts.listeners.epoch()
+    exchange.info().listener != NO_LISTENER
+        && exchange.info().original.epoch() < parts.listeners.epoch()
 }
 
 /// Reports whether a newer table than that of `epoch` has routed a request, or is going to.
 pub(crate) fn supersedes<D>(parts: &Parts<D>, exchange: &Exchange, epoch: Epoch) -> bool {
-    let waits = matches!(exchange.phase, Phase::Buffering | Phase::Queued(_));
-    epoch < exchange.original.epoch() || waits && is_outdated(parts, exchange)
+    let waits = matches!(exchange.phase(), Phase::Buffering | Phase::Queued(_));
+    epoch < exchange.info().original.epoch() || waits && is_outdated(parts, exchange)
 }
 
 /// Makes a request wait outside any queue, until [`follow_table`] has routed it again.
 pub(crate) fn suspend<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
     let now = parts.conns.clock.now.micros;
-    exchange.phase = Phase::Queued(Box::new(QueuedRequest {
-        ticket: None,
-        bytes: Vec::new(),
-        since_micros: now,
-        end: WaitEnd::after(Duration::MAX, now),
-    }));
-    parts.conns.cancel_transfer(exchange.client);
+    exchange.queue(None, WaitEnd::after(Duration::MAX, now), now);
+    parts.conns.cancel_transfer(exchange.client());
 }
 
 /// Routes a request again if it waits and its table is outdated. This may end its wait.
@@ -93,10 +89,10 @@ pub(crate) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: 
     let Some(exchange) = http.exchanges.find(id) else {
         return;
     };
-    if !matches!(exchange.phase, Phase::Buffering | Phase::Queued(_)) {
+    if !matches!(exchange.phase(), Phase::Buffering | Phase::Queued(_)) {
         return;
     }
-    let client = exchange.client;
+    let client = exchange.client();
     if !streams::has_lost_carrier(&parts.conns, client)
         && apply_latest_table(http, parts, id).is_break()
     {
@@ -105,7 +101,7 @@ pub(crate) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: 
     let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
-    exchange.original.set_epoch(parts.listeners.epoch());
+    exchange.original_mut().set_epoch(parts.listeners.epoch());
     if let Some(client) = parts.conns.client(client) {
         client.forget_authentication();
     }
@@ -129,7 +125,7 @@ fn apply_latest_table<D: Driver>(
     let Some(exchange) = http.exchanges.at(id) else {
         return Break(());
     };
-    let client = exchange.client;
+    let client = exchange.client();
     let accepted_by = parts.conns.client(client).map(|client| client.listener);
     let Some((table, listener)) = accepted_by.and_then(|slot| parts.listeners.current_http(slot))
     else {
@@ -170,7 +166,7 @@ fn apply_latest_table<D: Driver>(
         table: &table,
         listener,
         head: &without_expectation,
-        routed_micros: exchange.original.routed_micros(),
+        routed_micros: exchange.info().original.routed_micros(),
         authenticated_by: passed.as_ref().map(|rules| &rules.method),
     };
     let rerouted = decide(
@@ -180,12 +176,12 @@ fn apply_latest_table<D: Driver>(
         &request,
         &received,
     );
-    if exchange.wants_continue {
+    if exchange.info().wants_continue {
         request.head = &head;
     }
     match rerouted {
         Rerouted::Waits(timeout) => {
-            if let Phase::Queued(waiting) = &mut exchange.phase {
+            if let Some(waiting) = exchange.waiting_mut() {
                 waiting.ticket = None;
                 parts.conns.set_deadline(client, ticks(timeout));
             }
@@ -194,7 +190,7 @@ fn apply_latest_table<D: Driver>(
         Rerouted::SiteMoved => http.respond(parts, id, NO_LONGER_SERVED),
         Rerouted::To(routed) => {
             switch_table(parts, exchange, &request, routed);
-            let body_bytes_max = listener.body_bytes_max(exchange.route);
+            let body_bytes_max = listener.body_bytes_max(exchange.info().route);
             if !matches!(routed.decision, RouteDecision::Group(_)) {
                 respond(http, parts, id, &request, routed.decision);
             } else if exchange.request.limit_to(body_bytes_max) {
@@ -209,11 +205,11 @@ fn apply_latest_table<D: Driver>(
 
 /// Returns the head that the client sent, with the part of the body that waits in memory.
 fn received_bytes(exchange: &Exchange) -> Vec<u8> {
-    let body = match &exchange.phase {
-        Phase::Queued(waiting) => waiting.bytes.get(exchange.original.written()..),
+    let body = match exchange.phase() {
+        Phase::Queued(waiting) => waiting.bytes.get(exchange.info().original.written()..),
         _ => None,
     };
-    [exchange.original.head(), body.unwrap_or_default()].concat()
+    [exchange.info().original.head(), body.unwrap_or_default()].concat()
 }
 
 fn decide<D: Driver>(
@@ -224,12 +220,12 @@ fn decide<D: Driver>(
     received: &[u8],
 ) -> Rerouted {
     if let Some(client) = parts.conns.client(request.client) {
-        client.scan = exchange.original.scan.take();
+        client.scan = exchange.original_mut().scan.take();
     }
     let routed = route_request(parts, authentications, request, received);
     let mut wait = None;
     if let Some(client) = parts.conns.client(request.client) {
-        exchange.original.scan = client.scan.take();
+        exchange.original_mut().scan = client.scan.take();
         wait = client.waits_for_authentication();
     }
     let Some(routed) = routed else {
@@ -270,36 +266,27 @@ fn switch_table<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
 ) {
-    let placement = Placement::new(PinnedTable::clone(request.table));
-    let previous = std::mem::replace(&mut exchange.placement, placement);
-    if exchange.listener != request.listener.slot {
-        exchange.listener = request.listener.slot;
-        // The listener that accepted the connection is gone.
-        if exchange.persistence == Persistence::KeepAlive {
-            exchange.persistence = Persistence::WeirCloses;
-        }
-    }
-    let previous_facts = exchange.facts.take();
-    let number = exchange.number;
-    exchange.certificate = None;
-    exchange.record.clear();
+    let previous = exchange.change_table(PinnedTable::clone(request.table), request.listener.slot);
+    let previous_facts = exchange.facts_mut().take();
+    let number = exchange.log().number;
+
     let trace = apply_route(parts, exchange, request, routed);
     if number != 0 {
         // A mirror may have got the request with this id.
-        exchange.number = number;
+        exchange.log_mut().number = number;
     }
-    if !exchange.placement.inherit(previous) {
-        exchange.pause = None;
-        if let Phase::Queued(waiting) = &mut exchange.phase {
+    if !exchange.placement_mut().inherit(previous) {
+        exchange.attempts_mut().set_pause(None);
+        if let Some(waiting) = exchange.waiting_mut() {
             waiting.ticket = None;
         }
     }
-    if exchange.placement.group.is_none() {
+    if exchange.placement().group.is_none() {
         return;
     }
     let route = exchange.matched_route();
     if route.is_some_and(|route| route.authentication.is_some())
-        && let (Some(facts), Some(previous)) = (&mut exchange.facts, previous_facts)
+        && let (Some(facts), Some(previous)) = (exchange.facts_mut(), previous_facts)
     {
         facts.inherit_authentication(*previous);
     }
@@ -316,15 +303,16 @@ fn switch_table<D: Driver>(
 /// Replaces the head in the bytes that wait for a backend. Trailers behind it are dropped if the
 /// new route would have dropped them.
 fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
-    let replaced = exchange.original.written();
-    exchange.original.set_written(head.len());
+    let replaced = exchange.info().original.written();
+    exchange.original_mut().set_written(head.len());
     let is_chunked = exchange.request.remaining().is_none();
     let may_have_trailers = is_chunked && exchange.has_request();
-    let Phase::Queued(waiting) = &mut exchange.phase else {
+    let drops_trailers = may_have_trailers && exchange.request.drops_trailers();
+    let Some(waiting) = exchange.waiting_mut() else {
         return;
     };
     let body = waiting.bytes.get(replaced..).unwrap_or_default();
-    if may_have_trailers && exchange.request.drops_trailers() {
+    if drops_trailers {
         let mut chunks = Body::new(
             Framing::Chunked,
             BodyFraming::Chunked,
@@ -350,9 +338,8 @@ fn respond<D: Driver>(
     let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
-    if decision == RouteDecision::Local && exchange.detached.is_none() {
+    if decision == RouteDecision::Local && !exchange.is_detached() {
         buffering::release(parts, exchange);
-        exchange.end_wait(parts.conns.clock.now.micros);
         http.respond_locally(parts, id, request);
     } else {
         let reply = refusal_of(parts, exchange, request.table, decision);

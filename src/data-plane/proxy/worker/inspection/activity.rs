@@ -79,24 +79,24 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     fn with_exchange(self, exchange: &'p Exchange) -> Self {
-        let phase = match exchange.phase {
+        let phase = match exchange.phase() {
             Phase::Buffering => RequestPhase::Upload,
             Phase::Queued(_) => RequestPhase::Queue,
-            Phase::Awaiting if self.is_connecting(&exchange.placement) => RequestPhase::Connect,
+            Phase::Awaiting if self.is_connecting(exchange.placement()) => RequestPhase::Connect,
             Phase::Awaiting if !exchange.has_request() => RequestPhase::Upload,
             Phase::Awaiting => RequestPhase::Wait,
             Phase::Relaying | Phase::Done => RequestPhase::Download,
         };
         Activity {
-            label: &exchange.label,
-            placement: Some(&exchange.placement),
-            ..self.in_phase(phase, exchange.times.started)
+            label: &exchange.log().label,
+            placement: Some(exchange.placement()),
+            ..self.in_phase(phase, exchange.outcome().times.started)
         }
     }
 
     fn with_relay(self, relay: &'p Relay) -> Self {
         let (phase, label) = match &relay.origin {
-            Origin::Tunnel(upgraded) => (RequestPhase::Tunnel, &upgraded.exchange.label),
+            Origin::Tunnel(upgraded) => (RequestPhase::Tunnel, &upgraded.exchange.log().label),
             Origin::Queued(_) => (RequestPhase::Queue, self.label),
             _ if relay.placement.attempt.is_none() => (RequestPhase::Head, self.label),
             _ if self.is_connecting(&relay.placement) => (RequestPhase::Connect, self.label),

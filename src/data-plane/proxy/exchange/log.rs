@@ -1,13 +1,44 @@
-//! What is kept of every request for operators: its client, method, host and target.
+//! What is kept of a request for operators: its access log record, and its label in lists.
 
 use std::net::SocketAddr;
 
 use weir_http::RequestHead;
+use weir_telemetry::access_log::Readers;
+use weir_telemetry::access_log::record_builder::RecordBuilder;
 
 const METHOD_BYTES_MAX: usize = 16;
 const HOST_BYTES_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 189;
 
+/// Maximum size of a record buffer that is kept for the next exchange, in bytes.
+const RECORD_BYTES_MAX: usize = 1024;
+
+/// What the journal has noted about a request. Nothing in it affects how the request is served.
+#[derive(Default)]
+pub(crate) struct RequestLog {
+    /// The id of the request; 0 if it needs none.
+    pub(crate) number: u64,
+    pub(crate) readers: Readers,
+    /// Its access log record; the texts are filled in once the head was parsed.
+    pub(crate) record: RecordBuilder,
+    pub(crate) label: RequestLabel,
+}
+
+impl RequestLog {
+    /// Returns an empty record with the memory of the present one, unless that is large.
+    #[inline(always)]
+    pub(super) fn recycle_record(&mut self) -> RecordBuilder {
+        if self.record.memory_bytes() > RECORD_BYTES_MAX {
+            return RecordBuilder::default();
+        }
+        let mut record = std::mem::take(&mut self.record);
+        record.clear();
+        record
+    }
+}
+
+/// The client, method, host and target of a request.
+///
 /// The bytes of a request are gone when it has been sent, so these are copied. They are cut to a
 /// fixed size, which needs no allocation.
 pub(crate) struct RequestLabel {
@@ -16,6 +47,13 @@ pub(crate) struct RequestLabel {
     /// The ends of method, host and target in `text`.
     ends: [u8; 3],
     text: [u8; TEXT_BYTES_MAX],
+}
+
+impl Default for RequestLabel {
+    #[inline(always)]
+    fn default() -> RequestLabel {
+        RequestLabel::EMPTY
+    }
 }
 
 impl RequestLabel {
