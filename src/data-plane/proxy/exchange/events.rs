@@ -299,7 +299,7 @@ impl Exchange {
         let may_repeat = self.may_repeat();
         // An established connection may also be untouched, if it is reset before the first byte is
         // sent.
-        let is_kept = self.copy.is_some() || self.buffered.is_some();
+        let is_kept = self.request.replay().is_kept();
         let is_unprocessed = failed.untouched || failed.refused && is_kept;
         let backend = self.attempts.placement.attempt.as_ref()?.backend;
         let may_reconnect = failed.reused && self.attempts.reconnects < RECONNECTS_MAX;
@@ -376,7 +376,7 @@ impl Exchange {
     /// Whether to keep a copy of the request, which was sent in one segment, because it may have to
     /// be sent again. `reused` is true if its connection served a request before. With HTTP/2
     /// (`is_stream`) every request is kept, because the backend may refuse it.
-    pub(crate) fn keeps_copy(&self, reused: bool, is_stream: bool) -> bool {
+    pub(super) fn keeps_copy(&self, reused: bool, is_stream: bool) -> bool {
         let is_wanted = reused
             || self.placement().group().is_some_and(|group| {
                 let retries = self.placement().retries_max(group);
@@ -384,7 +384,7 @@ impl Exchange {
             });
         let is_whole = self.has_request() && self.is_awaiting();
         let may_repeat = is_wanted && self.placement().may_repeat(self.info.method);
-        is_whole && self.copy.is_none() && (may_repeat || is_stream)
+        is_whole && !self.request.replay().is_kept() && (may_repeat || is_stream)
     }
 
     /// Whether the request may be sent a second time: the client has got nothing of a response, it
@@ -394,9 +394,7 @@ impl Exchange {
     }
 
     fn may_repeat(&self) -> bool {
-        let is_buffered = self.buffered.is_some() && self.has_request();
-        (self.copy.is_some() && !self.is_copy_partial || is_buffered)
-            && self.placement().may_repeat(self.info.method)
+        self.request.is_kept_whole() && self.placement().may_repeat(self.info.method)
     }
 
     /// Returns the delay of a hedge, if the group hedges and this request may be sent twice, as far

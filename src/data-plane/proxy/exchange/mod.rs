@@ -14,6 +14,7 @@
 pub(crate) mod body_key;
 
 mod attempts;
+mod buffered_request;
 pub(crate) mod detached;
 pub(crate) mod encoders;
 mod events;
@@ -24,6 +25,7 @@ mod info;
 mod limits;
 mod log;
 mod outcome;
+mod replay;
 mod request_body;
 mod response_body;
 
@@ -40,7 +42,7 @@ use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::Timeout;
-use weir_http::{Body, BodyFraming, Framing, Method, RequestHead, ResponseHead};
+use weir_http::{Body, BodyFraming, Framing, Method, Refusal, RequestHead, ResponseHead};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
@@ -49,10 +51,14 @@ use weir_tls::ClientCertificate;
 use self::body_key::CONTINUE;
 use self::detached::Detached;
 use self::grpc::GrpcCall;
-use crate::transport::read_buffer::ReadBuffer;
-use crate::transport::{Connections, ExchangeId, SendQueue, is_worth_splicing};
+use self::replay::Replay;
+use self::request_body::BodyTarget;
+use crate::transport::read_buffer::{Input, ReadBuffer};
+use crate::transport::{Connections, ExchangeId, Roles, SendQueue, is_worth_splicing};
+use crate::upstreams::Upstreams;
 use crate::upstreams::placement::{PinnedTable, Placement, WaitEnd};
 pub(super) use attempts::{ExchangeAttempts, Pause};
+pub(super) use buffered_request::{BufferedFraming, BufferedRequest};
 pub(super) use events::{
     Action, DispatchReason, Event, Fallback, NextAttempt, Silence, failure_of,
 };
@@ -65,7 +71,7 @@ pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
 pub(super) use outcome::{Outcome, RefusalCause};
 pub(super) use persistence::Persistence;
-pub(super) use request_body::{BufferedFraming, BufferedRequest, MirrorCopy};
+pub(super) use request_body::{MirrorCopy, RequestBody};
 pub(super) use response_body::{ChangedBody, CompressedBody, CompressionStage, bytes_sent};
 
 pub(super) enum Phase {
@@ -98,26 +104,13 @@ pub(super) struct Exchange {
     info: RequestInfo,
     phase: Phase,
     attempts: ExchangeAttempts,
-    /// Its copy for a mirror, until the request is complete.
-    pub(super) mirror: Option<Box<MirrorCopy>>,
-    pub(super) request: Body,
+    request: RequestBody,
     pub(super) response: Body,
     /// What the client gets in place of the content of `response`, if that differs.
     pub(super) changed_body: Option<Box<ChangedBody>>,
     /// Number of interim responses so far.
     pub(super) interims: u32,
-    /// True if the rest of the request is discarded because the backend takes no more of it.
-    pub(super) discards_request: bool,
-    /// The request as sent, while it may have to be sent again: its connection came from a pool and
-    /// may have just died, its group retries failures, or an HTTP/2 backend may refuse it.
-    pub(super) copy: Option<Segment>,
-    /// What follows `copy`, if a request to an HTTP/2 backend is longer than one block.
-    pub(super) copy_rest: SendQueue,
-    /// True if the request was not sent in one piece, or is still arriving. Then `copy` is used
-    /// only if the backend did not process the request.
-    pub(super) is_copy_partial: bool,
-    /// The request with its body, if that is buffered. It takes the place of `copy`.
-    pub(super) buffered: Option<Box<BufferedRequest>>,
+
     /// True while a check is planned whether the client is too slow for the response.
     pub(super) has_client_check: bool,
     persistence: Persistence,
@@ -159,16 +152,11 @@ impl Exchange {
             info: RequestInfo::default(),
             phase: Phase::Awaiting,
             attempts: ExchangeAttempts::new(table),
-            mirror: None,
-            request: empty_body(),
+            request: RequestBody::new(),
             response: empty_body(),
             changed_body: None,
             interims: 0,
-            discards_request: false,
-            copy: None,
-            copy_rest: SendQueue::default(),
-            is_copy_partial: false,
-            buffered: None,
+
             has_client_check: false,
             persistence: Persistence::KeepAlive,
             detached: None,
@@ -240,6 +228,16 @@ impl Exchange {
     }
 
     #[inline]
+    pub(super) fn request(&self) -> &RequestBody {
+        &self.request
+    }
+
+    #[inline]
+    pub(super) fn request_mut(&mut self) -> &mut RequestBody {
+        &mut self.request
+    }
+
+    #[inline]
     pub(super) fn persistence(&self) -> Persistence {
         self.persistence
     }
@@ -289,7 +287,7 @@ impl Exchange {
     /// Whether the whole request has been received.
     #[inline]
     pub(super) fn has_request(&self) -> bool {
-        self.request.is_done()
+        self.request.body().is_done()
     }
 
     /// Whether the request has a body, although its method has no use for one (RFC 9110 9.3.1).
@@ -301,7 +299,7 @@ impl Exchange {
             self.info.method,
             Method::Other | Method::Patch | Method::Post | Method::Put
         );
-        !has_use && self.request.bytes() > 0
+        !has_use && self.request.body().bytes() > 0
     }
 
     /// Whether the client has got nothing of the final response yet.
@@ -336,7 +334,9 @@ impl Exchange {
             _ => BodyFraming::Raw,
         };
         self.info.describe(head, self.outcome.times.started);
-        self.request = Body::new(head.framing(), framing, request_limits(body_bytes_max));
+        let limits = request_limits(body_bytes_max);
+        self.request
+            .begin(Body::new(head.framing(), framing, limits));
         self.outcome.bytes_received = head.head_len() as u64;
         self.log.label.copy_from(head);
         if !head.keeps_alive() {
@@ -359,7 +359,7 @@ impl Exchange {
         grpc: Option<GrpcCall>,
     ) {
         self.attempts.placement = placement;
-        self.request = body;
+        self.request.begin(body);
         self.info.method = method;
         self.info.grpc = grpc;
         self.persistence = Persistence::ClientCloses;
@@ -406,12 +406,14 @@ impl Exchange {
     }
 
     /// Enters [`Phase::Buffering`].
-    pub(super) fn begin_buffering(&mut self) {
+    pub(super) fn begin_buffering(&mut self, request: BufferedRequest) {
+        self.request.begin_buffering(request);
         self.phase = Phase::Buffering;
     }
 
     /// Leaves [`Phase::Buffering`]: the request is about to get a backend.
-    pub(super) fn end_buffering(&mut self) {
+    pub(super) fn end_buffering<D: Driver>(&mut self, conns: &mut Connections<D>) {
+        self.request.end_buffering(conns);
         self.phase = Phase::Awaiting;
     }
 
@@ -514,9 +516,112 @@ impl Exchange {
         self.outcome.call_status = status;
     }
 
-    /// Counts bytes of the body of the request that were decoded.
-    pub(super) fn count_received(&mut self, count: usize) {
-        self.outcome.bytes_received += count as u64;
+    /// Passes on `head`, which may be empty, and the part of the body of the request that follows
+    /// the first `used` bytes of `input`. Returns the bytes after the end of the body.
+    ///
+    /// # Errors
+    /// If the body is invalid or too long.
+    #[inline(always)]
+    pub(super) fn forward_request<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        head: Vec<u8>,
+        input: Input,
+        used: usize,
+    ) -> Result<ReadBuffer, Refusal> {
+        let upstream = self.upstream().filter(|_| !self.request.is_discarded());
+        let target = match (&mut self.phase, upstream) {
+            (Phase::Queued(waiting), _) => BodyTarget::Queue(&mut waiting.bytes),
+            (_, Some(upstream)) => BodyTarget::Upstream(upstream),
+            (_, None) => BodyTarget::Nowhere,
+        };
+        let available = input.bytes().len() - used;
+        match self.request.forward(conns, target, head, input, used) {
+            Ok(rest) => {
+                self.outcome.bytes_received += (available - rest.len()) as u64;
+                Ok(rest)
+            }
+            // The response has been sent. The rest of the request is read only so that the client
+            // can receive the response.
+            Err(_) if matches!(self.phase, Phase::Done) => Ok(ReadBuffer::default()),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Sends the next part of a buffered request, and frees the buffer as soon as no further
+    /// attempt can need it.
+    #[cold]
+    pub(super) fn send_buffered<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        upstreams: &Upstreams,
+    ) {
+        let is_kept = self.has_request() && self.is_awaiting();
+        let selected = self.upstream();
+        if let Some(request) = self.request.buffered_mut()
+            && request.send(conns, upstreams, selected)
+            && !is_kept
+        {
+            self.request.release(conns);
+        }
+    }
+
+    /// Takes back a segment of the request that was sent to `key`, and keeps it if the request may
+    /// have to be sent again.
+    #[inline]
+    pub(super) fn keep_sent<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        key: Key,
+        segment: Segment,
+        is_first: bool,
+    ) {
+        if !is_first {
+            return self.request.replay.keep_next(conns, segment);
+        }
+        let is_alone = conns.is_flushed(key);
+        let Some(upstream) = conns.upstream(key) else {
+            return conns.give_back(segment);
+        };
+        if is_alone && self.keeps_copy(upstream.reused, upstream.is_stream) {
+            self.request.replay = Replay::Block(segment);
+        } else if upstream.is_stream && !self.request.replay.is_kept() && self.is_awaiting() {
+            self.request.replay = Replay::Blocks {
+                first: segment,
+                rest: SendQueue::default(),
+            };
+        } else {
+            conns.give_back(segment);
+        }
+    }
+
+    /// Gives the request to the attempt that follows a failed one, or keeps it while it waits for
+    /// that. `unsent` is the part that the failed attempt has not sent.
+    pub(super) fn replay_request<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        unsent: SendQueue,
+    ) {
+        let mut request = self.request.rewind(conns, unsent);
+        let upstream = self.upstream();
+        while let Some(segment) = request.pop() {
+            match (&mut self.phase, upstream) {
+                (Phase::Queued(waiting), _) => {
+                    waiting.bytes.extend_from_slice(segment.bytes());
+                    conns.give_back(segment);
+                }
+                (_, Some(upstream)) => conns.send(upstream, segment),
+                (_, None) => conns.give_back(segment),
+            }
+        }
+    }
+
+    /// Counts bytes of the request that went to the backend by splice.
+    pub(super) fn count_spliced_request(&mut self, count: u64) {
+        let taken = self
+            .request
+            .count_spliced(usize::try_from(count).unwrap_or(usize::MAX));
+        self.outcome.bytes_received += taken as u64;
     }
 
     /// Queues bytes for the client, and counts them.
@@ -593,28 +698,11 @@ impl Exchange {
         listener.map_or(0, |listener| listener.body_timeout(self.info.route).ticks())
     }
 
-    /// Whether the remaining body is large enough to splice.
-    pub(super) fn should_splice_request(&self) -> bool {
-        let passes = self.request.is_verbatim() && !self.discards_request && !self.is_queued();
-        passes
-            && self.mirror.is_none()
-            && self.buffered.is_none()
-            && is_worth_splicing(0, self.request.remaining().unwrap_or(0))
-    }
-
     /// Whether the remaining response is large enough to splice.
     #[inline]
     pub(super) fn should_splice_response(&self) -> bool {
         let left = self.response.remaining().unwrap_or(u64::MAX);
         self.response.is_verbatim() && is_worth_splicing(self.response.bytes(), left)
-    }
-
-    /// Returns how many of `available` bytes belong to the body of the request, and counts them.
-    #[inline]
-    pub(super) fn take_request_body(&mut self, available: usize) -> usize {
-        let taken = self.request.take_verbatim(available);
-        self.outcome.bytes_received += taken as u64;
-        taken
     }
 
     /// Cuts `segment` to the body of the response; returns false if other bytes followed it.

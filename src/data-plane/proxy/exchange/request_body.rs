@@ -1,41 +1,37 @@
-//! What is kept of the body of a request.
+//! The body of a request on its way to a backend.
+//!
+//! It passes unchanged if it has a length. Chunks are decoded and encoded again, so that backends
+//! get them in canonical form.
 
+use weir_base::cold::unlikely;
 use weir_base::slab::Key;
-use weir_http::Body;
+use weir_http::{Body, BodyFraming, Refusal};
+use weir_runtime::driver::Driver;
 
+use super::buffered_request::BufferedRequest;
 use super::detached::ExchangePermit;
-use crate::transport::spool::BodyBuffer;
+use super::limits::empty_body;
+use super::replay::Replay;
+use crate::transport::read_buffer::{Input, ReadBuffer};
+use crate::transport::{Connections, SendQueue, is_worth_splicing};
 use crate::upstreams::placement::Placement;
 
-/// A request with the part of its body that has arrived.
-pub(crate) struct BufferedRequest {
-    /// The head as backends get it.
-    pub(crate) head: Vec<u8>,
-    pub(crate) body: BodyBuffer,
-    /// How the head must announce the body, once that is known.
-    pub(crate) framing: Option<BufferedFraming>,
-    /// The length of the body at which a backend is chosen in any case.
-    pub(crate) limit: u64,
-    /// The connection to which it is being sent; `None` until the next attempt.
-    pub(crate) upstream: Option<Key>,
+/// The body of a request, and what is kept of the request for others than the present attempt.
+pub(crate) struct RequestBody {
+    body: Body,
+    pub(super) replay: Replay,
+    /// True if the rest of the request is discarded because the backend takes no more of it.
+    is_discarded: bool,
+    /// Its copies for mirrors, until the request is complete.
+    copies: Option<Box<MirrorCopy>>,
 }
 
-/// The framing with which backends get a buffered body.
-#[derive(Clone, Copy)]
-pub(crate) enum BufferedFraming {
-    /// The client has declared the length.
-    Declared,
-    /// A chunked body is complete, and has this length.
-    Length(u64),
-    /// This many bytes of a chunked body are here, and become its first chunk.
-    FirstChunk(u64),
-}
-
-impl BufferedRequest {
-    /// Reports whether an attempt has got all that is here.
-    pub(crate) fn is_sent(&self) -> bool {
-        self.upstream.is_some() && self.body.is_sent()
-    }
+/// Where the next bytes of a request go, unless the request is buffered.
+pub(super) enum BodyTarget<'w> {
+    Upstream(Key),
+    /// The bytes that wait with the request for a backend.
+    Queue(&'w mut Vec<u8>),
+    Nowhere,
 }
 
 /// The copy of a request whose body is still arriving.
@@ -47,4 +43,238 @@ pub(crate) struct MirrorCopy {
     pub(crate) _permit: ExchangePermit,
     /// The copy for another mirror of the same route.
     pub(crate) next: Option<Box<MirrorCopy>>,
+}
+
+impl RequestBody {
+    #[inline(always)]
+    pub(super) fn new() -> RequestBody {
+        RequestBody {
+            body: empty_body(),
+            replay: Replay::Nothing,
+            is_discarded: false,
+            copies: None,
+        }
+    }
+
+    /// Sets how the body is framed, before any of it has passed.
+    #[inline(always)]
+    pub(super) fn begin(&mut self, body: Body) {
+        self.body = body;
+    }
+
+    /// Returns the framing of the body, and how much of it has arrived.
+    #[inline]
+    pub(crate) fn body(&self) -> &Body {
+        &self.body
+    }
+
+    pub(crate) fn drop_trailers(&mut self) {
+        self.body.drop_trailers();
+    }
+
+    /// Applies another limit to the body; returns false if it is exceeded already.
+    pub(crate) fn limit_to(&mut self, body_bytes_max: u64) -> bool {
+        self.body.limit_to(body_bytes_max)
+    }
+
+    #[inline]
+    pub(super) fn is_discarded(&self) -> bool {
+        self.is_discarded
+    }
+
+    /// Drops the rest of the body as it arrives.
+    pub(crate) fn discard(&mut self) {
+        self.is_discarded = true;
+    }
+
+    /// Whether the remaining body is long, and weir needs none of its bytes.
+    pub(crate) fn permits_splice(&self) -> bool {
+        let is_needed = self.copies.is_some() || self.is_buffered();
+        self.body.is_verbatim()
+            && !self.is_discarded
+            && !is_needed
+            && is_worth_splicing(0, self.body.remaining().unwrap_or(0))
+    }
+
+    /// Counts bytes that went to the backend by splice.
+    pub(super) fn count_spliced(&mut self, count: usize) -> usize {
+        self.body.take_verbatim(count)
+    }
+
+    /// Passes on `head`, which may be empty, and the part of the body that follows the first `used`
+    /// bytes of `input`. Returns the bytes after the end of the body.
+    ///
+    /// # Errors
+    /// If the body is invalid or too long.
+    #[inline(always)]
+    pub(super) fn forward<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        target: BodyTarget<'_>,
+        head: Vec<u8>,
+        input: Input,
+        used: usize,
+    ) -> Result<ReadBuffer, Refusal> {
+        let passes = self.body.is_verbatim() && !matches!(target, BodyTarget::Queue(_));
+        let mut segment = match input {
+            Input::Received(segment) if passes => segment,
+            input => return self.encode(conns, target, head, input, used),
+        };
+        segment.advance(used);
+        let taken = self.body.take_verbatim(segment.len());
+        let mut rest = ReadBuffer::default();
+        if unlikely(taken < segment.len()) {
+            rest = ReadBuffer::of(&segment.bytes()[taken..]);
+            segment.truncate(taken);
+        }
+        match (unlikely(self.buffered_mut()), target) {
+            (Some(request), _) => request.push(conns, segment),
+            (None, BodyTarget::Upstream(upstream)) if head.is_empty() => {
+                conns.send(upstream, segment)
+            }
+            (None, BodyTarget::Upstream(upstream)) => conns.send_message(upstream, &head, segment),
+            (None, BodyTarget::Queue(_) | BodyTarget::Nowhere) => conns.give_back(segment),
+        }
+        Ok(rest)
+    }
+
+    /// Does the same as [`RequestBody::forward`] with a copy of the bytes, which follows `out`.
+    fn encode<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        target: BodyTarget<'_>,
+        mut out: Vec<u8>,
+        input: Input,
+        used: usize,
+    ) -> Result<ReadBuffer, Refusal> {
+        let taken = match self.body.transcode(&input.bytes()[used..], &mut out) {
+            Ok(taken) => taken,
+            Err(refusal) => {
+                input.give_back(conns);
+                return Err(refusal);
+            }
+        };
+        match (self.buffered_mut(), target) {
+            (Some(request), _) => request.extend(conns, &out),
+            (None, BodyTarget::Upstream(upstream)) => conns.send_bytes(upstream, &out),
+            (None, BodyTarget::Queue(waiting)) => waiting.append(&mut out),
+            (None, BodyTarget::Nowhere) => {}
+        }
+        Ok(input.into_rest(used + taken, conns))
+    }
+
+    #[inline]
+    pub(crate) fn replay(&self) -> &Replay {
+        &self.replay
+    }
+
+    /// Whether all of the request is kept, so that it can be sent although a backend has got it.
+    pub(super) fn is_kept_whole(&self) -> bool {
+        match self.replay {
+            Replay::Nothing | Replay::Blocks { .. } => false,
+            Replay::Block(_) => true,
+            Replay::Buffered(_) => self.body.is_done(),
+        }
+    }
+
+    /// Returns the bytes to send to the next attempt, as [`Replay::rewind`] does.
+    pub(super) fn rewind<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        unsent: SendQueue,
+    ) -> SendQueue {
+        if self.is_buffered() {
+            // The next backend may take what the last one did not.
+            self.is_discarded = false;
+        }
+        self.replay.rewind(conns, unsent)
+    }
+
+    /// Whether a second attempt can get the request now. A buffered body is sent to one backend at
+    /// a time.
+    pub(crate) fn permits_hedge(&self) -> bool {
+        self.buffered().is_none_or(BufferedRequest::is_sent)
+    }
+
+    /// Sends the request, which is kept whole, to a second attempt as well.
+    pub(crate) fn send_hedge<D: Driver>(&mut self, conns: &mut Connections<D>, upstream: Key) {
+        match &mut self.replay {
+            Replay::Block(block) => conns.send_bytes(upstream, block.bytes()),
+            Replay::Buffered(request) => {
+                request.rewind(conns);
+                request.begin_sending(conns, upstream);
+                self.is_discarded = false;
+            }
+            Replay::Nothing | Replay::Blocks { .. } => {}
+        }
+    }
+
+    /// Frees what was kept for another attempt, except for a buffered body: the present attempt may
+    /// not have got all of that yet.
+    #[inline(always)]
+    pub(crate) fn release_blocks<D: Driver>(&mut self, conns: &mut Connections<D>) {
+        if !unlikely(self.is_buffered()) {
+            self.replay.release(conns);
+        }
+    }
+
+    /// Frees all that is kept of the request.
+    pub(crate) fn release<D: Driver>(&mut self, conns: &mut Connections<D>) {
+        self.replay.release(conns);
+    }
+
+    #[inline]
+    pub(crate) fn is_buffered(&self) -> bool {
+        self.buffered().is_some()
+    }
+
+    #[inline]
+    pub(crate) fn buffered(&self) -> Option<&BufferedRequest> {
+        match &self.replay {
+            Replay::Buffered(request) => Some(request),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn buffered_mut(&mut self) -> Option<&mut BufferedRequest> {
+        match &mut self.replay {
+            Replay::Buffered(request) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// Makes the content of the body go to `request`.
+    pub(super) fn begin_buffering(&mut self, request: BufferedRequest) {
+        self.replay = Replay::Buffered(Box::new(request));
+        self.body.set_output(BodyFraming::Raw);
+    }
+
+    /// Decides the framing of a buffered body.
+    pub(super) fn end_buffering<D: Driver>(&mut self, conns: &mut Connections<D>) {
+        if let Replay::Buffered(request) = &mut self.replay {
+            request.seal(conns, &mut self.body);
+        }
+    }
+
+    /// Whether copies for mirrors wait for the rest of the body.
+    #[inline]
+    pub(crate) fn has_copies(&self) -> bool {
+        self.copies.is_some()
+    }
+
+    pub(crate) fn add_copy(&mut self, mut copy: Box<MirrorCopy>) {
+        copy.next = self.copies.take();
+        self.copies = Some(copy);
+    }
+
+    /// Removes its copies for mirrors.
+    pub(crate) fn take_copies(&mut self) -> impl Iterator<Item = Box<MirrorCopy>> + use<> {
+        let mut rest = self.copies.take();
+        std::iter::from_fn(move || {
+            let mut copy = rest.take()?;
+            rest = copy.next.take();
+            Some(copy)
+        })
+    }
 }

@@ -80,14 +80,25 @@ fn hedged(mut exchange: Exchange) -> Exchange {
 
 /// Keeps a copy of the request, as after it was sent in one segment.
 fn copied(mut exchange: Exchange) -> Exchange {
-    exchange.copy = Some(BufPool::default().empty());
+    exchange.request.replay = Replay::Block(BufPool::default().empty());
+    exchange
+}
+
+/// Keeps what was sent of a request in several segments.
+fn copied_in_parts(mut exchange: Exchange) -> Exchange {
+    exchange.request.replay = Replay::Blocks {
+        first: BufPool::default().empty(),
+        rest: SendQueue::default(),
+    };
     exchange
 }
 
 /// Leaves the body of the request incomplete.
 fn uploading(mut exchange: Exchange) -> Exchange {
     let limits = request_limits(u64::MAX);
-    exchange.request = Body::new(Framing::Length(10), BodyFraming::Raw, limits);
+    exchange
+        .request
+        .begin(Body::new(Framing::Length(10), BodyFraming::Raw, limits));
     exchange
 }
 
@@ -169,8 +180,7 @@ fn reset_after_the_request_is_retried_only_if_the_group_says_so_and_a_copy_exist
     let given_up = Action::Respond(Fault::UpstreamAborted, NO_ANSWER);
     check(copied(sent(PLAIN)), event, given_up);
     check(sent(RETRY_RESET), event, given_up);
-    let mut partial = copied(sent(RETRY_RESET));
-    partial.is_copy_partial = true;
+    let partial = copied_in_parts(sent(RETRY_RESET));
     check(partial, event, given_up);
     let retried = Action::Retry(ELSEWHERE, NO_ANSWER);
     check(copied(sent(RETRY_RESET)), event, retried);
@@ -210,8 +220,7 @@ fn request_that_its_backend_did_not_process_is_sent_again_whatever_the_method() 
     let elsewhere = Action::Retry(ELSEWHERE, NO_ANSWER);
     check(post(), Event::AttemptFailed(refused), elsewhere);
     check(sent(PLAIN), Event::AttemptFailed(refused), given_up);
-    let mut partial = post();
-    partial.is_copy_partial = true;
+    let partial = copied_in_parts(post());
     check(partial, Event::AttemptFailed(refused), elsewhere);
     refused.reused = true;
     let again = Action::Retry(NextAttempt::Reconnect(BackendIndex(0)), None);

@@ -16,12 +16,10 @@ use weir_base::ticks::{Timeout, ticks};
 use weir_config::Bytes;
 use weir_http::h2::{Http2Settings, head_end};
 use weir_http::{Body, BodyFraming, Framing};
-use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
 use super::buffering;
-use super::dispatch::drop_copy;
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
@@ -210,10 +208,15 @@ pub(crate) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Inp
 /// Buffers `input` after its first `used` bytes; what was buffered before is kept without a copy.
 pub(crate) fn keep_rest<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input, used: usize) {
     let rest = input.into_rest(used, &mut parts.conns);
-    if rest.is_empty() {
-        return;
-    }
-    if let Some(client) = parts.conns.client(key) {
+    keep_pipelined(parts, key, rest);
+}
+
+/// Buffers the bytes that follow a request.
+#[inline]
+pub(crate) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: ReadBuffer) {
+    if unlikely(!rest.is_empty())
+        && let Some(client) = parts.conns.client(key)
+    {
         client.stash = rest;
         if client.must_pause() {
             parts.conns.pause_reading(key);
@@ -233,25 +236,11 @@ pub(crate) fn buffer<D: Driver>(parts: &mut Parts<D>, key: Key, rest: &[u8]) {
     }
 }
 
-/// Cuts `segment` to the bytes that belong to the body of the request, and buffers the rest.
-#[inline(always)]
-pub(crate) fn take_body<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &mut Exchange,
-    segment: &mut Segment,
-) {
-    let taken = exchange.take_request_body(segment.len());
-    if unlikely(taken < segment.len()) {
-        buffer(parts, exchange.client(), &segment.bytes()[taken..]);
-        segment.truncate(taken);
-    }
-}
-
 /// Sets the deadline after a part of a request has arrived, and pauses reading from the client if
 /// necessary.
 #[inline(always)]
 pub(crate) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    if unlikely(exchange.buffered.is_some()) {
+    if unlikely(exchange.request().is_buffered()) {
         buffering::send(parts, exchange);
     }
     let client = exchange.client();
@@ -266,7 +255,7 @@ pub(crate) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut E
     let upstream = exchange.upstream();
     if exchange.has_request() {
         parts.conns.cancel_transfer(client);
-    } else if unlikely(exchange.should_splice_request())
+    } else if unlikely(exchange.request().permits_splice())
         && upstream.is_none_or(|upstream| parts.conns.can_splice(client, upstream))
     {
         return parts.conns.start_transfer(client);
@@ -297,8 +286,7 @@ pub(crate) fn send_local_reply<D: Driver>(
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
 pub(crate) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
-    drop_copy(&mut parts.conns, exchange);
-    buffering::release(parts, exchange);
+    exchange.request_mut().release(&mut parts.conns);
     if let Some(backend) = exchange.placement().backend()
         && exchange.blames_backend()
     {

@@ -186,7 +186,7 @@ pub(crate) fn content_ended<D: Driver>(
         return false;
     };
     compressor.enqueue(id, body);
-    exchange.discards_request = true;
+    exchange.request_mut().discard();
     let timeout = exchange.client_timeout();
     parts.conns.set_deadline(exchange.client(), timeout);
     true

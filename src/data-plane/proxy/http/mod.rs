@@ -34,8 +34,8 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
 use self::client::{
-    Client, begin_http2, buffer, close_idle_client, keep_partial, keep_rest, request_progress,
-    resume_client, take_body,
+    Client, begin_http2, buffer, close_idle_client, keep_partial, keep_pipelined, keep_rest,
+    request_progress, resume_client,
 };
 use self::compressor::Compressor;
 use self::detached::abandon;
@@ -172,11 +172,10 @@ impl Http {
         }
         match self.start_request(parts, key, input.bytes()) {
             HeadOutcome::Dispatched { id, head, received } => {
+                parts.journal.forwarded.requests += 1;
                 self.forward(parts, id, head, input, received);
             }
-            HeadOutcome::Buffering(id, used) => {
-                buffering::receive(self, parts, id, input, used);
-            }
+            HeadOutcome::Buffering(id, used) => self.forward(parts, id, Vec::new(), input, used),
             HeadOutcome::Answered(used) => keep_rest(parts, key, input, used),
             HeadOutcome::Partial => keep_partial(parts, key, input),
             HeadOutcome::Refused(refusal) => self.refuse_head(parts, key, input, refusal),
@@ -332,7 +331,7 @@ impl Http {
             return HeadOutcome::Buffering(id, received);
         }
         let dispatched = match decision {
-            RouteDecision::Group(_) if !exchange.request.is_oversized() => self
+            RouteDecision::Group(_) if !exchange.request().body().is_oversized() => self
                 .dispatcher
                 .dispatch(parts, exchange, DispatchReason::NewRequest)
                 .map_err(Reply::from),
@@ -351,8 +350,8 @@ impl Http {
         HeadOutcome::Dispatched { id, head, received }
     }
 
-    /// Sends the head for the backend with the body bytes that follow the received head in `input`,
-    /// or keeps them while the request waits.
+    /// Passes on the head for the backend, unless it is empty, with the body bytes that follow the
+    /// first `used` ones of `input`.
     #[inline(always)]
     fn forward<D: Driver>(
         &mut self,
@@ -360,42 +359,29 @@ impl Http {
         id: ExchangeId,
         head: Vec<u8>,
         input: Input,
-        received: usize,
+        used: usize,
     ) {
         let Some(exchange) = self.exchanges.at(id) else {
             return input.give_back(&mut parts.conns);
         };
-        parts.journal.forwarded.requests += 1;
-        let client = exchange.client();
-        match (input, exchange.upstream()) {
-            (Input::Received(mut segment), Some(upstream))
-                if exchange.request.is_verbatim() && !exchange.is_queued() =>
-            {
-                segment.advance(received);
-                take_body(parts, exchange, &mut segment);
-                parts.conns.send_message(upstream, &head, segment);
-            }
-            (input, _) => {
-                let body = &input.bytes()[received..];
-                match self.encode_body(parts, id, head, body) {
-                    Some(taken) => keep_rest(parts, client, input, received + taken),
-                    None => return input.give_back(&mut parts.conns),
-                }
-            }
+        match exchange.forward_request(&mut parts.conns, head, input, used) {
+            Ok(rest) => keep_pipelined(parts, exchange.client(), rest),
+            Err(refusal) => return self.respond(parts, id, Reply::from(refusal)),
         }
-        if let Some(exchange) = self.exchanges.at(id) {
+        if unlikely(matches!(exchange.phase(), Phase::Buffering)) {
+            buffering::advance(self, parts, id);
+        } else {
             request_progress(parts, exchange);
         }
     }
 
     /// Handles further bytes during an exchange: the body of its request, or pipelined requests.
-    fn further_bytes<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        mut segment: Segment,
-    ) {
-        if unlikely(self.exchanges.at(id).is_some_and(|it| it.mirror.is_some())) {
+    fn further_bytes<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, segment: Segment) {
+        if unlikely(
+            self.exchanges
+                .at(id)
+                .is_some_and(|exchange| exchange.request().has_copies()),
+        ) {
             mirror::copy_body(self, parts, id, segment.bytes());
         }
         let Some(exchange) = self.exchanges.at(id) else {
@@ -406,57 +392,7 @@ impl Http {
             buffer(parts, client, segment.bytes());
             return parts.conns.give_back(segment);
         }
-        if unlikely(exchange.buffered.is_some()) {
-            return buffering::receive(self, parts, id, Input::Received(segment), 0);
-        }
-        if exchange.request.is_verbatim() && !exchange.is_queued() {
-            let upstream = exchange.upstream().filter(|_| !exchange.discards_request);
-            take_body(parts, exchange, &mut segment);
-            match upstream {
-                Some(upstream) => parts.conns.send(upstream, segment),
-                None => parts.conns.give_back(segment),
-            }
-        } else {
-            match self.encode_body(parts, id, Vec::new(), segment.bytes()) {
-                Some(taken) => keep_rest(parts, client, Input::Received(segment), taken),
-                None => return parts.conns.give_back(segment),
-            }
-        }
-        if let Some(exchange) = self.exchanges.at(id) {
-            request_progress(parts, exchange);
-        }
-    }
-
-    /// Encodes the body bytes in `input` for the backend and sends them behind `out`, or keeps both
-    /// while the request waits. Returns how many bytes belong to the body, or `None` if it is
-    /// invalid, which ends the exchange.
-    fn encode_body<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        mut out: Vec<u8>,
-        input: &[u8],
-    ) -> Option<usize> {
-        let exchange = self.exchanges.at(id)?;
-        match exchange.request.transcode(input, &mut out) {
-            Ok(taken) => {
-                exchange.count_received(taken);
-                let upstream = exchange.upstream().filter(|_| !exchange.discards_request);
-                if let Some(waiting) = exchange.waiting_mut() {
-                    waiting.bytes.append(&mut out);
-                } else if let Some(upstream) = upstream {
-                    parts.conns.send_bytes(upstream, &out);
-                }
-                Some(taken)
-            }
-            // The response has been sent. The rest of the request is read only so that the client
-            // can receive the response.
-            Err(_) if matches!(exchange.phase(), Phase::Done) => Some(input.len()),
-            Err(refusal) => {
-                self.respond(parts, id, Reply::from(refusal));
-                None
-            }
-        }
+        self.forward(parts, id, Vec::new(), Input::Received(segment), 0);
     }
 
     /// Handles the end of a client's input.
@@ -471,6 +407,25 @@ impl Http {
                 let fault = client.scan.is_some().then_some(Fault::ClientAborted);
                 parts.close_client(key, fault);
             }
+        }
+    }
+
+    /// Takes back a segment of a request that was sent to a backend. `is_first` is true for the
+    /// first one on that connection.
+    pub(super) fn upstream_sent<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        segment: Segment,
+        is_first: bool,
+    ) {
+        let id = parts
+            .conns
+            .upstream(key)
+            .and_then(|upstream| upstream.exchange);
+        match id.and_then(|id| self.exchanges.at(id)) {
+            Some(exchange) => exchange.keep_sent(&mut parts.conns, key, segment, is_first),
+            None => parts.conns.give_back(segment),
         }
     }
 

@@ -357,7 +357,7 @@ pub(super) fn refusal_of<D: Driver>(
                 ..reply
             };
         }
-        _ if exchange.request.is_oversized() => return TOO_LARGE,
+        _ if exchange.request().body().is_oversized() => return TOO_LARGE,
         _ => {}
     }
     reply

@@ -135,7 +135,7 @@ fn keep_facts<D: Driver>(
         client.forget_authentication();
     }
     if unlikely(exchange.facts().is_some() || !request.listener.trusted_proxies.is_empty()) {
-        exchange.request.drop_trailers();
+        exchange.request_mut().drop_trailers();
     }
 }
 

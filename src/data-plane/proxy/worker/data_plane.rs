@@ -13,7 +13,7 @@ use weir_runtime::driver::{Driver, Event, Readiness};
 
 use super::{http3, proxy_header};
 use crate::http::client::await_request;
-use crate::http::dispatch::{events, keep_copy};
+use crate::http::dispatch::events;
 use crate::http::response::slow_clients;
 use crate::http::route::authentication;
 use crate::http::{Http, buffering};
@@ -367,7 +367,7 @@ impl<D: Driver> DataPlane<D> {
         if unlikely(count < segment.len()) {
             parts.conns.sent_in_part(key, segment, count);
         } else if is_first || unlikely(is_stream) {
-            keep_copy(&mut self.http.exchanges, parts, key, segment, is_first);
+            self.http.upstream_sent(parts, key, segment, is_first);
         } else {
             parts.conns.give_back(segment);
         }

@@ -78,7 +78,7 @@ impl OldTables {
 
 /// Whether a request can no longer be sent to another backend.
 fn needs_no_other<D: Driver>(exchange: &Exchange, conns: &Connections<D>) -> bool {
-    if exchange.attempts().is_hedged() || exchange.copy.is_some() || exchange.buffered.is_some() {
+    if exchange.attempts().is_hedged() || exchange.request().replay().is_kept() {
         return false;
     }
     match exchange.upstream() {

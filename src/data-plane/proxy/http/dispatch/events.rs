@@ -235,7 +235,7 @@ pub(crate) fn upstream_flushed<D: Driver>(http: &mut Http, parts: &mut Parts<D>,
     let Some(exchange) = id.and_then(|id| http.exchanges.at(id)) else {
         return;
     };
-    if unlikely(exchange.buffered.is_some()) {
+    if unlikely(exchange.request().is_buffered()) {
         continue_buffered(parts, exchange);
     } else if unlikely(parts.conns.is_paused(exchange.client())) {
         resume_client(parts, exchange.client());
@@ -299,7 +299,7 @@ pub(crate) fn upstream_send_failed<D: Driver>(
     let unsent = parts.conns.stop_sending(key);
     parts.conns.give_back_all(unsent);
     if let Some(exchange) = http.exchanges.at(id) {
-        exchange.discards_request = true;
+        exchange.request_mut().discard();
         parts.conns.cancel_transfer(exchange.client());
         resume_client(parts, exchange.client());
     }

@@ -90,18 +90,16 @@ fn begin<D: Driver>(
     let client = client_address(parts, exchange).map(|address| address.ip());
     let (permit, displaced) = http.detached.incomplete_copies.take(client, id);
     let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace);
-    exchange.mirror = Some(Box::new(MirrorCopy {
+    exchange.request_mut().add_copy(Box::new(MirrorCopy {
         placement,
         body: copied,
         bytes,
         _permit: permit,
-        next: exchange.mirror.take(),
+        next: None,
     }));
     if let Some(displaced) = displaced.and_then(|id| http.exchanges.find(id)) {
-        while let Some(copy) = displaced.mirror.take() {
-            parts.conns.stats.mirror.overload.inc();
-            displaced.mirror = copy.next;
-        }
+        let dropped = displaced.request_mut().take_copies().count();
+        parts.conns.stats.mirror.overload.add(dropped as u64);
     }
 }
 
@@ -166,23 +164,21 @@ pub(crate) fn copy_body<D: Driver>(
     id: ExchangeId,
     input: &[u8],
 ) {
-    let mut copies = http.exchanges.at(id).and_then(|it| it.mirror.take());
-    let mut unfinished = None;
-    while let Some(mut copy) = copies {
-        copies = copy.next.take();
+    let Some(exchange) = http.exchanges.at(id) else {
+        return;
+    };
+    for mut copy in exchange.request_mut().take_copies() {
         match copy.body.transcode(input, &mut copy.bytes) {
             Ok(_) if copy.body.is_done() => send(http, parts, id, *copy),
             Ok(_) => {
-                copy.next = unfinished;
-                unfinished = Some(copy);
+                if let Some(exchange) = http.exchanges.at(id) {
+                    exchange.request_mut().add_copy(copy);
+                }
             }
             Err(refusal) if refusal.status == 413 => parts.conns.stats.mirror.too_large.inc(),
             // The request itself is refused for the same reason.
             Err(_) => {}
         }
-    }
-    if let Some(exchange) = http.exchanges.at(id) {
-        exchange.mirror = unfinished;
     }
 }
 

@@ -35,27 +35,21 @@ use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
-use weir_base::slab::Key;
-use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
 use super::buffering;
 use super::client::{request_progress, resume_client};
 use super::route::reroute;
 use crate::exchange::detached::is_mirrored;
-use crate::exchange::{DispatchReason, Event, Exchange, Exchanges, Fallback, NextAttempt};
+use crate::exchange::{DispatchReason, Event, Exchange, Fallback, NextAttempt};
 use crate::parts::Parts;
-use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
+use crate::transport::{ExchangeId, Roles, SendQueue};
 use crate::upstreams::placement::{Placement, SentAttempt, WaitEnd};
 use crate::upstreams::{AttemptConnection, private};
 
 /// Maximum number of hedges that one worker has planned at one time; further requests are not
 /// hedged.
 const PLANNED_MAX: usize = 64 * 1024;
-
-/// Maximum number of bytes that are kept of a request to an HTTP/2 backend, after its first block.
-/// A backend gets no more than its first window of a request that it refuses, usually 64 KiB.
-const COPY_REST_MAX: usize = 64 * 1024;
 
 /// Chooses backends for exchanges, and holds the planned hedges.
 #[derive(Default)]
@@ -250,8 +244,7 @@ impl Dispatcher {
     /// Sends a second copy of the request, if another healthy backend is available and the retry
     /// budget permits it.
     pub(crate) fn hedge<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-        // A buffered body is sent to one backend at a time.
-        if exchange.buffered.as_ref().is_some_and(|it| !it.is_sent()) {
+        if !exchange.request().permits_hedge() {
             return;
         }
         let pooled = may_reuse(parts, exchange);
@@ -267,10 +260,9 @@ impl Dispatcher {
         let upstream = hedge.upstream;
         exchange.attempts_mut().add_hedge(hedge);
         if let Some(upstream) = upstream {
-            match &exchange.copy {
-                Some(copy) => parts.conns.send_bytes(upstream, copy.bytes()),
-                None => buffering::rewind(parts, exchange, Some(upstream)),
-            }
+            exchange
+                .request_mut()
+                .send_hedge(&mut parts.conns, upstream);
         }
     }
 
@@ -285,12 +277,8 @@ impl Dispatcher {
         exchange: &mut Exchange,
         next: NextAttempt,
         fault: Fault,
-        mut unsent: SendQueue,
+        unsent: SendQueue,
     ) -> Result<(), Fault> {
-        if let Some(copy) = exchange.copy.take() {
-            unsent.prepend(std::mem::take(&mut exchange.copy_rest));
-            unsent.push_front(copy);
-        }
         let placement = exchange.placement_mut();
         let attempt = placement.attempt.as_mut();
         let kept = attempt.map(|it| (it.reason, std::mem::take(&mut it.permits)));
@@ -328,7 +316,8 @@ impl Dispatcher {
                     // connection has served other requests.
                     upstream.reused = false;
                 }
-                send_again(parts, exchange, unsent);
+                exchange.replay_request(&mut parts.conns, unsent);
+                request_progress(parts, exchange);
                 Ok(())
             }
             Err(fault) => {
@@ -397,11 +386,8 @@ impl Dispatcher {
         if let Some(upstream) = replaced.upstream {
             parts.upstreams.close(&mut parts.conns, upstream);
         }
-        let mut request = SendQueue::default();
-        if let Some(copy) = exchange.copy.take() {
-            request.push(copy);
-        }
-        send_again(parts, exchange, request);
+        exchange.replay_request(&mut parts.conns, SendQueue::default());
+        request_progress(parts, exchange);
         true
     }
 }
@@ -440,77 +426,8 @@ fn continue_after_wait<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange)
         // or else that would grow with each probe.
         let timeout = exchange.request_timeout();
         parts.conns.set_deadline(exchange.client(), timeout);
-        buffering::send(parts, exchange);
-    }
-}
-
-/// Sends a request to the backend that was found for it, or keeps it while it waits.
-fn send_again<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, mut request: SendQueue) {
-    if exchange.buffered.is_some() {
-        parts.conns.give_back_all(std::mem::take(&mut request));
-        buffering::rewind(parts, exchange, None);
-    }
-    let upstream = exchange.upstream();
-    while let Some(segment) = request.pop() {
-        match (exchange.waiting_mut(), upstream) {
-            (Some(waiting), _) => {
-                waiting.bytes.extend_from_slice(segment.bytes());
-                parts.conns.give_back(segment);
-            }
-            (_, Some(upstream)) => parts.conns.send(upstream, segment),
-            (_, None) => parts.conns.give_back(segment),
-        }
-    }
-    request_progress(parts, exchange);
-}
-
-/// Keeps a segment of a request that was sent, if the request may have to be sent again. With
-/// HTTP/1.1, only a segment that contains the whole request is kept. An HTTP/2 backend can refuse a
-/// request after any part of it, so there all segments are kept, up to [`COPY_REST_MAX`].
-pub(crate) fn keep_copy<D: Driver>(
-    exchanges: &mut Exchanges,
-    parts: &mut Parts<D>,
-    key: Key,
-    segment: Segment,
-    is_first: bool,
-) {
-    let is_alone = parts.conns.is_flushed(key);
-    if let Some(upstream) = parts.conns.upstream(key)
-        && let Some(exchange) = upstream.exchange.and_then(|id| exchanges.at(id))
-        && exchange.buffered.is_none()
-    {
-        let is_stream = upstream.is_stream;
-        let is_whole = is_first && is_alone && exchange.keeps_copy(upstream.reused, is_stream);
-        let has_copy = exchange.copy.is_some();
-        if is_whole || is_first && is_stream && !has_copy && exchange.is_awaiting() {
-            exchange.is_copy_partial = !is_whole;
-            exchange.copy = Some(segment);
-            return;
-        }
-        if !is_first
-            && exchange.is_copy_partial
-            && let Some(copy) = &mut exchange.copy
-        {
-            let rest = &mut exchange.copy_rest;
-            if rest.bytes() + segment.len() > COPY_REST_MAX {
-                drop_copy(&mut parts.conns, exchange);
-            } else if rest.is_empty() && copy.room() >= segment.len() {
-                copy.append(segment.bytes());
-            } else if !rest.merge(&segment) {
-                return rest.push(segment);
-            }
-        }
-    }
-    parts.conns.give_back(segment);
-}
-
-/// Frees the copy of a request that will not be sent again.
-#[inline(always)]
-pub(crate) fn drop_copy<D: Driver>(conns: &mut Connections<D>, exchange: &mut Exchange) {
-    if let Some(copy) = exchange.copy.take() {
-        conns.give_back(copy);
-        if unlikely(exchange.is_copy_partial) {
-            conns.give_back_all(std::mem::take(&mut exchange.copy_rest));
+        if exchange.request().is_buffered() {
+            buffering::send(parts, exchange);
         }
     }
 }

@@ -19,7 +19,6 @@ use crate::exchange::grpc::status_in_head;
 use crate::exchange::{ClientBytes, Exchange};
 use crate::http::buffering;
 use crate::http::compressor::Compressor;
-use crate::http::dispatch::drop_copy;
 use crate::http::rules::{edit_response, id_of};
 use crate::parts::Parts;
 use crate::transport::Roles;
@@ -149,8 +148,8 @@ pub(crate) fn begin_response<D: Driver>(
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
     let upstream = exchange.upstream();
-    drop_copy(&mut parts.conns, exchange);
-    if unlikely(exchange.buffered.is_some()) {
+    exchange.request_mut().release_blocks(&mut parts.conns);
+    if unlikely(exchange.request().is_buffered()) {
         buffering::send(parts, exchange);
     }
     if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {

@@ -24,12 +24,11 @@ use self::legacy::read_again;
 use super::client::{
     can_finish_early, end_attempts, is_last_request, linger, request_progress, send_local_reply,
 };
-use super::dispatch::drop_copy;
 use super::dispatch::events::{carry_out, on_event};
 use super::grpc::record_end;
 use super::reply::{ConfiguredReply, Reply, write_reply};
 use super::route::incoming_request::{HeadView, IncomingRequest};
-use super::{Http, buffering, compressor};
+use super::{Http, compressor};
 use crate::exchange::detached::is_too_long;
 use crate::exchange::{
     Action, ClientBytes, Event, Exchange, Persistence, Phase, RefusalCause, Switched,
@@ -321,9 +320,9 @@ impl Http {
             group.succeeded(attempt.backend, ExchangeResult::Whole);
         }
         // A request that is still buffered was not sent completely.
-        let is_cut = unlikely(exchange.buffered.is_some());
+        let is_cut = unlikely(exchange.request().is_buffered());
         if is_cut {
-            buffering::release(parts, exchange);
+            exchange.request_mut().release(&mut parts.conns);
         }
         let is_reusable = is_clean
             && !is_cut
@@ -480,7 +479,6 @@ impl Http {
         count: u64,
         is_over: bool,
     ) {
-        let taken = usize::try_from(count).unwrap_or(usize::MAX);
         if let Some(Role::Upstream(upstream)) = parts.conns.role(source) {
             if let Some(stats) = parts.upstreams.stats(upstream.slot) {
                 stats.bytes_received.add(count);
@@ -503,7 +501,7 @@ impl Http {
             .and_then(|client| client.exchange)
             && let Some(exchange) = self.exchanges.at(id)
         {
-            exchange.take_request_body(taken);
+            exchange.count_spliced_request(count);
             if let Some(backend) = exchange.placement().backend() {
                 backend.stats.of(parts.worker).bytes_sent.add(count);
             }
@@ -524,7 +522,7 @@ impl Http {
         match parts.conns.role(source)? {
             Role::Client(client) => {
                 let exchange = self.exchanges.at(client.exchange?)?;
-                let left = exchange.request.remaining().unwrap_or(0);
+                let left = exchange.request().body().remaining().unwrap_or(0);
                 Some((exchange.upstream()?, left))
             }
             Role::Upstream(upstream) => {
@@ -548,7 +546,7 @@ impl Http {
         let mut exchange = self.exchanges.remove(id)?;
         let client = exchange.client();
         exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(head));
-        drop_copy(&mut parts.conns, &mut exchange);
+        exchange.request_mut().release(&mut parts.conns);
         let ahead = parts.conns.client(client)?.end_http();
         Some(Box::new(Switched {
             client,

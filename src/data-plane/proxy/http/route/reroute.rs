@@ -193,7 +193,7 @@ fn apply_latest_table<D: Driver>(
             let body_bytes_max = listener.body_bytes_max(exchange.info().route);
             if !matches!(routed.decision, RouteDecision::Group(_)) {
                 respond(http, parts, id, &request, routed.decision);
-            } else if exchange.request.limit_to(body_bytes_max) {
+            } else if exchange.request_mut().limit_to(body_bytes_max) {
                 return Continue(());
             } else {
                 http.respond(parts, id, TOO_LARGE);
@@ -293,7 +293,7 @@ fn switch_table<D: Driver>(
     let head = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)
     });
-    if exchange.buffered.is_some() {
+    if exchange.request().is_buffered() {
         return buffering::set_head(parts, exchange, head);
     }
     let head = with_proxy_header(parts, exchange, head);
@@ -305,9 +305,9 @@ fn switch_table<D: Driver>(
 fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
     let replaced = exchange.info().original.written();
     exchange.original_mut().set_written(head.len());
-    let is_chunked = exchange.request.remaining().is_none();
+    let is_chunked = exchange.request().body().remaining().is_none();
     let may_have_trailers = is_chunked && exchange.has_request();
-    let drops_trailers = may_have_trailers && exchange.request.drops_trailers();
+    let drops_trailers = may_have_trailers && exchange.request().body().drops_trailers();
     let Some(waiting) = exchange.waiting_mut() else {
         return;
     };
@@ -339,7 +339,7 @@ fn respond<D: Driver>(
         return;
     };
     if decision == RouteDecision::Local && !exchange.is_detached() {
-        buffering::release(parts, exchange);
+        exchange.request_mut().release(&mut parts.conns);
         http.respond_locally(parts, id, request);
     } else {
         let reply = refusal_of(parts, exchange, request.table, decision);
