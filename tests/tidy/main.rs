@@ -181,11 +181,13 @@ const IMPL_FILES_MAX: usize = 2;
 /// Modules with types that exceed `IMPL_FILES_MAX`.
 const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
 
-/// Maximum number of fields of a type in `CONTROL_MODULES`. A type with more has several parts.
+/// Maximum number of fields of a type in `SMALL_TYPE_MODULES`. A type with more has several
+/// parts.
 const FIELDS_MAX: usize = 15;
 
-/// The modules of the control side.
-const CONTROL_MODULES: [&str; 10] = [
+/// The modules of the control side, and the workers.
+const SMALL_TYPE_MODULES: [&str; 11] = [
+    "proxy",
     "host",
     "access_log",
     "authentication",
@@ -463,11 +465,11 @@ fn types_stay_together() {
 }
 
 #[test]
-fn types_of_the_control_side_have_few_fields() {
+fn types_have_few_fields() {
     let mut fields = BTreeMap::<String, usize>::new();
     for source in sources()
         .iter()
-        .filter(|it| CONTROL_MODULES.contains(&it.module()) && !it.is_tests())
+        .filter(|it| SMALL_TYPE_MODULES.contains(&it.module()) && !it.is_tests())
     {
         let mut open = None;
         for (_, line) in source.body() {
@@ -483,10 +485,7 @@ fn types_of_the_control_side_have_few_fields() {
     }
     assert!(fields.len() > 100, "types not found");
     let breaches = ratchet(fields.into_iter(), &[], FIELDS_MAX);
-    report(
-        &breaches,
-        "a type of the control side may have at most 15 fields",
-    );
+    report(&breaches, "a type may have at most 15 fields");
 }
 
 /// Returns entries that exceed `max` without an allowance, and allowances that are out of date.

@@ -132,8 +132,8 @@ pub(crate) fn is_mirrored(exchange: &Exchange) -> bool {
 /// Returns whether the rest of a response that is dropped is not worth reading. It may be endless.
 #[cold]
 pub(crate) fn is_too_long(exchange: &Exchange, now_micros: u64) -> bool {
-    let bytes = exchange.response.bytes();
-    let left = exchange.response.remaining().unwrap_or(0);
+    let bytes = exchange.response.body().bytes();
+    let left = exchange.response.body().remaining().unwrap_or(0);
     let lasted = u128::from(now_micros.saturating_sub(exchange.outcome.times.answered));
     let timeout = exchange.placement().response_timeout();
     bytes.saturating_add(left) > DROPPED_RESPONSE_BYTES_MAX

@@ -293,7 +293,7 @@ impl Exchange {
 
     /// Returns where the request of a failed attempt may be sent now.
     fn next_attempt(&self, failed: FailedAttempt) -> Option<NextAttempt> {
-        if !self.is_awaiting() || failed.answering || self.interims > 0 {
+        if !self.is_awaiting() || failed.answering || self.response.has_interims() {
             return None;
         }
         let may_repeat = self.may_repeat();
@@ -390,7 +390,7 @@ impl Exchange {
     /// Whether the request may be sent a second time: the client has got nothing of a response, it
     /// is idempotent, and the whole of it is buffered.
     pub(crate) fn is_replayable(&self) -> bool {
-        self.is_awaiting() && self.interims == 0 && self.may_repeat()
+        self.is_awaiting() && !self.response.has_interims() && self.may_repeat()
     }
 
     fn may_repeat(&self) -> bool {

@@ -15,6 +15,7 @@ pub(crate) mod body_key;
 
 mod attempts;
 mod buffered_request;
+mod compressed_body;
 pub(crate) mod detached;
 pub(crate) mod encoders;
 mod events;
@@ -54,25 +55,25 @@ use self::grpc::GrpcCall;
 use self::replay::Replay;
 use self::request_body::BodyTarget;
 use crate::transport::read_buffer::{Input, ReadBuffer};
-use crate::transport::{Connections, ExchangeId, Roles, SendQueue, is_worth_splicing};
+use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::Upstreams;
 use crate::upstreams::placement::{PinnedTable, Placement, WaitEnd};
 pub(super) use attempts::{ExchangeAttempts, Pause};
 pub(super) use buffered_request::{BufferedFraming, BufferedRequest};
+pub(super) use compressed_body::CompressedBody;
 pub(super) use events::{
     Action, DispatchReason, Event, Fallback, NextAttempt, Silence, failure_of,
 };
 pub(super) use exchanges::Exchanges;
 pub(super) use facts::RequestFacts;
 pub(super) use info::RequestInfo;
-use limits::empty_body;
 pub(super) use limits::{head_limits, request_limits, response_head_limits, response_limits};
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
 pub(super) use outcome::{Outcome, RefusalCause};
 pub(super) use persistence::Persistence;
 pub(super) use request_body::{MirrorCopy, RequestBody};
-pub(super) use response_body::{ChangedBody, CompressedBody, CompressionStage, bytes_sent};
+pub(super) use response_body::{BodyFilter, ResponseBody, ResponseEnd};
 
 pub(super) enum Phase {
     /// The body of the request is received before a backend is chosen.
@@ -105,14 +106,7 @@ pub(super) struct Exchange {
     phase: Phase,
     attempts: ExchangeAttempts,
     request: RequestBody,
-    pub(super) response: Body,
-    /// What the client gets in place of the content of `response`, if that differs.
-    pub(super) changed_body: Option<Box<ChangedBody>>,
-    /// Number of interim responses so far.
-    pub(super) interims: u32,
-
-    /// True while a check is planned whether the client is too slow for the response.
-    pub(super) has_client_check: bool,
+    response: ResponseBody,
     persistence: Persistence,
     /// Set if no client reads the response.
     detached: Option<Detached>,
@@ -153,11 +147,7 @@ impl Exchange {
             phase: Phase::Awaiting,
             attempts: ExchangeAttempts::new(table),
             request: RequestBody::new(),
-            response: empty_body(),
-            changed_body: None,
-            interims: 0,
-
-            has_client_check: false,
+            response: ResponseBody::new(),
             persistence: Persistence::KeepAlive,
             detached: None,
             outcome: Outcome::default(),
@@ -235,6 +225,16 @@ impl Exchange {
     #[inline]
     pub(super) fn request_mut(&mut self) -> &mut RequestBody {
         &mut self.request
+    }
+
+    #[inline]
+    pub(super) fn response(&self) -> &ResponseBody {
+        &self.response
+    }
+
+    #[inline]
+    pub(super) fn response_mut(&mut self) -> &mut ResponseBody {
+        &mut self.response
     }
 
     #[inline]
@@ -452,11 +452,9 @@ impl Exchange {
     #[inline(always)]
     pub(super) fn response_began(&mut self, head: &ResponseHead<'_, '_>, now_micros: u64) {
         let delivery = head.delivery(self.info.method, self.info.version);
-        self.response = Body::new(
-            head.framing(self.info.method),
-            delivery.output,
-            response_limits(),
-        );
+        let framing = head.framing(self.info.method);
+        self.response
+            .begin(Body::new(framing, delivery.output, response_limits()));
         self.phase = Phase::Relaying;
         self.outcome.times.answered = now_micros;
         self.outcome.status = head.status();
@@ -661,8 +659,7 @@ impl Exchange {
 
     /// Counts bytes of the response that went to the client by splice.
     pub(super) fn count_spliced_response(&mut self, count: u64, worker: WorkerId) {
-        self.response
-            .take_verbatim(usize::try_from(count).unwrap_or(usize::MAX));
+        self.response.count_spliced(count);
         self.count_sent(count, worker);
     }
 
@@ -696,22 +693,6 @@ impl Exchange {
     pub(super) fn client_timeout(&self) -> u64 {
         let listener = self.listener();
         listener.map_or(0, |listener| listener.body_timeout(self.info.route).ticks())
-    }
-
-    /// Whether the remaining response is large enough to splice.
-    #[inline]
-    pub(super) fn should_splice_response(&self) -> bool {
-        let left = self.response.remaining().unwrap_or(u64::MAX);
-        self.response.is_verbatim() && is_worth_splicing(self.response.bytes(), left)
-    }
-
-    /// Cuts `segment` to the body of the response; returns false if other bytes followed it.
-    #[inline]
-    pub(super) fn take_response_body(&mut self, segment: &mut Segment) -> bool {
-        let taken = self.response.take_verbatim(segment.len());
-        let is_clean = taken == segment.len();
-        segment.truncate(taken);
-        is_clean
     }
 }
 

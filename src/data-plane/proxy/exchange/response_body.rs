@@ -1,98 +1,220 @@
-//! What happens to the body of a response.
+//! The body of a response on its way to the client.
+//!
+//! It passes unchanged if its framing can stay; otherwise it is decoded and encoded again. A
+//! [`BodyFilter`] may change its content on the way.
 
-use weir_balance::rules::head::add_field;
-use weir_base::limits::COMPRESSION_TURN_BYTES;
-use weir_config::ContentCoding;
 use weir_http::{Body, Refusal};
+use weir_runtime::buffers::Segment;
+use weir_telemetry::stats::CompressionStats;
 
-use super::Exchange;
-use super::encoders::Encoder;
-use crate::transport::HELD_MAX;
+use super::compressed_body::CompressedBody;
+use super::encoders::Encoders;
+use super::limits::empty_body;
+use crate::transport::{ExchangeId, is_worth_splicing};
 
-pub(crate) enum ChangedBody {
-    Compressed(CompressedBody),
-    /// A page of this length is sent together with the head.
-    Replaced(usize),
+/// The response of an exchange, as far as it has arrived.
+pub(crate) struct ResponseBody {
+    body: Body,
+    filter: BodyFilter,
+    /// Number of interim responses before it.
+    interims: u32,
+    /// True while a check is planned whether the client is too slow for it.
+    has_client_check: bool,
 }
 
-/// Returns the length of the body that was queued for the client, without its framing.
-pub(crate) fn bytes_sent(exchange: &Exchange) -> u64 {
-    match exchange.changed_body.as_deref() {
-        None => exchange.response.bytes(),
-        Some(ChangedBody::Compressed(body)) => body.bytes_sent(),
-        Some(ChangedBody::Replaced(length)) => *length as u64,
-    }
-}
-
-/// The body of a response that is being compressed.
-pub(crate) struct CompressedBody {
-    pub(crate) stage: CompressionStage,
-    /// Content that waits for a turn.
-    pub(crate) content: Vec<u8>,
-    /// The number of the turn for which it waits.
-    pub(crate) turn: Option<u64>,
-    pub(crate) bytes_sent: u64,
-}
-
-/// The least that a turn counts as, in bytes: it takes time however little it compresses.
-const TURN_BYTES_MIN: usize = 2048;
-
-pub(crate) enum CompressionStage {
-    /// The head waits for the first turn, so that a short response takes one send. The algorithm is
-    /// chosen then, from those that the client accepts.
-    Head {
-        head: Vec<u8>,
-        codings: Vec<ContentCoding>,
+/// What happens to the content of a response.
+pub(crate) enum BodyFilter {
+    Unchanged,
+    Compress(Box<CompressedBody>),
+    /// The client gets a page of this length instead, together with the head.
+    Replace {
+        length: usize,
     },
-    Body(Encoder),
-    Complete,
 }
 
-impl CompressedBody {
-    /// Creates a body for a client that accepts these algorithms, the best first.
-    pub(crate) fn new(codings: Vec<ContentCoding>) -> CompressedBody {
-        let head = Vec::new();
-        CompressedBody {
-            stage: CompressionStage::Head { head, codings },
-            content: Vec::new(),
-            turn: None,
-            bytes_sent: 0,
+/// Whether a response needs more of its backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResponseEnd {
+    Pending,
+    /// It has ended, and nothing has followed it. So its connection may serve another request.
+    Clean,
+    /// It has ended, but what comes next on its connection cannot be trusted.
+    Unclean,
+}
+
+impl ResponseBody {
+    #[inline(always)]
+    pub(super) fn new() -> ResponseBody {
+        ResponseBody {
+            body: empty_body(),
+            filter: BodyFilter::Unchanged,
+            interims: 0,
+            has_client_check: false,
         }
     }
 
-    /// Adds Content-Encoding to a head.
-    pub(crate) fn name_coding(head: &mut Vec<u8>, coding: ContentCoding) {
-        add_field(head, "Content-Encoding", coding.name().as_bytes());
+    /// Sets how the body is framed, before any of it has passed.
+    #[inline(always)]
+    pub(super) fn begin(&mut self, body: Body) {
+        self.body = body;
     }
 
-    /// Keeps the content in `input`, and the `head` if that is not empty. Returns how many bytes of
-    /// `input` belong to the body.
-    pub(crate) fn receive(
-        &mut self,
-        head: Vec<u8>,
-        source: &mut Body,
-        input: &[u8],
-    ) -> Result<usize, Refusal> {
-        if let CompressionStage::Head { head: kept, .. } = &mut self.stage
-            && kept.is_empty()
-        {
-            *kept = head;
-        }
-        source.transcode(input, &mut self.content)
+    /// Returns the framing of the body, and how much of it has arrived.
+    #[inline]
+    pub(crate) fn body(&self) -> &Body {
+        &self.body
     }
 
-    /// Whether so much content waits that reading from the backend must pause.
+    /// Accepts the chunks of old servers, too.
+    pub(crate) fn accept_legacy(&mut self) {
+        self.body.accept_legacy();
+    }
+
+    /// Lets the content pass through `filter`, before any of it has arrived.
+    pub(crate) fn set_filter(&mut self, filter: BodyFilter) {
+        self.body.extract_content();
+        self.filter = filter;
+    }
+
+    pub(super) fn has_interims(&self) -> bool {
+        self.interims > 0
+    }
+
+    /// Counts an interim response; returns how many there have been.
+    pub(crate) fn count_interim(&mut self) -> u32 {
+        self.interims += 1;
+        self.interims
+    }
+
+    pub(crate) fn has_client_check(&self) -> bool {
+        self.has_client_check
+    }
+
+    pub(crate) fn set_client_check(&mut self, is_planned: bool) {
+        self.has_client_check = is_planned;
+    }
+
+    /// Whether the client gets the bytes as they arrive: by [`ResponseBody::cut`] or by splice.
+    /// Otherwise they need [`ResponseBody::push`].
+    #[inline]
+    pub(crate) fn is_verbatim(&self) -> bool {
+        self.body.is_verbatim()
+    }
+
+    /// Whether the remaining body is long, and weir needs none of its bytes.
+    #[inline]
+    pub(crate) fn permits_splice(&self) -> bool {
+        let left = self.body.remaining().unwrap_or(u64::MAX);
+        self.is_verbatim() && is_worth_splicing(self.body.bytes(), left)
+    }
+
+    /// Whether the filter holds so much that it must not get more.
+    #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.content.len() > HELD_MAX
+        self.compressed().is_some_and(CompressedBody::is_full)
     }
 
+    /// Returns how many more bytes the client is going to get, if that is known.
+    pub(crate) fn bytes_left(&self) -> Option<u64> {
+        match self.filter {
+            BodyFilter::Unchanged => self.body.remaining(),
+            BodyFilter::Compress(_) | BodyFilter::Replace { .. } => None,
+        }
+    }
+
+    /// Returns the length of the body that was queued for the client, without its framing.
     pub(crate) fn bytes_sent(&self) -> u64 {
-        self.bytes_sent
+        match &self.filter {
+            BodyFilter::Unchanged => self.body.bytes(),
+            BodyFilter::Compress(compressed) => compressed.bytes_sent(),
+            BodyFilter::Replace { length } => *length as u64,
+        }
     }
 
-    /// Returns what its next turn counts as, in bytes.
-    pub(crate) fn work(&self) -> usize {
-        let length = self.content.len();
-        length.clamp(TURN_BYTES_MIN, COMPRESSION_TURN_BYTES)
+    /// Cuts `segment` to the bytes that belong to the body.
+    #[inline]
+    pub(crate) fn cut(&mut self, segment: &mut Segment) -> ResponseEnd {
+        let taken = self.body.take_verbatim(segment.len());
+        let is_clean = taken == segment.len();
+        segment.truncate(taken);
+        self.end_if_done(is_clean)
+    }
+
+    /// Counts bytes that went to the client by splice.
+    pub(super) fn count_spliced(&mut self, count: u64) {
+        self.body
+            .take_verbatim(usize::try_from(count).unwrap_or(usize::MAX));
+    }
+
+    /// Decodes `input` and passes its content to the filter. `out` has the head if that came with
+    /// `input`; afterwards it has what the client is to get now.
+    ///
+    /// # Errors
+    /// If the body is invalid.
+    pub(crate) fn push(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<ResponseEnd, Refusal> {
+        let taken = match &mut self.filter {
+            BodyFilter::Unchanged => self.body.transcode(input, out)?,
+            BodyFilter::Compress(compressed) => {
+                compressed.receive(std::mem::take(out), &mut self.body, input)?
+            }
+            // As in nginx, the page does not wait for the rest of the body that it replaces. The
+            // connection is used again only if there is no rest.
+            BodyFilter::Replace { .. } => match self.body.transcode(input, &mut Vec::new()) {
+                Ok(taken) if self.body.is_done() => taken,
+                _ => return Ok(ResponseEnd::Unclean),
+            },
+        };
+        Ok(self.end_if_done(taken == input.len() && !self.body.was_legacy()))
+    }
+
+    /// Handles the end of the backend's input, and appends to `out` what the client is to get.
+    ///
+    /// # Errors
+    /// If the body is incomplete.
+    pub(crate) fn end(&mut self, out: &mut Vec<u8>) -> Result<(), Refusal> {
+        self.body.finish_at_eof(out)
+    }
+
+    #[inline]
+    pub(crate) fn end_if_done(&self, is_clean: bool) -> ResponseEnd {
+        if !self.body.is_done() {
+            ResponseEnd::Pending
+        } else if is_clean {
+            ResponseEnd::Clean
+        } else {
+            ResponseEnd::Unclean
+        }
+    }
+
+    #[inline]
+    pub(crate) fn compressed(&self) -> Option<&CompressedBody> {
+        match &self.filter {
+            BodyFilter::Compress(compressed) => Some(compressed),
+            BodyFilter::Unchanged | BodyFilter::Replace { .. } => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn compressed_mut(&mut self) -> Option<&mut CompressedBody> {
+        match &mut self.filter {
+            BodyFilter::Compress(compressed) => Some(compressed),
+            BodyFilter::Unchanged | BodyFilter::Replace { .. } => None,
+        }
+    }
+
+    /// Compresses a part of the content that waits, and appends it to `out` as the client gets it.
+    /// Returns the body, or `None` if an encoder has no memory.
+    pub(crate) fn write_turn(
+        &mut self,
+        id: ExchangeId,
+        encoders: &mut Encoders,
+        stats: &CompressionStats,
+        out: &mut Vec<u8>,
+    ) -> Option<&mut CompressedBody> {
+        let BodyFilter::Compress(compressed) = &mut self.filter else {
+            return None;
+        };
+        compressed.write_turn(id, encoders, &mut self.body, stats, out)?;
+        Some(compressed)
     }
 }

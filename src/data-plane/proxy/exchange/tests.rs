@@ -246,7 +246,7 @@ fn nothing_is_sent_again_after_a_part_of_a_response() {
         given_up,
     );
     let mut informed = copied(sent(RETRY_RESET));
-    informed.interims = 1;
+    informed.response.count_interim();
     check(informed, Event::AttemptFailed(RESET), given_up);
     let broken = Some(ExchangeResult::BrokeOff);
     let aborted = Action::Abort(Fault::UpstreamAborted, broken);

@@ -15,7 +15,6 @@ use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
 use weir_config::Bytes;
 use weir_http::h2::{Http2Settings, head_end};
-use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
@@ -23,7 +22,7 @@ use super::buffering;
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
-use crate::exchange::{ClientBytes, Exchange, Persistence, Phase, response_limits};
+use crate::exchange::{BodyFilter, ClientBytes, Exchange, Persistence, Phase};
 use crate::parts::Parts;
 use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::transport::read_buffer::{Input, ReadBuffer};
@@ -272,13 +271,10 @@ pub(crate) fn send_local_reply<D: Driver>(
     response: &[u8],
 ) {
     let head = head_end(response).unwrap_or(response.len());
-    let body = response.len() - head;
-    exchange.response = Body::new(
-        Framing::Length(body as u64),
-        BodyFraming::Raw,
-        response_limits(),
-    );
-    exchange.response.take_verbatim(body);
+    let length = response.len() - head;
+    exchange
+        .response_mut()
+        .set_filter(BodyFilter::Replace { length });
     exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(response));
     let timeout = exchange.client_timeout();
     parts.conns.set_deadline(exchange.client(), timeout);

@@ -7,19 +7,14 @@
 
 use std::collections::VecDeque;
 
-use weir_balance::rules::compression::DIGESTS;
 use weir_base::fault::Fault;
 use weir_base::limits::{COMPRESSION_BACKLOG_BYTES, COMPRESSION_TURN_BYTES};
-use weir_config::ContentCoding;
-use weir_http::{Body, write_chunk};
 use weir_runtime::driver::Driver;
-use weir_telemetry::stats::CompressionStats;
 
 use super::Http;
-use super::response::filter::compressed;
 use super::response::response_queued;
 use crate::exchange::encoders::Encoders;
-use crate::exchange::{ChangedBody, ClientBytes, CompressedBody, CompressionStage, Exchange};
+use crate::exchange::{ClientBytes, CompressedBody, Exchange};
 use crate::parts::Parts;
 use crate::transport::ExchangeId;
 
@@ -50,10 +45,11 @@ impl Compressor {
 
     /// Gives a body a turn, unless it waits for one already, and counts its present content.
     pub(crate) fn enqueue(&mut self, id: ExchangeId, body: &mut CompressedBody) {
-        let turn = *body.turn.get_or_insert_with(|| {
+        let turn = body.turn().unwrap_or_else(|| {
             self.queue.push_back((id, 0));
             self.first_turn + self.queue.len() as u64 - 1
         });
+        body.wait_for(turn);
         let (_, work) = &mut self.queue[(turn - self.first_turn) as usize];
         self.backlog = self.backlog - *work + body.work();
         *work = body.work();
@@ -64,52 +60,6 @@ impl Compressor {
         self.first_turn += 1;
         self.backlog -= work;
         Some(id)
-    }
-
-    /// Writes the next part of a response to `out`, and its end if `source` is complete and no
-    /// content is left. Returns `None` if an encoder has no memory.
-    fn write_turn(
-        &mut self,
-        id: ExchangeId,
-        body: &mut CompressedBody,
-        source: &mut Body,
-        stats: &CompressionStats,
-    ) -> Option<()> {
-        self.out.clear();
-        let length = body.content.len().min(COMPRESSION_TURN_BYTES);
-        let is_last = source.is_done() && length == body.content.len();
-        if let CompressionStage::Head { head, codings } = &body.stage {
-            let encoder = self.encoders.choose(codings, is_last);
-            self.out.extend_from_slice(head);
-            match encoder.coding() {
-                Some(ContentCoding::Gzip) => stats.gzip.inc(),
-                Some(ContentCoding::Zstd) => stats.zstd.inc(),
-                None => stats.skipped.inc(),
-            }
-            if let Some(coding) = encoder.coding() {
-                CompressedBody::name_coding(&mut self.out, coding);
-            }
-            body.stage = CompressionStage::Body(encoder);
-        }
-        if let CompressionStage::Body(encoder) = &mut body.stage
-            && (length > 0 || is_last)
-        {
-            let content = &body.content[..length];
-            let data = self.encoders.encode(id, encoder, content, is_last)?;
-            if !data.is_empty() {
-                write_chunk(&mut self.out, data);
-            }
-            body.bytes_sent += data.len() as u64;
-            stats.bytes_in.add(length as u64);
-            stats.bytes_out.add(data.len() as u64);
-        }
-        // This frees the memory of a stream that pauses.
-        body.content = body.content[length..].to_vec();
-        if is_last {
-            body.stage = CompressionStage::Complete;
-            write_end(&mut self.out, &source.take_trailers().unwrap_or_default());
-        }
-        Some(())
     }
 }
 
@@ -123,23 +73,28 @@ pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
         let Some(exchange) = http.exchanges.find(id) else {
             continue;
         };
-        let Some(ChangedBody::Compressed(body)) = exchange.changed_body.as_deref_mut() else {
+        let Some(body) = exchange.response().compressed() else {
             continue;
         };
         spent += body.work();
-        body.turn = None;
-        let is_first = matches!(body.stage, CompressionStage::Head { .. });
-        let (compressor, stats) = (&mut http.compressor, &parts.conns.stats.compression);
-        let written = compressor.write_turn(id, body, &mut exchange.response, stats);
-        if written.is_none() {
+        let is_first = !body.has_begun();
+        let compressor = &mut http.compressor;
+        compressor.out.clear();
+        let stats = &parts.conns.stats.compression;
+        let Some(body) = exchange.response_mut().write_turn(
+            id,
+            &mut compressor.encoders,
+            stats,
+            &mut compressor.out,
+        ) else {
             http.abort(parts, id, Fault::Overload);
             continue;
-        }
-        if !body.content.is_empty() {
+        };
+        if body.has_content() {
             compressor.enqueue(id, body);
         }
-        let is_complete = matches!(body.stage, CompressionStage::Complete);
-        let is_full = body.is_full();
+        let is_complete = body.is_complete();
+        let is_full = exchange.response().is_full();
         send_turn(parts, exchange, &compressor.out, is_first);
         if is_complete {
             if response_queued(parts, exchange) {
@@ -182,7 +137,7 @@ pub(crate) fn content_ended<D: Driver>(
     exchange: &mut Exchange,
 ) -> bool {
     let id = exchange.id();
-    let Some(body) = compressed(exchange) else {
+    let Some(body) = exchange.response_mut().compressed_mut() else {
         return false;
     };
     compressor.enqueue(id, body);
@@ -196,23 +151,8 @@ pub(crate) fn content_ended<D: Driver>(
 /// byte at all may send its request again.
 #[cold]
 pub(crate) fn send_waiting_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    if let Some(body) = compressed(exchange)
-        && let CompressionStage::Head { head, .. } = &mut body.stage
-    {
-        let head = std::mem::take(head);
+    let body = exchange.response_mut().compressed_mut();
+    if let Some(head) = body.and_then(CompressedBody::take_head) {
         exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&head));
     }
-}
-
-/// Appends the last chunk with the trailers, except for checksums of the plain body.
-fn write_end(out: &mut Vec<u8>, trailers: &[u8]) {
-    out.extend_from_slice(b"0\r\n");
-    for line in trailers.split_inclusive(|byte| *byte == b'\n') {
-        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
-        let mut digests = DIGESTS.iter();
-        if !digests.any(|digest| name.eq_ignore_ascii_case(digest.as_bytes())) {
-            out.extend_from_slice(line);
-        }
-    }
-    out.extend_from_slice(b"\r\n");
 }

@@ -14,7 +14,7 @@ use crate::upstreams::failures::is_of_backend;
 /// Records the result of a call whose response ends with these chunks.
 #[cold]
 pub(crate) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
-    if exchange.response.is_done() && exchange.outcome().call_status.is_none() {
+    if exchange.response().body().is_done() && exchange.outcome().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
         exchange.set_call_status(Some(status));
         parts.record_result(exchange, ExchangeResult::of_status(status));
@@ -31,7 +31,7 @@ pub(crate) fn end_call<D: Driver>(
     fault: Fault,
 ) -> bool {
     let is_relaying =
-        matches!(exchange.phase(), Phase::Relaying) && !exchange.response.is_verbatim();
+        matches!(exchange.phase(), Phase::Relaying) && !exchange.response().is_verbatim();
     let has_failed = is_of_backend(fault) || fault == Fault::DeadlineExceeded;
     if exchange.info().grpc.is_none() || !is_relaying || !has_failed || exchange.is_detached() {
         return false;

@@ -43,7 +43,6 @@ use self::dispatch::events::{exchange_due, on_event};
 use self::dispatch::{Dispatcher, mirror};
 use self::reply::{NO_LONGER_SERVED, Reply, refusal_of};
 use self::request::{apply_route, begin_exchange, parse_head, with_proxy_header, write_head};
-use self::response::filter::compressed;
 use self::response::slow_clients::SlowClientChecks;
 use self::route::authentication::{self, Authentications};
 use self::route::incoming_request::{IncomingRequest, RequestSource};
@@ -451,7 +450,7 @@ impl Http {
         if matches!(exchange.phase(), Phase::Done) {
             self.finish(parts, id);
         } else if let Some(upstream) = exchange.upstream()
-            && !compressed(exchange).is_some_and(|body| body.is_full())
+            && !exchange.response().is_full()
         {
             parts.conns.resume_reading(upstream);
         }

@@ -28,7 +28,7 @@ use weir_tls::ClientCertificate;
 use self::refusals::RecentRefusals;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
-use crate::exchange::{Exchange, RequestFacts, RequestLog, bytes_sent};
+use crate::exchange::{Exchange, RequestFacts, RequestLog};
 use crate::transport::clock::{IterationSample, LoopTime};
 use crate::upstreams::placement::Placement;
 
@@ -346,7 +346,7 @@ fn record_of_exchange(
         retries: exchange.placement().attempts.retries(),
         bytes_received: exchange.outcome().bytes_received,
         bytes_sent: exchange.outcome().bytes_sent,
-        body_bytes_sent: bytes_sent(exchange),
+        body_bytes_sent: exchange.response().bytes_sent(),
         duration_micros,
         upstream_micros: match exchange.outcome().times.answered {
             // The backend has not responded.

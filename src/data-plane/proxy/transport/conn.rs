@@ -116,10 +116,7 @@ pub(super) struct Conn {
     pub(super) transport: Transport,
     /// Segments waiting to be sent.
     pub(super) out: SendQueue,
-    /// The tick at which the connection times out if nothing happens before.
-    pub(super) deadline: u64,
-    /// The tick of its valid entry in the timer wheel; older entries are ignored.
-    pub(super) fires: u64,
+    pub(super) timer: ConnTimer,
     /// A transfer of its bytes to another connection by splice.
     pub(super) splice: Option<Box<Splice>>,
     /// Unacknowledged bytes when the deadline was last checked.
@@ -142,6 +139,13 @@ pub(super) struct Conn {
     pub(super) role: Role,
 }
 
+pub(super) struct ConnTimer {
+    /// The tick at which the connection times out if nothing happens before.
+    pub(super) deadline: u64,
+    /// The tick of its valid entry in the timer wheel; older entries are ignored.
+    pub(super) fires: u64,
+}
+
 #[derive(Default)]
 pub(super) struct PendingOps {
     pub(super) receiving: bool,
@@ -155,8 +159,10 @@ impl Conn {
         Conn {
             transport,
             out: SendQueue::default(),
-            deadline: NEVER,
-            fires: NEVER,
+            timer: ConnTimer {
+                deadline: NEVER,
+                fires: NEVER,
+            },
             splice: None,
             unacknowledged: u32::MAX,
             ops: PendingOps::default(),
@@ -197,7 +203,7 @@ impl Conn {
     /// Whether the connection only waits for its deadline.
     pub(super) fn is_idle(&self) -> bool {
         let is_quiet = self.is_flushed() && self.splice.is_none();
-        !self.state.is_over() && is_quiet && self.deadline != NEVER
+        !self.state.is_over() && is_quiet && self.timer.deadline != NEVER
     }
 
     /// Returns the number of bytes that were sent and that the other end has not acknowledged.
@@ -235,7 +241,7 @@ impl Conn {
             self.state = ConnState::Leaving;
         }
         self.wants_input = false;
-        self.deadline = NEVER;
+        self.timer.deadline = NEVER;
         if self.ops.receiving {
             driver.cancel_receive(key);
             return Next::Nothing;

@@ -29,9 +29,9 @@ impl Deadlines {
     #[inline(always)]
     pub(super) fn set(&mut self, conn: &mut Conn, key: Key, wait: u64, now: u64) {
         let tick = noticed_at(now.saturating_add(wait), now);
-        conn.deadline = tick;
-        if tick < conn.fires {
-            conn.fires = self.wheel.insert(tick, key);
+        conn.timer.deadline = tick;
+        if tick < conn.timer.fires {
+            conn.timer.fires = self.wheel.insert(tick, key);
         }
     }
 
@@ -48,18 +48,18 @@ impl Deadlines {
             let Some(conn) = conns.find_mut(key) else {
                 continue;
             };
-            if conn.fires != tick || conn.state.is_closed() {
+            if conn.timer.fires != tick || conn.state.is_closed() {
                 continue;
             }
-            conn.fires = NEVER;
-            if conn.deadline == NEVER {
+            conn.timer.fires = NEVER;
+            if conn.timer.deadline == NEVER {
                 continue;
             }
-            if conn.deadline > now {
-                conn.fires = self.wheel.insert(conn.deadline, key);
+            if conn.timer.deadline > now {
+                conn.timer.fires = self.wheel.insert(conn.timer.deadline, key);
                 continue;
             }
-            conn.deadline = NEVER;
+            conn.timer.deadline = NEVER;
             return Some(key);
         }
         None

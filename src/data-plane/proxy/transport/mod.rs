@@ -526,7 +526,7 @@ impl<D: Driver> Connections<D> {
     /// Returns the deadline of a connection on which nothing is in progress.
     pub(super) fn idle_deadline(&self, key: Key) -> Option<u64> {
         let conn = self.conns.find(key).filter(|conn| conn.is_idle());
-        conn.map(|conn| conn.deadline)
+        conn.map(|conn| conn.timer.deadline)
     }
 
     /// Whether so many bytes wait for `key` that reading from its source must pause.
@@ -562,7 +562,7 @@ impl<D: Driver> Connections<D> {
 
     pub(super) fn clear_deadline(&mut self, key: Key) {
         if let Some(conn) = self.conns.at_mut(key) {
-            conn.deadline = NEVER;
+            conn.timer.deadline = NEVER;
         }
     }
 

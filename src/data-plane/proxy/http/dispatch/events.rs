@@ -15,7 +15,7 @@ use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
 use crate::exchange::{
-    Action, ClientBytes, Event, Exchange, Phase, RefusalCause, Silence, failure_of,
+    Action, ClientBytes, Event, Exchange, Phase, RefusalCause, ResponseEnd, Silence, failure_of,
 };
 use crate::http::Http;
 use crate::http::client::{request_progress, resume_client};
@@ -261,7 +261,7 @@ pub(crate) fn upstream_ended<D: Driver>(http: &mut Http, parts: &mut Parts<D>, k
     if !matches!(exchange.phase(), Phase::Relaying) {
         return upstream_failed(http, parts, key, Errno::PIPE);
     }
-    if exchange.response.is_until_close()
+    if exchange.response().body().is_until_close()
         && tls::lacks_close(&parts.conns, key)
         && !exchange
             .placement()
@@ -272,10 +272,10 @@ pub(crate) fn upstream_ended<D: Driver>(http: &mut Http, parts: &mut Parts<D>, k
         return on_event(http, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
     }
     let mut last = Vec::new();
-    let is_complete = exchange.response.finish_at_eof(&mut last).is_ok();
+    let is_complete = exchange.response_mut().end(&mut last).is_ok();
     exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&last));
     if is_complete {
-        http.response_progress(parts, id, key, false)
+        http.response_progress(parts, id, key, ResponseEnd::Unclean)
     } else {
         on_event(http, parts, id, Event::BrokeOff(Fault::UpstreamAborted))
     }

@@ -1,22 +1,17 @@
-//! Responses whose body is not that of the backend: compressed, or replaced by an error page.
+//! Decides whether the body of a response is compressed, or replaced by an error page.
 //!
 //! A page replaces the body before the rules for responses apply. Compression is decided after
 //! them, so a rule that sets Content-Type, Content-Encoding or `Cache-Control: no-transform`
 //! counts, and none can remove what a compressed response needs.
 
 use weir_balance::rules::{compression, page};
-use weir_base::fault::Fault;
-use weir_base::slab::Key;
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
-use crate::exchange::{ChangedBody, ClientBytes, CompressedBody, Event, Exchange, RefusalCause};
-use crate::http::Http;
+use crate::exchange::{BodyFilter, CompressedBody, Exchange};
 use crate::http::compressor::Compressor;
-use crate::http::dispatch::events::on_event;
 use crate::http::rules::{edit_addresses, edit_response, request_of, with_variables};
 use crate::parts::Parts;
-use crate::transport::ExchangeId;
 
 /// Returns the head of a backend's final response after all changes, with the page behind it if
 /// that replaces the body.
@@ -34,7 +29,7 @@ pub(crate) fn finish_head<D: Driver>(
         return head;
     }
     let mut head = edit_addresses(exchange, head);
-    let body = if let Some((kind, text)) = intercepting_page(exchange, &head) {
+    let filter = if let Some((kind, text)) = intercepting_page(exchange, &head) {
         head = edit_response(
             exchange,
             facts,
@@ -46,14 +41,13 @@ pub(crate) fn finish_head<D: Driver>(
             &text
         };
         head.extend_from_slice(text.as_bytes());
-        Some(ChangedBody::Replaced(text.len()))
+        Some(BodyFilter::Replace { length: text.len() })
     } else {
         head = edit_response(exchange, facts, head);
-        compress(parts, compressor, exchange, &mut head).map(ChangedBody::Compressed)
+        compress(parts, compressor, exchange, &mut head).map(BodyFilter::Compress)
     };
-    if let Some(body) = body {
-        exchange.response.extract_content();
-        exchange.changed_body = Some(Box::new(body));
+    if let Some(filter) = filter {
+        exchange.response_mut().set_filter(filter);
     }
     head
 }
@@ -80,7 +74,7 @@ fn compress<D: Driver>(
     compressor: &Compressor,
     exchange: &Exchange,
     head: &mut Vec<u8>,
-) -> Option<CompressedBody> {
+) -> Option<Box<CompressedBody>> {
     let route = exchange.listener()?.route(exchange.info().route?);
     let settings = route.responses.compression.as_ref()?;
     let codings = compression::negotiate(
@@ -105,53 +99,5 @@ fn compress<D: Driver>(
     if !has_body {
         CompressedBody::name_coding(head, codings[0]);
     }
-    has_body.then(|| CompressedBody::new(codings))
-}
-
-/// Handles bytes of a body from the backend `key`. `head` is empty unless they came with it.
-#[inline(never)]
-pub(crate) fn relay<D: Driver>(
-    http: &mut Http,
-    parts: &mut Parts<D>,
-    id: ExchangeId,
-    key: Key,
-    head: Vec<u8>,
-    input: &[u8],
-) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
-    let Some(ChangedBody::Compressed(body)) = exchange.changed_body.as_deref_mut() else {
-        // As in nginx, the page does not wait for the rest of the body that it replaces. The
-        // connection is used again only if there is no rest.
-        let taken = exchange.response.transcode(input, &mut Vec::new());
-        let response = &exchange.response;
-        let is_clean = taken == Ok(input.len()) && response.is_done() && !response.was_legacy();
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&head));
-        return http.response_done(parts, id, is_clean);
-    };
-    let result = body.receive(head, &mut exchange.response, input);
-    http.compressor.enqueue(id, body);
-    match result {
-        Ok(taken) => {
-            if body.is_full() && !exchange.response.is_done() {
-                parts.conns.pause_reading(key);
-            }
-            let is_clean = taken == input.len() && !exchange.response.was_legacy();
-            http.response_progress(parts, id, key, is_clean);
-        }
-        Err(refusal) => {
-            exchange.set_refusal(RefusalCause::Response(refusal.reason));
-            on_event(http, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
-        }
-    }
-}
-
-/// Returns the body of a response that is being compressed.
-#[inline]
-pub(crate) fn compressed(exchange: &mut Exchange) -> Option<&mut CompressedBody> {
-    match exchange.changed_body.as_deref_mut()? {
-        ChangedBody::Compressed(body) => Some(body),
-        ChangedBody::Replaced(_) => None,
-    }
+    has_body.then(|| Box::new(CompressedBody::new(codings)))
 }

@@ -73,8 +73,7 @@ pub(crate) fn interim_response<D: Driver>(
         }
         return ResponseOutcome::Switched(written, length);
     }
-    exchange.interims += 1;
-    if exchange.interims > INTERIMS_MAX {
+    if exchange.response_mut().count_interim() > INTERIMS_MAX {
         return ResponseOutcome::Bad(RefusalReason::TooManyInterims);
     }
     parts
@@ -141,7 +140,7 @@ pub(crate) fn begin_response<D: Driver>(
         };
         group.answered(attempt.backend, worker, sample, now.unix_micros());
         if unlikely(group.legacy_responses) {
-            exchange.response.accept_legacy();
+            exchange.response_mut().accept_legacy();
         }
     }
     if let Some(status) = judged {

@@ -31,7 +31,7 @@ use super::route::incoming_request::{HeadView, IncomingRequest};
 use super::{Http, compressor};
 use crate::exchange::detached::is_too_long;
 use crate::exchange::{
-    Action, ClientBytes, Event, Exchange, Persistence, Phase, RefusalCause, Switched,
+    Action, ClientBytes, Event, Exchange, Persistence, Phase, RefusalCause, ResponseEnd, Switched,
     response_head_limits,
 };
 use crate::parts::Parts;
@@ -199,15 +199,15 @@ impl Http {
             return input.give_back(&mut parts.conns);
         };
         match input {
-            Input::Received(mut segment) if exchange.response.is_verbatim() => {
+            Input::Received(mut segment) if exchange.response().is_verbatim() => {
                 segment.advance(used);
-                let is_clean = exchange.take_response_body(&mut segment);
+                let end = exchange.response_mut().cut(&mut segment);
                 exchange.send_to_client(
                     &mut parts.conns,
                     parts.worker,
                     ClientBytes::Message(&head, segment),
                 );
-                self.response_progress(parts, id, key, is_clean);
+                self.response_progress(parts, id, key, end);
             }
             input => {
                 let body = &input.bytes()[used..];
@@ -227,13 +227,13 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return parts.conns.give_back(segment);
         };
-        if !exchange.response.is_verbatim() {
+        if !exchange.response().is_verbatim() {
             self.encode_response(parts, id, key, Vec::new(), segment.bytes());
             return parts.conns.give_back(segment);
         }
-        let is_clean = exchange.take_response_body(&mut segment);
+        let end = exchange.response_mut().cut(&mut segment);
         exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Block(segment));
-        self.response_progress(parts, id, key, is_clean);
+        self.response_progress(parts, id, key, end);
     }
 
     /// Encodes the body bytes in `input` for the client, and sends them behind `out`.
@@ -248,17 +248,21 @@ impl Http {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
-        if unlikely(exchange.changed_body.is_some()) {
-            return filter::relay(self, parts, id, key, out, input);
+        let result = exchange.response_mut().push(input, &mut out);
+        if let Some(body) = unlikely(exchange.response_mut().compressed_mut()) {
+            self.compressor.enqueue(id, body);
         }
-        let result = exchange.response.transcode(input, &mut out);
-        let legacy = exchange.response.was_legacy();
         if unlikely(exchange.info().grpc.is_some()) {
             record_end(parts, exchange, &out);
         }
         exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&out));
         match result {
-            Ok(taken) => self.response_progress(parts, id, key, taken == input.len() && !legacy),
+            Ok(end) => {
+                if end == ResponseEnd::Pending && exchange.response().is_full() {
+                    parts.conns.pause_reading(key);
+                }
+                self.response_progress(parts, id, key, end);
+            }
             Err(refusal) => {
                 exchange.set_refusal(RefusalCause::Response(refusal.reason));
                 on_event(self, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
@@ -267,21 +271,20 @@ impl Http {
     }
 
     /// Continues after a part of a response was queued: finishes the response if it is complete,
-    /// else sets the deadline and pauses reading from the backend if necessary. `is_clean` is true
-    /// if nothing followed the end of the response.
+    /// else sets the deadline and pauses reading from the backend if necessary.
     #[inline(always)]
     pub(crate) fn response_progress<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
         id: ExchangeId,
         key: Key,
-        is_clean: bool,
+        end: ResponseEnd,
     ) {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
-        if exchange.response.is_done() {
-            return self.response_done(parts, id, is_clean);
+        if end != ResponseEnd::Pending {
+            return self.response_done(parts, id, end == ResponseEnd::Clean);
         }
         let client = exchange.client();
         parts
@@ -291,7 +294,7 @@ impl Http {
             if is_too_long(exchange, parts.conns.clock.now.micros) {
                 self.abort(parts, id, Fault::ClientAborted);
             }
-        } else if exchange.should_splice_response()
+        } else if exchange.response().permits_splice()
             && parts.conns.can_splice(key, client)
             && !backlog::exists(&parts.conns, client)
         {
@@ -335,7 +338,7 @@ impl Http {
                 .upstreams
                 .take_back(&mut parts.conns, upstream, placement, is_reusable);
         }
-        if unlikely(exchange.changed_body.is_some())
+        if unlikely(exchange.response().compressed().is_some())
             && compressor::content_ended(parts, &mut self.compressor, exchange)
         {
             return;
@@ -490,7 +493,8 @@ impl Http {
                 let wait = exchange.response_timeout();
                 parts.conns.set_deadline(exchange.client(), wait);
                 if is_over {
-                    self.response_progress(parts, id, source, true);
+                    let end = exchange.response().end_if_done(true);
+                    self.response_progress(parts, id, source, end);
                 } else {
                     self.slow_clients.plan(&parts.conns, exchange);
                 }
@@ -527,7 +531,7 @@ impl Http {
             }
             Role::Upstream(upstream) => {
                 let exchange = self.exchanges.at(upstream.exchange?)?;
-                let left = exchange.response.remaining().unwrap_or(u64::MAX);
+                let left = exchange.response().body().remaining().unwrap_or(u64::MAX);
                 Some((exchange.client(), left))
             }
             Role::Relay(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,

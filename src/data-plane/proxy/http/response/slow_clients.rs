@@ -17,7 +17,6 @@ use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
-use super::filter::compressed;
 use crate::exchange::{Exchange, Exchanges, Phase};
 use crate::http::Http;
 use crate::parts::Parts;
@@ -37,8 +36,8 @@ impl SlowClientChecks {
     /// Plans a check for a response that may have to wait for its client.
     #[cold]
     pub(crate) fn plan<D: Driver>(&mut self, conns: &Connections<D>, exchange: &mut Exchange) {
-        if !exchange.has_client_check && limit_of(conns, exchange).is_some() {
-            exchange.has_client_check = true;
+        if !exchange.response().has_client_check() && limit_of(conns, exchange).is_some() {
+            exchange.response_mut().set_client_check(true);
             let due = conns.clock.now.micros + PATIENCE_MICROS;
             self.0.push_back((due, exchange.id()));
         }
@@ -90,9 +89,10 @@ impl SlowClientChecks {
 fn limit_of<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<u64> {
     // The streams of an HTTP/2 connection share the limit.
     let limit = configured_limit(exchange)? / backlog::sharers(conns, exchange.client());
-    let is_unchanged = exchange.changed_body.is_none();
-    let rest = exchange.response.remaining().filter(|_| is_unchanged);
-    let fits = rest.is_none_or(|rest| rest <= limit);
+    let fits = exchange
+        .response()
+        .bytes_left()
+        .is_none_or(|rest| rest <= limit);
     (fits && limit > HELD_MAX as u64 && exchange.info().grpc.is_none()).then_some(limit)
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn check_clients<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
         let Some(exchange) = http.exchanges.find(id) else {
             continue;
         };
-        exchange.has_client_check = false;
+        exchange.response_mut().set_client_check(false);
         let (client, conns) = (exchange.client(), &mut parts.conns);
         let (Some(upstream), Some(limit)) = (exchange.upstream(), configured_limit(exchange))
         else {
@@ -133,7 +133,8 @@ pub(crate) fn check_clients<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
         let body = BodyBuffer::new(client, ClientMark::from(address), limit);
         backlog::attach(conns, client, body);
         conns.resume_reading(upstream);
-        http.response_progress(parts, id, upstream, true);
+        let end = exchange.response().end_if_done(true);
+        http.response_progress(parts, id, upstream, end);
     }
 }
 
@@ -148,7 +149,7 @@ pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, cl
     match (exchange.phase(), exchange.upstream()) {
         (Phase::Relaying, Some(upstream)) => {
             conns.set_deadline(client, exchange.response_timeout());
-            let is_held_up = compressed(exchange).is_some_and(|body| body.is_full());
+            let is_held_up = exchange.response().is_full();
             if conns.is_paused(upstream) && !is_held_up && may_grow(conns, exchange) {
                 conns.resume_reading(upstream);
             }
