@@ -28,6 +28,8 @@ pub(crate) struct BufferedRequest {
     framing: Option<BufferedFraming>,
     /// The length of the body at which a backend is chosen in any case.
     limit: u64,
+    /// True if the body may not grow until a write to its file has finished.
+    waits_for_file: bool,
     /// The connection to which it is being sent; `None` until the next attempt.
     upstream: Option<Key>,
 }
@@ -51,6 +53,7 @@ impl BufferedRequest {
             body: BodyBuffer::new(client, mark, limit),
             framing: None,
             limit,
+            waits_for_file: false,
             upstream: None,
         }
     }
@@ -86,8 +89,16 @@ impl BufferedRequest {
         if self.body.len() >= self.limit {
             return BodyGrowth::Denied;
         }
-        self.body
-            .make_room(&mut conns.store, conns.driver.buffers())
+        let growth = self
+            .body
+            .make_room(&mut conns.store, conns.driver.buffers());
+        self.waits_for_file = growth == BodyGrowth::AfterWrite;
+        growth
+    }
+
+    #[cfg(test)]
+    pub(super) fn waits_for_file(&self) -> bool {
+        self.waits_for_file
     }
 
     /// Ends the buffering, and decides the framing of the body that `source` reads.

@@ -1,5 +1,8 @@
 //! The limits of the heads and bodies of an exchange.
 
+use std::time::Duration;
+
+use weir_base::limits::BUFFER_BYTES;
 use weir_config::ListenerLimits;
 use weir_http::{Body, BodyFraming, BodyLimits, FIELDS_MAX, Framing, HeadLimits};
 
@@ -7,6 +10,13 @@ use super::Exchange;
 
 /// Maximum length of a trailer section in bytes; a longer one is rejected.
 const TRAILER_BYTES_MAX: usize = 8 * 1024;
+
+/// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
+pub(crate) const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
+
+/// Longest wait for the result of an authentication. The `timeout` of `forward_auth` is
+/// usually shorter.
+pub(crate) const AUTHENTICATION_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) fn head_limits(limits: &ListenerLimits) -> HeadLimits {
     HeadLimits {

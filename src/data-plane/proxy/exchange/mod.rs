@@ -21,6 +21,8 @@ pub(crate) mod encoders;
 mod events;
 mod exchanges;
 mod facts;
+#[cfg(test)]
+pub(super) mod flow;
 pub(crate) mod grpc;
 mod info;
 mod limits;
@@ -35,6 +37,7 @@ mod persistence;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weir_balance::backends::queue::{Call, Ticket};
 use weir_balance::route::site::{Route, RoutePosition, Site};
@@ -67,7 +70,10 @@ pub(super) use events::{
 pub(super) use exchanges::Exchanges;
 pub(super) use facts::RequestFacts;
 pub(super) use info::RequestInfo;
-pub(super) use limits::{head_limits, request_limits, response_head_limits, response_limits};
+pub(super) use limits::{
+    AUTHENTICATION_WAIT, PIPELINED_BYTES_MAX, head_limits, request_limits, response_head_limits,
+    response_limits,
+};
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
 pub(super) use outcome::{Outcome, RefusalCause};
@@ -313,17 +319,31 @@ impl Exchange {
         matches!(self.phase, Phase::Queued(_))
     }
 
-    /// Returns its place in the queue of its group, if it has one.
-    pub(super) fn ticket(&self) -> Option<&Ticket> {
+    pub(super) fn waiting(&self) -> Option<&QueuedRequest> {
         match &self.phase {
-            Phase::Queued(waiting) => waiting.ticket.as_ref(),
+            Phase::Queued(waiting) => Some(waiting),
             _ => None,
         }
+    }
+
+    /// Returns its place in the queue of its group, if it has one.
+    pub(super) fn ticket(&self) -> Option<&Ticket> {
+        self.waiting()?.ticket.as_ref()
     }
 
     /// Reports whether the request still waits for this notification of free capacity.
     pub(super) fn is_called(&self, call: &Call) -> bool {
         self.ticket().is_some_and(|ticket| ticket.is_called(call))
+    }
+
+    /// Returns how much longer a paused request may wait. Its earlier waits count.
+    pub(super) fn pause_left(&self, now_micros: u64) -> Duration {
+        let (Phase::Queued(waiting), Some(group)) = (&self.phase, self.placement().group()) else {
+            return Duration::ZERO;
+        };
+        let waited = self.outcome.times.queue + now_micros.saturating_sub(waiting.since_micros);
+        let timeout = group.queue.limits.timeout;
+        timeout.saturating_sub(Duration::from_micros(waited))
     }
 
     /// Stores what the exchange needs to know of its request head.

@@ -41,7 +41,7 @@ fn second() -> Key {
 }
 
 /// Returns the exchange of a GET that was sent to the first backend. `lines` configure the group.
-fn sent(lines: &str) -> Exchange {
+pub(super) fn sent(lines: &str) -> Exchange {
     let text = format!(
         "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:80\"\n\
          [[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\n{lines}"
@@ -102,12 +102,12 @@ fn uploading(mut exchange: Exchange) -> Exchange {
     exchange
 }
 
-fn relaying(mut exchange: Exchange) -> Exchange {
+pub(super) fn relaying(mut exchange: Exchange) -> Exchange {
     exchange.phase = Phase::Relaying;
     exchange
 }
 
-fn queued(mut exchange: Exchange) -> Exchange {
+pub(super) fn queued(mut exchange: Exchange) -> Exchange {
     let calls = Calls::new(Waker::noop().clone());
     let client = exchange.client;
     let ticket = exchange

@@ -10,7 +10,6 @@ use weir_balance::table::{Listener, ListenerTimeouts};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;
-use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
 use weir_config::Bytes;
@@ -22,14 +21,11 @@ use super::buffering;
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
-use crate::exchange::{BodyFilter, ClientBytes, Exchange, Persistence, Phase};
+use crate::exchange::{BodyFilter, ClientBytes, Exchange, PIPELINED_BYTES_MAX, Persistence, Phase};
 use crate::parts::Parts;
 use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{ExchangeId, LINGER, Roles, tls};
-
-/// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
-const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
 
 /// The first line of a client that speaks HTTP/2 without having negotiated it.
 pub(crate) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";

@@ -13,7 +13,7 @@ use weir_runtime::driver::Driver;
 use super::Relays;
 use crate::parts::Parts;
 use crate::transport::Role;
-use crate::transport::tls::{self, Progress};
+use crate::transport::tls::{self, TlsProgress};
 use crate::upstreams::placement::PinnedTable;
 
 /// The first byte of a TLS handshake.
@@ -28,7 +28,7 @@ pub(crate) fn continue_handshake<D: Driver>(
     parts: &mut Parts<D>,
     relays: &mut Relays,
     key: Key,
-) -> Progress {
+) -> TlsProgress {
     let Some(bytes) = tls::first_bytes(&parts.conns, key) else {
         return tls::continue_handshake(&mut parts.conns, key);
     };
@@ -37,7 +37,7 @@ pub(crate) fn continue_handshake<D: Driver>(
         ClientHello::Absent => None,
         ClientHello::NeedMore => {
             tls::await_hello(&mut parts.conns, key);
-            return Progress::default();
+            return TlsProgress::default();
         }
         ClientHello::NotTls => {
             let is_handshake = bytes.first() == Some(&HANDSHAKE);
@@ -56,7 +56,7 @@ pub(crate) fn continue_handshake<D: Driver>(
     let handshake = listener.handshake_for(name);
     if handshake == SiteHandshake::Passthrough {
         relays.pass_through(parts, table, listener, key);
-        return Progress::default();
+        return TlsProgress::default();
     }
     let Some(settings) = listener.tls_of(handshake) else {
         return refuse(parts, key, TLS_REMOVED);
@@ -74,10 +74,10 @@ fn listener_of<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option
 }
 
 #[cold]
-fn refuse<D: Driver>(parts: &mut Parts<D>, key: Key, reason: &'static str) -> Progress {
+fn refuse<D: Driver>(parts: &mut Parts<D>, key: Key, reason: &'static str) -> TlsProgress {
     tls::refuse_hello(&mut parts.conns, key, reason);
-    Progress {
+    TlsProgress {
         failed: true,
-        ..Progress::default()
+        ..TlsProgress::default()
     }
 }

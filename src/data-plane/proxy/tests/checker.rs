@@ -7,14 +7,21 @@ use std::rc::Rc;
 
 use weir_balance::backends::limit::Limited;
 use weir_balance::table::{BackendState, Group, Table};
+use weir_base::slab::Key;
+use weir_base::ticks::noticed_at;
 use weir_runtime::driver::Driver;
 
+use crate::exchange::Exchange;
+use crate::exchange::flow::{Deadline, Links, Progress, flow};
 use crate::tests::decoder::decoded;
 use crate::tests::message::Message;
 use crate::tests::network::Link;
 use crate::tests::peers::Client;
 use crate::tests::traffic::Plan;
 use crate::tests::world::World;
+use crate::transport::link::{LinkState, ReadMode};
+use crate::transport::{Connections, Role, streams};
+use crate::worker::data_plane::DataPlane;
 
 /// A request as its client sends it. Its target is `/GROUP/ID`.
 #[derive(Clone, Debug)]
@@ -216,6 +223,105 @@ fn allows(table: &Table, group: &str, address: SocketAddr) -> bool {
     let group = table.group_named(group).expect("a group");
     let mut backends = group.backends.iter();
     backends.any(|it| it.address == address && it.state == BackendState::Ready)
+}
+
+/// Checks after an iteration of a worker that the connections of each exchange are read and timed
+/// as [`flow`] says.
+pub(crate) fn check_flow<D: Driver>(plane: &DataPlane<D>) {
+    /// Tests with thousands of connections would take minutes.
+    const CHECKED_MAX: usize = 64;
+    let conns = &plane.parts.conns;
+    for key in conns.keys().take(CHECKED_MAX) {
+        if let Some(Role::Client(client)) = conns.find_role(key)
+            && let Some(id) = client.exchange
+        {
+            let exchange = plane.http.exchanges.peek(id).expect("an exchange");
+            // Nothing follows from a failure before the last completion.
+            if !exchange
+                .upstream()
+                .is_some_and(|upstream| conns.has_failed(upstream))
+            {
+                check_exchange(conns, exchange);
+            }
+        }
+    }
+}
+
+fn check_exchange<D: Driver>(conns: &Connections<D>, exchange: &Exchange) {
+    /// A deadline is rounded up, and set when a part of the present tick is over.
+    const ROUNDING_TICKS: u64 = 2;
+    let client = exchange.client();
+    let mut links = Links {
+        client: LinkState::of(conns, client).expect("a client"),
+        upstream: exchange
+            .upstream()
+            .and_then(|upstream| LinkState::of(conns, upstream)),
+        backlog_has_room: false,
+    };
+    // Asking a backlog for room would change it.
+    links.backlog_has_room = links
+        .upstream
+        .is_some_and(|upstream| upstream.reading == ReadMode::Receive);
+    let expected = flow(exchange, &links, Progress::Nothing);
+    let mut is_right = is_read_as(conns, links.client, exchange.upstream(), expected.client);
+    is_right |= is_known_difference(exchange, links.client.reading, expected.client);
+    if let Some(upstream) = links.upstream {
+        is_right &= is_read_as(conns, upstream, Some(client), expected.upstream);
+    }
+    assert!(is_right, "{expected:?} for {links:?}");
+
+    let now = conns.clock.now;
+    let waits = [Progress::Request, Progress::Dispatched, Progress::Response].map(|progress| {
+        match flow(exchange, &links, progress).deadline {
+            Deadline::Restart(kind) => kind.ticks(exchange, now.micros),
+            Deadline::Keep | Deadline::Extend => 0,
+        }
+    });
+    let longest = waits.into_iter().max().unwrap_or(0);
+    let deadline = conns.deadline(client).expect("a timeout runs");
+    // The deadline of a slow peer is extended when it has passed.
+    if !conns.is_extended(client) {
+        let latest = noticed_at(now.tick + longest + ROUNDING_TICKS, now.tick);
+        assert!(
+            deadline <= latest,
+            "tick {deadline} for {waits:?} at {}",
+            now.tick
+        );
+    }
+}
+
+/// Reports whether the code that pauses and resumes clients is known to differ from [`flow`] here.
+fn is_known_difference(exchange: &Exchange, reading: ReadMode, expected: ReadMode) -> bool {
+    let is_done = exchange.upstream().is_none() && !exchange.is_awaiting();
+    match (reading, expected) {
+        // It stays paused although its request is complete, or has been overtaken by the response.
+        (ReadMode::Pause | ReadMode::Splice, ReadMode::Receive) => {
+            exchange.has_request() || is_done
+        }
+        // A splice begins only with the next bytes.
+        (ReadMode::Pause, ReadMode::Splice) => true,
+        // It is resumed after a wait or a pipelined request, wherever its bytes would go.
+        (ReadMode::Receive, ReadMode::Pause) => !exchange.has_request(),
+        _ => false,
+    }
+}
+
+/// Reports whether `source`, whose bytes go to `target`, is read as expected.
+fn is_read_as<D>(
+    conns: &Connections<D>,
+    source: LinkState,
+    target: Option<Key>,
+    expected: ReadMode,
+) -> bool {
+    match (source.reading, expected) {
+        // A splice that finds no pipe is given up until more bytes have arrived.
+        (ReadMode::Receive, ReadMode::Splice) => true,
+        // The share of a stream shrinks without an event when another one is opened.
+        (ReadMode::Receive, ReadMode::Pause) => {
+            target.is_some_and(|target| streams::carrier_key(conns, target).is_some())
+        }
+        (reading, expected) => reading == expected,
+    }
 }
 
 /// Checks that nothing is left of the clients after they have gone.

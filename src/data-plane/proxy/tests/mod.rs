@@ -15,7 +15,7 @@ mod authentication;
 mod bodies;
 mod buffering;
 mod changes;
-mod checker;
+pub(crate) mod checker;
 mod client_certificates;
 mod clock;
 mod combinations;
@@ -25,6 +25,7 @@ mod decoder;
 mod disk;
 mod driver;
 mod failures;
+
 mod grpc;
 mod heads;
 mod health;

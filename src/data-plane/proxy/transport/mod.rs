@@ -21,6 +21,8 @@ pub(super) mod closing;
 mod conn;
 mod deadlines;
 mod handshakes;
+#[cfg(test)]
+pub(super) mod link;
 pub(super) mod peer;
 pub(super) mod pooling;
 pub(super) mod quic;
@@ -529,16 +531,37 @@ impl<D: Driver> Connections<D> {
         conn.map(|conn| conn.timer.deadline)
     }
 
+    /// Returns the tick at which a connection times out.
+    #[cfg(test)]
+    pub(super) fn deadline(&self, key: Key) -> Option<u64> {
+        let conn = self.conns.at(key);
+        conn.map(|conn| conn.timer.deadline)
+            .filter(|tick| *tick != NEVER)
+    }
+
+    /// Whether the deadline of a connection has passed since there was activity on it.
+    #[cfg(test)]
+    pub(super) fn is_extended(&self, key: Key) -> bool {
+        self.conns
+            .at(key)
+            .is_some_and(|conn| conn.unacknowledged != u32::MAX)
+    }
+
     /// Whether so many bytes wait for `key` that reading from its source must pause.
     pub(super) fn is_congested(&self, key: Key) -> bool {
         let conn = self.conns.at(key);
-        conn.is_some_and(|conn| match &conn.transport {
+        conn.is_some_and(|conn| self.holds_too_much(conn))
+    }
+
+    #[inline]
+    fn holds_too_much(&self, conn: &Conn) -> bool {
+        match &conn.transport {
             Transport::Stream(stream) => {
                 let held = conn.out.bytes() + stream.unsent_bytes();
                 held > carrier::held_max(self, stream.carrier)
             }
             _ => conn.out.bytes() > HELD_MAX,
-        })
+        }
     }
 
     /// Moves the deadline of a connection to `wait` ticks from now, after activity on it.

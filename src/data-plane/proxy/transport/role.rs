@@ -37,6 +37,16 @@ impl Role {
     pub(super) fn client_stream(listener: ListenerSlot, refused: bool) -> Role {
         Role::Client(Client::of_stream(listener, refused))
     }
+
+    /// Returns the number of bytes that a client has sent behind its present request.
+    #[cfg(test)]
+    #[inline]
+    pub(super) fn pipelined_bytes(&self) -> usize {
+        match self {
+            Role::Client(client) => client.stash.len(),
+            _ => 0,
+        }
+    }
 }
 
 /// Gives access to the state of a connection whose role the caller knows.

@@ -83,7 +83,7 @@ pub(super) struct TlsQueues {
 
 /// The result of processing received records, besides plain bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct TlsProgress {
     /// The handshake has just been completed.
     pub(crate) established: bool,
     /// The connection cannot continue.
@@ -217,10 +217,10 @@ pub(crate) fn received<D: Driver>(
     conns: &mut Connections<D>,
     key: Key,
     mut segment: Segment,
-) -> Progress {
+) -> TlsProgress {
     let Some(tls) = tls_of(conns, key) else {
         conns.give_back(segment);
-        return Progress::default();
+        return TlsProgress::default();
     };
     if tls.is_established() {
         let progress = process(conns, key, segment.bytes_mut());
@@ -237,7 +237,7 @@ pub(crate) fn received<D: Driver>(
         conns.tls.handshakes.push(key);
     }
     conns.give_back(segment);
-    Progress::default()
+    TlsProgress::default()
 }
 
 /// Returns the connection whose handshake waits longest.
@@ -257,9 +257,9 @@ pub(crate) fn next_handshake<D: Driver>(conns: &mut Connections<D>) -> Option<Ke
 }
 
 /// Continues a handshake with the bytes that wait.
-pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) -> Progress {
+pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) -> TlsProgress {
     let Some(tls) = tls_of(conns, key) else {
-        return Progress::default();
+        return TlsProgress::default();
     };
     let mut bytes = std::mem::take(&mut tls.waiting);
     conns.resume_reading(key);
@@ -410,18 +410,18 @@ pub(crate) fn next_plain<D>(conns: &mut Connections<D>) -> Option<Segment> {
 }
 
 /// Processes received records, which must come in order.
-fn process<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &mut [u8]) -> Progress {
+fn process<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &mut [u8]) -> TlsProgress {
     let now = conns.clock.now.unix_time();
     let Some(conn) = conns.conns.at_mut(key) else {
-        return Progress::default();
+        return TlsProgress::default();
     };
     let Transport::Tls(tls) = &mut conn.transport else {
-        return Progress::default();
+        return TlsProgress::default();
     };
     let State::Open(session) = &mut tls.state else {
-        return Progress {
+        return TlsProgress {
             failed: true,
-            ..Progress::default()
+            ..TlsProgress::default()
         };
     };
     let was_established = session.is_established();
@@ -431,7 +431,7 @@ fn process<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &mut [u8]) ->
         out: &mut tls.out,
     };
     let result = session.receive(bytes, now, &mut sink);
-    let progress = Progress {
+    let progress = TlsProgress {
         established: session.is_established() && !was_established,
         failed: result.is_err(),
     };

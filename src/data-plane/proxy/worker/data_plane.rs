@@ -22,7 +22,7 @@ use crate::tcp::named_handshake::continue_handshake;
 use crate::tcp::record::note_unannounced_end;
 use crate::tcp::{Relays, open_tunnel};
 use crate::transport::quic::{self, QuicRole};
-use crate::transport::tls::{self, InputEnd, Progress};
+use crate::transport::tls::{self, InputEnd, TlsProgress};
 use crate::transport::{Next, OperationEnd, Role, TransferEnd, carrier, quic_sockets, streams};
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
@@ -223,7 +223,7 @@ impl<D: Driver> DataPlane<D> {
     }
 
     /// Handles the result of processing records.
-    fn tls_progress(&mut self, key: Key, progress: Progress) {
+    fn tls_progress(&mut self, key: Key, progress: TlsProgress) {
         if progress.established {
             self.secured(key);
         }
@@ -309,7 +309,7 @@ impl<D: Driver> DataPlane<D> {
     fn receive_ended(&mut self, key: Key, error: Option<Errno>) {
         match self.parts.conns.receive_ended(key, error) {
             OperationEnd::AfterClose => return,
-            OperationEnd::Records => self.tls_progress(key, Progress::default()),
+            OperationEnd::Records => self.tls_progress(key, TlsProgress::default()),
             OperationEnd::Plain { is_first } => {
                 if is_first {
                     self.connected(key);

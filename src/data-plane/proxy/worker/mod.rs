@@ -3,7 +3,7 @@
 mod arrivals;
 mod client_access;
 mod connection_dump;
-mod data_plane;
+pub(crate) mod data_plane;
 mod eviction;
 mod http3;
 mod inspection;
@@ -306,6 +306,8 @@ impl<D: Driver> EventLoop for Worker<D> {
         if let Some(sample) = parts.conns.clock.duration(&parts.conns.driver) {
             parts.journal.record_forwarding(sample, forwarded);
         }
+        #[cfg(test)]
+        crate::tests::checker::check_flow(&self.data_plane);
         !self.stopped
     }
 }

@@ -8,8 +8,6 @@
 //! attempts of a paused request are no retries, so the retry budget is intact when the backends
 //! return.
 
-use std::time::Duration;
-
 use weir_balance::backends::restart::{PROBE_INTERVAL, RestartPhase};
 use weir_base::fault::Fault;
 use weir_base::ticks::ticks;
@@ -17,7 +15,7 @@ use weir_runtime::driver::Driver;
 
 use super::enqueue;
 use crate::exchange::detached::outlives_client;
-use crate::exchange::{DispatchReason, Exchange, Pause, Phase};
+use crate::exchange::{DispatchReason, Exchange, Pause};
 use crate::http::Http;
 use crate::http::reply::Reply;
 use crate::parts::Parts;
@@ -100,21 +98,10 @@ pub(crate) fn watch<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) ->
         exchange.attempts_mut().set_pause(Some(pause));
     }
     if exchange.attempts().pause().is_some() {
-        let wait = time_left(exchange, now).min(PROBE_INTERVAL);
+        let wait = exchange.pause_left(now.micros).min(PROBE_INTERVAL);
         parts.conns.set_deadline(exchange.client(), ticks(wait));
     }
     is_refusing
-}
-
-/// Returns how much longer a request may wait. Its earlier waits count.
-fn time_left(exchange: &Exchange, now: LoopTime) -> Duration {
-    let (Phase::Queued(waiting), Some(group)) = (exchange.phase(), exchange.placement().group())
-    else {
-        return Duration::ZERO;
-    };
-    let waited = exchange.outcome().times.queue + now.micros.saturating_sub(waiting.since_micros);
-    let timeout = group.queue.limits.timeout;
-    timeout.saturating_sub(Duration::from_micros(waited))
 }
 
 /// Prepares the next attempt of a waiting request; returns false if it must keep waiting.
@@ -168,7 +155,7 @@ pub(crate) fn due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: Exchange
     let Some(exchange) = http.exchanges.at(id) else {
         return;
     };
-    let left = time_left(exchange, now);
+    let left = exchange.pause_left(now.micros);
     if left.is_zero() {
         let fault = match phase_of(exchange.placement(), now) {
             RestartPhase::Normal => Fault::GroupFull,

@@ -27,15 +27,13 @@ use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 use super::client_access::Passage;
 use super::incoming_request::{HeadView, IncomingRequest};
 use super::{RouteDecision, reroute};
+use crate::exchange::AUTHENTICATION_WAIT;
 use crate::http::Http;
 use crate::http::client::resume_client;
 use crate::http::request::address_text;
 use crate::parts::Parts;
 use crate::transport::read_buffer::Input;
 use crate::transport::{Role, Roles};
-
-/// Longest wait for a result. The `timeout` of `forward_auth` is usually shorter.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The pending questions of a worker, and the passwords that it has found to be correct.
 pub(crate) struct Authentications {
@@ -107,7 +105,7 @@ impl Authentications {
 impl PendingAuthentication {
     /// Returns the longest time that the request may wait; `None` if it has a result.
     pub(crate) fn timeout(&self) -> Option<Duration> {
-        self.result.is_none().then_some(PATIENCE)
+        self.result.is_none().then_some(AUTHENTICATION_WAIT)
     }
 
     /// Stores the result of question `number`; returns false if the request does not wait for it.

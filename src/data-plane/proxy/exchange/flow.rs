@@ -1,0 +1,216 @@
+//! Which side of an exchange may be read, and which timeout runs.
+//!
+//! [`flow`] derives both from the state of the exchange and of its two connections, and changes
+//! nothing. A feature that has to hold up one side adds a condition here.
+//!
+//! **A side is read unless its bytes would have nowhere to go.** Only a connection that is read
+//! shows that its other end has left.
+//!
+//! **One timeout runs at a time**, as the deadline of the client's connection. It starts again only
+//! with the [`Progress`] that it waits for. So pipelined requests or a trickle of bytes that are
+//! dropped cannot keep an exchange alive.
+
+use weir_balance::backends::restart::PROBE_INTERVAL;
+use weir_base::cold::unlikely;
+use weir_base::ticks::{Timeout, ticks};
+
+use super::limits::{AUTHENTICATION_WAIT, PIPELINED_BYTES_MAX};
+use super::{Exchange, Phase};
+use crate::transport::link::{LinkState, ReadMode};
+
+/// What the connections of an exchange have to do until its next event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Flow {
+    pub(crate) client: ReadMode,
+    /// Applies to the selected attempt, if there is one.
+    pub(crate) upstream: ReadMode,
+    pub(crate) deadline: Deadline,
+}
+
+/// The connections of an exchange.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Links {
+    pub(crate) client: LinkState,
+    /// The connection of the selected attempt.
+    pub(crate) upstream: Option<LinkState>,
+    /// True if the backlog of the client may grow (`response_buffering`).
+    pub(crate) backlog_has_room: bool,
+}
+
+/// What an event has achieved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// Nothing that a timeout waits for.
+    Nothing,
+    /// Bytes of the request have arrived, or a buffered request was sent on.
+    Request,
+    /// The request was given to a backend, has begun to wait for one, or is to wait on.
+    Dispatched,
+    /// One of two attempts has ended.
+    AttemptDropped,
+    /// Bytes of a response have arrived or left its backlog, or weir has written it.
+    Response,
+    /// Content of the response has had its turn at the compressor.
+    Compressed,
+    /// The deadline has passed, but the kernel shows that a peer still takes bytes.
+    Acknowledged,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deadline {
+    Keep,
+    Restart(TimeoutKind),
+    /// A slow peer gets the time of [`TimeoutKind::Body`] to take further bytes.
+    Extend,
+}
+
+/// What an exchange waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimeoutKind {
+    /// More of the request (`timeouts.body`).
+    Body,
+    /// The result of an authentication, which a new table has demanded of a waiting request.
+    Authentication,
+    /// The end of `queue.timeout`, or the next look for a new table.
+    Queue,
+    /// The end of `queue.timeout`, or the next try whether the backends accept connections again.
+    Probe,
+    /// The head of the response (`per_try_timeout`, or else `timeouts.response`).
+    Answer,
+    /// The same, counted from when the remaining attempt was sent.
+    RestOfAnswer,
+    /// More of the response (`timeouts.response`).
+    Response,
+    /// The client, which has to read the rest of the response (`timeouts.body`).
+    ClientRead,
+}
+
+/// Decides how the connections of an exchange are read, and what happens to its deadline.
+#[inline(always)]
+pub(crate) fn flow(exchange: &Exchange, links: &Links, progress: Progress) -> Flow {
+    Flow {
+        client: client_mode(exchange, links),
+        upstream: upstream_mode(exchange, links, progress),
+        deadline: deadline(exchange, links, progress),
+    }
+}
+
+#[inline(always)]
+fn client_mode(exchange: &Exchange, links: &Links) -> ReadMode {
+    let request = &exchange.request;
+    let client = links.client;
+    let upstream = links.upstream.filter(|_| !request.is_discarded());
+    if unlikely(client.is_in_pipe) && upstream.is_some() {
+        // Even the last bytes of a complete request would be lost with the pipe.
+        return ReadMode::Splice;
+    }
+    if exchange.has_request() {
+        return pause_if(client.pipelined_bytes > PIPELINED_BYTES_MAX);
+    }
+    match (&exchange.phase, request.buffered(), upstream) {
+        (Phase::Buffering, Some(buffered), _) => pause_if(buffered.waits_for_file()),
+        // So a waiting request needs at most the memory of one receive.
+        (Phase::Queued(_), ..) => ReadMode::Pause,
+        // The rest of the body follows when the backend has got the part that was buffered.
+        (_, Some(_), _) => ReadMode::Pause,
+        // The rest is dropped. A client may not read its response before it has sent everything.
+        (_, None, None) => ReadMode::Receive,
+        (_, None, Some(upstream)) if splices(client, upstream, request.permits_splice()) => {
+            ReadMode::Splice
+        }
+        (_, None, Some(upstream)) => pause_if(is_behind(upstream, client)),
+    }
+}
+
+#[inline(always)]
+fn upstream_mode(exchange: &Exchange, links: &Links, progress: Progress) -> ReadMode {
+    let response = &exchange.response;
+    let client = links.client;
+    // What is sent to a client that has left is dropped at once.
+    let Some(upstream) = links.upstream.filter(|_| !exchange.is_detached()) else {
+        return ReadMode::Receive;
+    };
+    if exchange.is_awaiting() {
+        // Interim responses can fill the queue of a client that does not read.
+        pause_if(is_behind(client, upstream))
+    } else if response.is_full() {
+        ReadMode::Pause
+    } else if client.has_backlog && links.backlog_has_room {
+        ReadMode::Receive
+    } else if !client.has_backlog && splices(upstream, client, response.permits_splice()) {
+        ReadMode::Splice
+    } else if progress == Progress::Compressed {
+        // The backend may have waited for the compressor only, which has just queued its output.
+        pause_if(client.is_congested)
+    } else {
+        pause_if(is_behind(client, upstream))
+    }
+}
+
+/// Whether a body moves by splice. Once it does, it stays so to its end.
+#[inline]
+fn splices(source: LinkState, target: LinkState, is_permitted: bool) -> bool {
+    source.reading == ReadMode::Splice || is_permitted && source.can_splice && target.can_splice
+}
+
+/// Whether `source` has to wait for `target`. Once it is paused, it waits until all that is queued
+/// has been sent. So it is not resumed for every block, and a request that is refused by one
+/// backend after the other does not grow with each attempt.
+#[inline]
+fn is_behind(target: LinkState, source: LinkState) -> bool {
+    target.is_congested || source.reading == ReadMode::Pause && !target.is_flushed
+}
+
+#[inline]
+fn pause_if(must_wait: bool) -> ReadMode {
+    if unlikely(must_wait) {
+        ReadMode::Pause
+    } else {
+        ReadMode::Receive
+    }
+}
+
+#[inline(always)]
+fn deadline(exchange: &Exchange, links: &Links, progress: Progress) -> Deadline {
+    let is_uploading = !exchange.has_request() || links.client.is_in_pipe;
+    let kind = match (&exchange.phase, progress) {
+        (_, Progress::Nothing | Progress::Compressed) => return Deadline::Keep,
+        (_, Progress::Acknowledged) => return Deadline::Extend,
+        (Phase::Buffering, Progress::Request) => TimeoutKind::Body,
+        (Phase::Buffering, _) => return Deadline::Keep,
+        (Phase::Queued(_) | Phase::Done, Progress::Request) => return Deadline::Keep,
+        (Phase::Queued(waiting), _) if waiting.ticket.is_none() => TimeoutKind::Authentication,
+        (Phase::Queued(_), _) if exchange.attempts.pause().is_some() => TimeoutKind::Probe,
+        (Phase::Queued(_), _) => TimeoutKind::Queue,
+        (Phase::Awaiting, _) if is_uploading => TimeoutKind::Body,
+        (Phase::Awaiting, Progress::AttemptDropped) => TimeoutKind::RestOfAnswer,
+        (Phase::Awaiting, _) => TimeoutKind::Answer,
+        // While both bodies are under way, the side that has moved last is expected to go on.
+        (Phase::Relaying, Progress::Request) if is_uploading => TimeoutKind::Body,
+        (Phase::Relaying, _) if exchange.upstream().is_some() => TimeoutKind::Response,
+        (Phase::Relaying | Phase::Done, _) => TimeoutKind::ClientRead,
+    };
+    Deadline::Restart(kind)
+}
+
+impl TimeoutKind {
+    /// Returns how many ticks from now an exchange may wait.
+    #[inline(always)]
+    pub(crate) fn ticks(self, exchange: &Exchange, now_micros: u64) -> u64 {
+        let placement = exchange.placement();
+        match self {
+            TimeoutKind::Body | TimeoutKind::ClientRead => exchange.client_timeout(),
+            TimeoutKind::Authentication => ticks(AUTHENTICATION_WAIT),
+            TimeoutKind::Queue => exchange
+                .waiting()
+                .map_or(0, |waiting| waiting.end.first_check(now_micros)),
+            TimeoutKind::Probe => ticks(exchange.pause_left(now_micros).min(PROBE_INTERVAL)),
+            TimeoutKind::Answer => placement.answer_timeout().map_or(0, Timeout::ticks),
+            TimeoutKind::RestOfAnswer => exchange.attempts.time_left(now_micros),
+            TimeoutKind::Response => placement.response_timeout().map_or(0, Timeout::ticks),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
