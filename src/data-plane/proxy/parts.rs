@@ -1,6 +1,8 @@
 //! What HTTP and TCP both do with the parts of a worker: close the connection of a client, count
 //! and log what has ended.
 
+use std::net::SocketAddr;
+
 use rustix::io::Errno;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::failure::FailureReason;
@@ -43,6 +45,12 @@ impl<D: Driver> Parts<D> {
     #[inline]
     pub(super) fn closes_when_idle(&self, key: Key, slot: ListenerSlot) -> bool {
         self.conns.has_ended(key) || self.listeners.ends_when_idle(slot)
+    }
+
+    /// Returns the address of the client that has sent a request.
+    pub(super) fn client_address(&mut self, exchange: &Exchange) -> Option<SocketAddr> {
+        let named = exchange.info().named_client;
+        named.or_else(|| self.conns.remember_address(exchange.client()))
     }
 
     /// Records what the selected attempt of an exchange shows about its backend.

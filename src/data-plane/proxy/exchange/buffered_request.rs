@@ -96,7 +96,6 @@ impl BufferedRequest {
         growth
     }
 
-    #[cfg(test)]
     pub(super) fn waits_for_file(&self) -> bool {
         self.waits_for_file
     }

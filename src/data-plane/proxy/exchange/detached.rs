@@ -15,9 +15,10 @@ use std::rc::Rc;
 
 use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
 use weir_base::limits::{ABANDONED_MAX, DROPPED_RESPONSE_BYTES_MAX, MIRRORED_MAX};
+use weir_runtime::driver::Driver;
 
 use crate::exchange::Exchange;
-use crate::transport::ExchangeId;
+use crate::transport::{Connections, ExchangeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DetachedKind {
@@ -121,6 +122,12 @@ pub(crate) fn outlives_client(exchange: &Exchange) -> bool {
     exchange.has_request()
         && !exchange.info.wants_upgrade
         && route.is_some_and(|route| route.ignores_client_abort)
+}
+
+/// Asks the kernel whether the client of a request has left, which a connection that is not read
+/// does not show. Returns false if the request goes on without it.
+pub(crate) fn is_given_up<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> bool {
+    conns.has_left(exchange.client) && !outlives_client(exchange)
 }
 
 /// Returns whether an exchange is a copy for a mirror.

@@ -22,8 +22,6 @@ pub(crate) struct RequestFacts {
     pub(crate) authentication: Option<AuthResult>,
     /// The id that a trusted proxy has given it.
     pub(crate) request_id: Option<Box<[u8]>>,
-    /// True while the head of its response is incomplete: the rules for responses apply later.
-    pub(crate) defers_response_rules: bool,
 }
 
 impl RequestFacts {

@@ -13,9 +13,11 @@
 use weir_balance::backends::restart::PROBE_INTERVAL;
 use weir_base::cold::unlikely;
 use weir_base::ticks::{Timeout, ticks};
+use weir_runtime::driver::Driver;
 
 use super::limits::{AUTHENTICATION_WAIT, PIPELINED_BYTES_MAX};
 use super::{Exchange, Phase};
+use crate::transport::Connections;
 use crate::transport::link::{LinkState, ReadMode};
 
 /// What the connections of an exchange have to do until its next event.
@@ -35,6 +37,20 @@ pub(crate) struct Links {
     pub(crate) upstream: Option<LinkState>,
     /// True if the backlog of the client may grow (`response_buffering`).
     pub(crate) backlog_has_room: bool,
+}
+
+impl Links {
+    /// Looks up the connections of an exchange, without asking a backlog for room.
+    #[inline(always)]
+    pub(crate) fn of<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<Links> {
+        Some(Links {
+            client: LinkState::of(conns, exchange.client)?,
+            upstream: exchange
+                .upstream()
+                .and_then(|upstream| LinkState::of(conns, upstream)),
+            backlog_has_room: false,
+        })
+    }
 }
 
 /// What an event has achieved.
@@ -147,10 +163,16 @@ fn upstream_mode(exchange: &Exchange, links: &Links, progress: Progress) -> Read
     }
 }
 
-/// Whether a body moves by splice. Once it does, it stays so to its end.
+/// Whether a body moves by splice. Once it does, it stays so to its end. A splice does not end a
+/// pause: if it had to be given up, one more block would be received each time.
 #[inline]
 fn splices(source: LinkState, target: LinkState, is_permitted: bool) -> bool {
-    source.reading == ReadMode::Splice || is_permitted && source.can_splice && target.can_splice
+    let is_possible = is_permitted && source.can_splice && target.can_splice;
+    match source.reading {
+        ReadMode::Pause => is_possible && target.is_flushed,
+        ReadMode::Receive => is_possible,
+        ReadMode::Splice => true,
+    }
 }
 
 /// Whether `source` has to wait for `target`. Once it is paused, it waits until all that is queued
@@ -199,7 +221,12 @@ impl TimeoutKind {
     pub(crate) fn ticks(self, exchange: &Exchange, now_micros: u64) -> u64 {
         let placement = exchange.placement();
         match self {
-            TimeoutKind::Body | TimeoutKind::ClientRead => exchange.client_timeout(),
+            TimeoutKind::Body | TimeoutKind::ClientRead => {
+                let listener = exchange.listener();
+                listener.map_or(0, |listener| {
+                    listener.body_timeout(exchange.info.route).ticks()
+                })
+            }
             TimeoutKind::Authentication => ticks(AUTHENTICATION_WAIT),
             TimeoutKind::Queue => exchange
                 .waiting()

@@ -21,7 +21,6 @@ pub(crate) mod encoders;
 mod events;
 mod exchanges;
 mod facts;
-#[cfg(test)]
 pub(super) mod flow;
 pub(crate) mod grpc;
 mod info;
@@ -45,7 +44,6 @@ use weir_balance::table::Listener;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
-use weir_base::ticks::Timeout;
 use weir_http::{Body, BodyFraming, Framing, Method, Refusal, RequestHead, ResponseHead};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
@@ -71,8 +69,7 @@ pub(super) use exchanges::Exchanges;
 pub(super) use facts::RequestFacts;
 pub(super) use info::RequestInfo;
 pub(super) use limits::{
-    AUTHENTICATION_WAIT, PIPELINED_BYTES_MAX, head_limits, request_limits, response_head_limits,
-    response_limits,
+    AUTHENTICATION_WAIT, head_limits, request_limits, response_head_limits, response_limits,
 };
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
@@ -129,7 +126,7 @@ pub(crate) struct Switched {
     /// Bytes that came behind the head of the request.
     pub(crate) ahead: ReadBuffer,
     /// Bytes that came behind the head of the response.
-    pub(crate) early: Vec<u8>,
+    pub(crate) early: ReadBuffer,
 }
 
 /// Bytes for a client.
@@ -312,6 +309,12 @@ impl Exchange {
     #[inline]
     pub(super) fn is_awaiting(&self) -> bool {
         !matches!(self.phase, Phase::Relaying | Phase::Done)
+    }
+
+    /// Whether the body is being received before a backend is chosen.
+    #[inline]
+    pub(super) fn is_buffering(&self) -> bool {
+        matches!(self.phase, Phase::Buffering)
     }
 
     /// Whether the request waits for capacity.
@@ -689,30 +692,6 @@ impl Exchange {
         if let Some(listener) = self.listener() {
             listener.stats.of(worker).bytes_sent.add(count);
         }
-    }
-
-    /// Returns how many ticks may pass until more of the request, or its response, must arrive.
-    #[inline]
-    pub(super) fn request_timeout(&self) -> u64 {
-        if !self.has_request() {
-            return self.client_timeout();
-        }
-        let timeout = self.placement().answer_timeout();
-        timeout.map_or(0, Timeout::ticks)
-    }
-
-    /// Returns how many ticks may pass until more of the response must arrive.
-    #[inline]
-    pub(super) fn response_timeout(&self) -> u64 {
-        let timeout = self.placement().response_timeout();
-        timeout.map_or(0, Timeout::ticks)
-    }
-
-    /// Returns how many ticks the client may take to read what is queued for it.
-    #[inline]
-    pub(super) fn client_timeout(&self) -> u64 {
-        let listener = self.listener();
-        listener.map_or(0, |listener| listener.body_timeout(self.info.route).ticks())
     }
 }
 

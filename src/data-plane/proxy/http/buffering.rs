@@ -13,23 +13,21 @@ use std::time::Duration;
 use weir_balance::backends::availability::ClientMark;
 use weir_base::fault::Fault;
 use weir_base::limits::{BUFFER_BYTES, BUFFERED_RATE_GRACE, BUFFERED_RATE_MIN};
-use weir_base::slab::Key;
 use weir_base::ticks::ticks;
 use weir_http::with_length;
 use weir_runtime::buffer_files::FileJob;
 use weir_runtime::driver::Driver;
 
-use super::Http;
-use super::client::{request_progress, resume_client};
-use super::reply::Reply;
+use super::dispatch::Dispatcher;
 use super::request::{with_proxy_header, write_head};
 use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
-use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange, Phase};
+use super::step::Step;
+use crate::exchange::flow::{Progress, TimeoutKind};
+use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::spool::BodyGrowth;
-use crate::transport::{ExchangeId, Next, Role, backlog};
 
 /// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
 /// at once. `received` bytes have arrived, including the head.
@@ -68,41 +66,30 @@ pub(crate) fn begin<D: Driver>(
     exchange.begin_buffering(BufferedRequest::new(head, client, mark, limit));
 }
 
-/// Continues after bytes have arrived, or a job of the file has finished.
-pub(crate) fn advance<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
-    if !matches!(exchange.phase(), Phase::Buffering) {
-        return request_progress(parts, exchange);
-    }
-    let (client, conns) = (exchange.client(), &mut parts.conns);
-    if !exchange.has_request() && is_too_slow(exchange, conns.clock.now.micros) {
-        return http.respond(parts, id, Reply::from(Fault::ClientTimeout));
-    }
-    conns.set_deadline(client, exchange.client_timeout());
-    if !exchange.has_request()
-        && let Some(request) = exchange.request_mut().buffered_mut()
-    {
-        match request.make_room(conns) {
-            BodyGrowth::Permitted => return conns.resume_reading(client),
-            BodyGrowth::AfterWrite => return conns.pause_reading(client),
-            BodyGrowth::Denied => {}
+/// Continues to buffer after bytes have arrived, or a job of the file has finished.
+#[cold]
+pub(super) fn advance<D: Driver>(
+    parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+) -> Step {
+    if !exchange.has_request() {
+        if is_too_slow(exchange, parts.conns.clock.now.micros) {
+            return Step::respond(Fault::ClientTimeout);
+        }
+        if let Some(request) = exchange.request_mut().buffered_mut()
+            && request.make_room(&mut parts.conns) != BodyGrowth::Denied
+        {
+            return Step::Continue(Progress::Request);
         }
     }
     end_buffering(parts, exchange);
     parts.journal.forwarded.requests += 1;
     if reroute::is_outdated(parts, exchange) {
-        reroute::suspend(parts, exchange);
-        request_progress(parts, exchange);
-        return reroute::route_again(http, parts, id);
+        reroute::suspend(exchange, parts.conns.clock.now.micros);
+        return Step::Reroute;
     }
-
-    let reason = DispatchReason::NewRequest;
-    match http.dispatcher.dispatch(parts, exchange, reason) {
-        Ok(()) => request_progress(parts, exchange),
-        Err(fault) => http.respond(parts, id, Reply::from(fault)),
-    }
+    Step::dispatched(dispatcher.dispatch(parts, exchange, DispatchReason::NewRequest))
 }
 
 /// Reports whether a body arrives so slowly that it only seems to be meant to occupy space.
@@ -110,7 +97,7 @@ fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
     let micros = now_micros.saturating_sub(exchange.outcome().times.started);
     let earned = exchange.request().body().bytes() / BUFFERED_RATE_MIN;
     let late = Duration::from_secs((micros / 1_000_000).saturating_sub(earned));
-    late > BUFFERED_RATE_GRACE && ticks(late) > exchange.client_timeout()
+    late > BUFFERED_RATE_GRACE && ticks(late) > TimeoutKind::Body.ticks(exchange, now_micros)
 }
 
 /// Decides the framing of the body, and completes the head.
@@ -145,47 +132,20 @@ pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut
     }
 }
 
-/// Sends the next part of the request if its backend has taken the one before, and frees the buffer
-/// as soon as no further attempt can need it.
-#[cold]
-pub(crate) fn send<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    exchange.send_buffered(&mut parts.conns, &parts.upstreams);
-    if exchange.has_request() || !exchange.request().is_buffered() {
-        resume_client(parts, exchange.client());
-    } else {
-        parts.conns.pause_reading(exchange.client());
-    }
-}
-
-/// Returns a finished job to its body. If that is a response, returns its client's connection with
-/// the next step for it.
-#[cold]
-pub(crate) fn job_finished<D: Driver>(
-    http: &mut Http,
+/// Takes back a finished job of the file of a buffered request.
+pub(super) fn job_finished<D: Driver>(
     parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
     job: FileJob,
-) -> Option<(Key, Next)> {
-    let (client, conns) = (job.owner, &mut parts.conns);
-    let exchange = match conns.find_role(client) {
-        Some(Role::Client(client)) => client.exchange.and_then(|id| http.exchanges.at(id)),
-        _ => None,
-    };
-    let Some(exchange) = exchange else {
-        job.blocks.into_iter().for_each(|it| conns.give_back(it));
-        return None;
-    };
-    let id = exchange.id();
-    let request = exchange.request_mut().buffered_mut();
-    let result = if let Some(request) = request.filter(|request| request.owns(&job)) {
-        request.job_finished(conns, job).map(|()| {
-            advance(http, parts, id);
-            None
-        })
-    } else {
-        backlog::job_finished(conns, job).map(|next| Some((client, next)))
-    };
-    result.unwrap_or_else(|_| {
-        http.respond(parts, id, Reply::from(Fault::Overload));
-        None
-    })
+) -> Step {
+    if let Some(request) = exchange.request_mut().buffered_mut()
+        && request.job_finished(&mut parts.conns, job).is_err()
+    {
+        return Step::respond(Fault::Overload);
+    }
+    if exchange.is_buffering() {
+        return advance(parts, dispatcher, exchange);
+    }
+    Step::Continue(Progress::Request)
 }

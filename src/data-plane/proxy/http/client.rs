@@ -1,11 +1,12 @@
 //! The state of a client's HTTP connection between its requests: which bytes are buffered, and when
 //! the connection is read, kept open or closed.
 //!
-//! Pipelined requests wait in `stash`, which is bounded by pausing reads.
+//! Pipelined requests wait in `stash`, which is bounded by pausing reads (`exchange/flow.rs`).
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use weir_balance::admission::overload::Admission;
 use weir_balance::table::{Listener, ListenerTimeouts};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -13,22 +14,25 @@ use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
 use weir_config::Bytes;
-use weir_http::h2::{Http2Settings, head_end};
+use weir_http::h2::Http2Settings;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
-use super::buffering;
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
-use crate::exchange::{BodyFilter, ClientBytes, Exchange, PIPELINED_BYTES_MAX, Persistence, Phase};
+use crate::exchange::{Exchange, Persistence};
 use crate::parts::Parts;
 use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
+use crate::transport::peer::{Arrival, admit};
 use crate::transport::read_buffer::{Input, ReadBuffer};
-use crate::transport::{ExchangeId, LINGER, Roles, tls};
+use crate::transport::{ExchangeId, LINGER, Role, Roles, tls};
 
 /// The first line of a client that speaks HTTP/2 without having negotiated it.
 pub(crate) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";
+
+/// Time for the request of a client that will get 503 because of overload.
+const REFUSED_WAIT: Duration = Duration::from_secs(1);
 
 /// An HTTP client's connection.
 pub(crate) struct Client {
@@ -127,13 +131,6 @@ impl Client {
         }
     }
 
-    /// Whether reading from the client must pause, because many pipelined requests are buffered or
-    /// a request waits for its authentication.
-    fn must_pause(&self) -> bool {
-        self.exchange.is_some() && self.stash.len() > PIPELINED_BYTES_MAX
-            || self.waits_for_authentication().is_some()
-    }
-
     /// Returns how long the request may wait for its authentication; `None` if it does not wait.
     pub(crate) fn waits_for_authentication(&self) -> Option<Duration> {
         unlikely(self.authentication.as_ref())?.timeout()
@@ -188,14 +185,13 @@ pub(crate) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Inp
     client.began_micros = client.began_micros.or(NonZeroU64::new(now));
     let timeout = client.waits_for_authentication();
     let body_timeout = client.scan.as_ref().map(|scan| scan.body_timeout);
-    let Some(timeouts) = parts.listeners.timeouts(client.listener) else {
-        return;
-    };
+    let timeouts = parts.listeners.timeouts(client.listener);
     if let Some(timeout) = timeout {
+        parts.conns.pause_reading(key);
         parts.conns.set_deadline(key, ticks(timeout));
     } else if let Some(timeout) = body_timeout {
         parts.conns.set_deadline(key, timeout.ticks());
-    } else if is_new {
+    } else if is_new && let Some(timeouts) = timeouts {
         parts.conns.set_deadline(key, timeouts.head.ticks());
     }
 }
@@ -213,81 +209,6 @@ pub(crate) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: Re
         && let Some(client) = parts.conns.client(key)
     {
         client.stash = rest;
-        if client.must_pause() {
-            parts.conns.pause_reading(key);
-        }
-    }
-}
-
-/// Buffers `rest`, bytes that belong to a later request.
-pub(crate) fn buffer<D: Driver>(parts: &mut Parts<D>, key: Key, rest: &[u8]) {
-    if let Some(client) = parts.conns.client(key)
-        && !rest.is_empty()
-    {
-        client.stash.append(rest);
-        if client.must_pause() {
-            parts.conns.pause_reading(key);
-        }
-    }
-}
-
-/// Sets the deadline after a part of a request has arrived, and pauses reading from the client if
-/// necessary.
-#[inline(always)]
-pub(crate) fn request_progress<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    if unlikely(exchange.request().is_buffered()) {
-        buffering::send(parts, exchange);
-    }
-    let client = exchange.client();
-    match exchange.phase() {
-        Phase::Buffering | Phase::Done => return,
-        // A queued request has the deadline of the queue.
-        Phase::Queued(_) if exchange.has_request() => return,
-        Phase::Queued(_) => return parts.conns.pause_reading(client),
-        Phase::Awaiting | Phase::Relaying => {}
-    }
-    parts.conns.set_deadline(client, exchange.request_timeout());
-    let upstream = exchange.upstream();
-    if exchange.has_request() {
-        parts.conns.cancel_transfer(client);
-    } else if unlikely(exchange.request().permits_splice())
-        && upstream.is_none_or(|upstream| parts.conns.can_splice(client, upstream))
-    {
-        return parts.conns.start_transfer(client);
-    }
-    if upstream.is_some_and(|upstream| parts.conns.is_congested(upstream)) {
-        parts.conns.pause_reading(client);
-    }
-}
-
-/// Queues a complete response of weir's own.
-pub(crate) fn send_local_reply<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &mut Exchange,
-    response: &[u8],
-) {
-    let head = head_end(response).unwrap_or(response.len());
-    let length = response.len() - head;
-    exchange
-        .response_mut()
-        .set_filter(BodyFilter::Replace { length });
-    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(response));
-    let timeout = exchange.client_timeout();
-    parts.conns.set_deadline(exchange.client(), timeout);
-}
-
-/// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
-pub(crate) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
-    exchange.request_mut().release(&mut parts.conns);
-    if let Some(backend) = exchange.placement().backend()
-        && exchange.blames_backend()
-    {
-        backend.stats.of(parts.worker).faults[fault as usize].inc();
-    }
-    let other = exchange.attempts_mut().end_other(parts.worker);
-    let selected = exchange.placement_mut().end_attempt(parts.worker);
-    for upstream in other.into_iter().chain(selected) {
-        parts.upstreams.close(&mut parts.conns, upstream);
     }
 }
 
@@ -375,11 +296,13 @@ pub(crate) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Excha
         && !parts.closes_when_idle(key, slot)
 }
 
-/// Resumes reading from a client, unless enough pipelined requests are buffered or one waits for
-/// its authentication.
+/// Resumes reading from a client that is between its requests, unless the next one waits for its
+/// authentication.
 pub(crate) fn resume_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    let client = parts.conns.client(key);
-    if !client.is_some_and(|client| client.must_pause()) {
+    if let Some(client) = parts.conns.client(key)
+        && client.exchange.is_none()
+        && client.waits_for_authentication().is_none()
+    {
         parts.conns.resume_reading(key);
     }
 }
@@ -452,4 +375,30 @@ pub(crate) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
 
 fn window_size(bytes: Bytes) -> u32 {
     u32::try_from(bytes.0).unwrap_or(u32::MAX)
+}
+
+/// Serves a client that was just accepted.
+pub(crate) fn accept_client<D: Driver>(
+    parts: &mut Parts<D>,
+    listener: &Listener,
+    arrival: Arrival,
+    admission: Admission,
+) {
+    let refused = admission != Admission::Admitted;
+    let mut client = Client::new(listener.slot, refused);
+    let tls = listener.tls.as_ref();
+    client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
+    let key = admit(&mut parts.conns, arrival, tls.is_some(), |_| {
+        Role::Client(client)
+    });
+    // Every request is counted for its client.
+    parts.conns.remember_address(key);
+    let timeouts = listener.config.timeouts;
+    let mut timeout = timeouts.head.min(timeouts.idle);
+    if let Some(tls) = tls {
+        timeout = tls.handshake_timeout;
+    } else if refused {
+        timeout = timeout.min(REFUSED_WAIT.into());
+    }
+    parts.conns.set_deadline(key, timeout.ticks());
 }

@@ -8,12 +8,13 @@
 use std::collections::VecDeque;
 
 use weir_base::fault::Fault;
-use weir_base::limits::{COMPRESSION_BACKLOG_BYTES, COMPRESSION_TURN_BYTES};
+use weir_base::limits::COMPRESSION_BACKLOG_BYTES;
 use weir_runtime::driver::Driver;
 
-use super::Http;
 use super::response::response_queued;
+use super::step::Step;
 use crate::exchange::encoders::Encoders;
+use crate::exchange::flow::Progress;
 use crate::exchange::{ClientBytes, CompressedBody, Exchange};
 use crate::parts::Parts;
 use crate::transport::ExchangeId;
@@ -55,96 +56,49 @@ impl Compressor {
         *work = body.work();
     }
 
-    fn next(&mut self) -> Option<ExchangeId> {
+    /// Removes and returns the exchange whose turn it is.
+    pub(super) fn next(&mut self) -> Option<ExchangeId> {
         let (id, work) = self.queue.pop_front()?;
         self.first_turn += 1;
         self.backlog -= work;
         Some(id)
     }
-}
 
-/// Gives turns to the bodies that have waited longest, until the budget of an iteration is used up.
-#[inline(never)]
-pub(crate) fn take_turns<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
-    let mut spent = 0;
-    while spent < COMPRESSION_TURN_BYTES
-        && let Some(id) = http.compressor.next()
-    {
-        let Some(exchange) = http.exchanges.find(id) else {
-            continue;
-        };
-        let Some(body) = exchange.response().compressed() else {
-            continue;
-        };
-        spent += body.work();
-        let is_first = !body.has_begun();
-        let compressor = &mut http.compressor;
-        compressor.out.clear();
+    /// Compresses a part of the content of a response, and queues it for the client.
+    pub(super) fn take_turn<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        exchange: &mut Exchange,
+    ) -> Step {
+        let id = exchange.id();
+        let response = exchange.response_mut();
+        let has_begun = response.compressed().is_some_and(CompressedBody::has_begun);
         let stats = &parts.conns.stats.compression;
-        let Some(body) = exchange.response_mut().write_turn(
-            id,
-            &mut compressor.encoders,
-            stats,
-            &mut compressor.out,
-        ) else {
-            http.abort(parts, id, Fault::Overload);
-            continue;
+        self.out.clear();
+        let Some(body) = response.write_turn(id, &mut self.encoders, stats, &mut self.out) else {
+            return Step::Abort(Fault::Overload);
         };
         if body.has_content() {
-            compressor.enqueue(id, body);
+            self.enqueue(id, body);
         }
         let is_complete = body.is_complete();
-        let is_full = exchange.response().is_full();
-        send_turn(parts, exchange, &compressor.out, is_first);
+        let mut out = &self.out[..];
+        if !has_begun {
+            let mut block = parts.conns.driver.buffers().empty();
+            out = &out[block.append(out)..];
+            exchange.send_to_client(
+                &mut parts.conns,
+                parts.worker,
+                ClientBytes::Message(&[], block),
+            );
+        }
+        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(out));
         if is_complete {
-            if response_queued(parts, exchange) {
-                http.finish(parts, id);
-            }
-        } else if let Some(upstream) = exchange.upstream() {
-            if http.slow_clients.must_pause(&mut parts.conns, exchange) {
-                parts.conns.pause_reading(upstream);
-            } else if !is_full {
-                parts.conns.resume_reading(upstream);
-            }
+            response_queued(parts, exchange)
+        } else {
+            Step::Continue(Progress::Compressed)
         }
     }
-}
-
-/// Queues the bytes of a turn for the client.
-fn send_turn<D: Driver>(
-    parts: &mut Parts<D>,
-    exchange: &mut Exchange,
-    mut out: &[u8],
-    is_first: bool,
-) {
-    if is_first {
-        let mut segment = parts.conns.driver.buffers().empty();
-        out = &out[segment.append(out)..];
-        exchange.send_to_client(
-            &mut parts.conns,
-            parts.worker,
-            ClientBytes::Message(&[], segment),
-        );
-    }
-    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(out));
-}
-
-/// Handles the end of a backend's response. Returns true if a turn has yet to send the end of it.
-#[inline(never)]
-pub(crate) fn content_ended<D: Driver>(
-    parts: &mut Parts<D>,
-    compressor: &mut Compressor,
-    exchange: &mut Exchange,
-) -> bool {
-    let id = exchange.id();
-    let Some(body) = exchange.response_mut().compressed_mut() else {
-        return false;
-    };
-    compressor.enqueue(id, body);
-    exchange.request_mut().discard();
-    let timeout = exchange.client_timeout();
-    parts.conns.set_deadline(exchange.client(), timeout);
-    true
 }
 
 /// Sends the head of a response that has broken off before its first turn. A client that gets no

@@ -5,7 +5,7 @@ use weir_base::fault::Fault;
 use weir_http::grpc::{GrpcStatus, http_status, trailing_status, write_end};
 use weir_runtime::driver::Driver;
 
-use super::client::end_attempts;
+use super::dispatch::end_attempts;
 use super::reply::Reply;
 use crate::exchange::{ClientBytes, Exchange, Phase};
 use crate::parts::Parts;
@@ -42,8 +42,7 @@ pub(crate) fn end_call<D: Driver>(
     let mut end = Vec::new();
     write_end(&mut end, status_of(&Reply::from(fault)), fault.name());
     exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&end));
-    let timeout = exchange.client_timeout();
-    parts.conns.set_deadline(exchange.client(), timeout);
+
     true
 }
 

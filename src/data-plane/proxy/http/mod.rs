@@ -1,31 +1,31 @@
-//! Requests on their way from a client to a backend.
+//! Serves HTTP.
 //!
-//! `read_head` has the head parsed and routed. Then `begin` starts the exchange of the request, and
-//! the [`Dispatcher`] chooses a backend, which gets the request in `forward`.
+//! For each event of a connection, [`Http`] finds the exchange, runs one step on it, and passes the
+//! resulting [`Step`] to `conclude`. That is the only place where an exchange ends, and where its
+//! connections are paused or timed. `tasks.rs` does the same for work that is not an event of a
+//! connection.
 //!
 //! A connection has one exchange at a time. The next request is parsed only after the response
 //! before it has been sent, so responses stay in order and a client gets at most one request served
 //! in each iteration of the worker's loop, however many it has pipelined.
 
-pub(crate) mod buffering;
+mod buffering;
 pub(crate) mod client;
-pub(crate) mod compressor;
+mod compressor;
 mod connection_age;
-mod detached;
 pub(crate) mod dispatch;
 mod grpc;
 mod reply;
 mod request;
-pub(crate) mod response;
+mod response;
 pub(crate) mod route;
-pub(crate) mod rules;
+mod rules;
+mod step;
+mod tasks;
 
-use std::num::NonZeroU64;
-use std::time::Duration;
+use std::ops::ControlFlow::{Break, Continue};
 
-use weir_balance::admission::overload::Admission;
-use weir_balance::backends::queue::Call;
-use weir_balance::table::Listener;
+use rustix::io::Errno;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
@@ -34,58 +34,60 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
 use self::client::{
-    Client, begin_http2, buffer, close_idle_client, keep_partial, keep_pipelined, keep_rest,
-    request_progress, resume_client,
+    begin_http2, close_idle_client, keep_partial, keep_rest, linger, resume_client,
 };
-use self::compressor::Compressor;
-use self::detached::abandon;
-use self::dispatch::events::{exchange_due, on_event};
-use self::dispatch::{Dispatcher, mirror};
-use self::reply::{NO_LONGER_SERVED, Reply, refusal_of};
-use self::request::{apply_route, begin_exchange, parse_head, with_proxy_header, write_head};
-use self::response::slow_clients::SlowClientChecks;
-use self::route::authentication::{self, Authentications};
+use self::compressor::{Compressor, send_waiting_head};
+use self::dispatch::{Dispatcher, end_attempts, events};
+use self::reply::{NO_LONGER_SERVED, Reply};
+use self::request::{apply_route, begin_exchange, parse_head};
+use self::response::ResponseReader;
+use self::response::slow_clients::{self, SlowClientChecks};
+use self::route::authentication::Authentications;
 use self::route::incoming_request::{IncomingRequest, RequestSource};
-use self::route::{RouteDecision, Routed, reroute, route_request};
-use crate::exchange::detached::{DetachedCounts, outlives_client};
-use crate::exchange::{DispatchReason, Event, Exchanges, Phase, head_limits};
+use self::route::reroute::route_again;
+use self::route::{Routed, route_request};
+use self::step::Step;
+use crate::exchange::detached::DetachedCounts;
+use crate::exchange::flow::{Deadline, Links, Progress, TimeoutKind, flow};
+use crate::exchange::{Event, Exchange, Exchanges, Persistence, Phase, Switched, head_limits};
 use crate::parts::Parts;
-use crate::transport::peer::{Arrival, admit};
-use crate::transport::read_buffer::Input;
+use crate::transport::link::{ReadMode, set_reading};
+use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{ExchangeId, Role, Roles, carrier, streams};
 use crate::upstreams::placement::PinnedTable;
 
-/// Time for the request of a client that will get 503 because of overload.
-const REFUSED_WAIT: Duration = Duration::from_secs(1);
+/// The exchanges in progress, and what they share.
+pub(super) struct Http {
+    exchanges: Exchanges,
+    dispatcher: Dispatcher,
+    detached: DetachedCounts,
+    slow_clients: SlowClientChecks,
+    authentications: Authentications,
+    compressor: Compressor,
+    /// The connections of an upgraded request, until the worker takes them over.
+    switched: Option<Box<Switched>>,
+}
 
 enum HeadOutcome {
-    /// The request goes to a backend, or waits for one.
-    Dispatched {
+    /// The request goes to a backend, waits for one, or is buffered.
+    Forward {
         id: ExchangeId,
-        /// The head as its backend gets it.
+        /// The head as its backend gets it; empty if the request is buffered.
         head: Vec<u8>,
         /// The length of the head as received.
         received: usize,
     },
-    /// The body of the request is buffered. It begins after this many bytes.
-    Buffering(ExchangeId, usize),
-    /// A local response is being sent. This many bytes were used; what follows them is a pipelined
-    /// request, if the connection stays open.
-    Answered(usize),
+    /// weir responds itself. What follows the head is a pipelined request, if the connection stays
+    /// open.
+    Answered {
+        id: ExchangeId,
+        step: Step,
+        received: usize,
+    },
     /// More bytes are needed.
     Partial,
     /// The head is invalid.
     Refused(Refusal),
-}
-
-/// Serves HTTP: the exchanges in progress, and what finds backends for them.
-pub(super) struct Http {
-    pub(super) exchanges: Exchanges,
-    pub(super) dispatcher: Dispatcher,
-    pub(super) detached: DetachedCounts,
-    pub(super) slow_clients: SlowClientChecks,
-    pub(super) authentications: Authentications,
-    pub(super) compressor: Compressor,
 }
 
 impl Http {
@@ -97,34 +99,185 @@ impl Http {
             slow_clients: SlowClientChecks::default(),
             authentications,
             compressor: Compressor::default(),
+            switched: None,
         }
     }
 
-    /// Serves a client that was just accepted.
-    pub(super) fn accepted<D: Driver>(
+    /// Carries out what a step has returned.
+    #[inline]
+    fn conclude<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, step: Step) {
+        match step {
+            Step::Continue(progress) => self.regulate(parts, id, progress),
+            Step::Finish => self.finish(parts, id),
+            Step::Reroute => self.reroute(parts, id),
+            Step::Respond(reply) => self.respond(parts, id, *reply),
+            Step::Abort(fault) => self.end_with_fault(parts, id, fault),
+            Step::Switch(early) => self.switched = self.switch(parts, id, early),
+        }
+    }
+
+    /// Makes the connections of an exchange do what its [`flow`] says.
+    #[inline(never)]
+    fn regulate<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, progress: Progress) {
+        let Some(exchange) = self.exchanges.at(id) else {
+            return;
+        };
+        let conns = &mut parts.conns;
+        if unlikely(exchange.request().is_buffered()) {
+            exchange.send_buffered(conns, &parts.upstreams);
+        }
+        let Some(mut links) = Links::of(conns, exchange) else {
+            return;
+        };
+        if unlikely(links.client.has_backlog) {
+            links.backlog_has_room = slow_clients::make_room(conns, exchange, &links);
+        }
+        let flow = flow(exchange, &links, progress);
+        let client = exchange.client();
+        if unlikely(flow.client != ReadMode::Receive || links.client.reading != ReadMode::Receive) {
+            set_reading(conns, client, flow.client);
+        }
+        if let Some((upstream, link)) = exchange.upstream().zip(links.upstream)
+            && unlikely(flow.upstream != ReadMode::Receive || link.reading != ReadMode::Receive)
+        {
+            set_reading(conns, upstream, flow.upstream);
+            self.slow_clients
+                .plan(conns, exchange, flow.upstream, links.client);
+        }
+        let now = conns.clock.now.micros;
+        match flow.deadline {
+            Deadline::Keep => {}
+            Deadline::Restart(kind) => conns.set_deadline(client, kind.ticks(exchange, now)),
+            Deadline::Extend => {
+                conns.extend_deadline(client, TimeoutKind::Body.ticks(exchange, now))
+            }
+        }
+    }
+
+    /// Records the exchange whose response was sent, then starts the next one or closes the
+    /// connection.
+    fn finish<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+        let Some(exchange) = self.exchanges.remove(id) else {
+            return;
+        };
+        let key = exchange.client();
+        parts.conns.cancel_transfer(key);
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        client.exchange = None;
+        client.forget_authentication();
+        client.requests = client.requests.saturating_add(1);
+        let is_last = exchange.persistence().is_over();
+        let is_unread = unlikely(is_last) && client.has_unread_input(&exchange);
+        self.record(parts, exchange);
+        if !unlikely(is_last) {
+            return self.next_request(parts, key);
+        }
+        if is_unread && !parts.conns.has_ended(key) {
+            linger(parts, key)
+        } else {
+            parts.close_client(key, None)
+        }
+    }
+
+    /// Counts and logs a finished exchange.
+    #[inline(always)]
+    fn record<D: Driver>(&mut self, parts: &mut Parts<D>, mut exchange: Box<Exchange>) {
+        parts.record(&mut exchange);
+        self.exchanges.recycle(exchange);
+    }
+
+    fn next_request<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        let (slot, stash) = (client.listener, client.stash.take());
+        let timeouts = parts.listeners.timeouts(slot);
+        let idle = timeouts.map_or(0, |timeouts| timeouts.idle.ticks());
+        parts.conns.set_deadline(key, idle);
+        if !stash.is_empty() {
+            self.read_head(parts, key, Input::Gathered(stash));
+            // The client may have half-closed after its pipelined requests, or inside the last one.
+            if parts.conns.has_ended(key) {
+                return self.client_ended(parts, key);
+            }
+        } else if unlikely(parts.closes_when_idle(key, slot)) {
+            return close_idle_client(parts, key);
+        }
+        resume_client(parts, key);
+    }
+
+    #[cold]
+    fn reroute<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+        if let Some(exchange) = self.exchanges.at(id) {
+            let step = route_again(
+                parts,
+                &mut self.authentications,
+                &mut self.dispatcher,
+                exchange,
+            );
+            self.conclude(parts, id, step);
+        }
+    }
+
+    #[cold]
+    fn respond<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, reply: Reply) {
+        if let Some(exchange) = self.exchanges.at(id) {
+            let step = reply::respond(parts, exchange, reply);
+            self.conclude(parts, id, step);
+        }
+    }
+
+    /// Ends an exchange without a (complete) response.
+    #[cold]
+    fn end_with_fault<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, fault: Fault) {
+        let Some(mut exchange) = self.exchanges.remove(id) else {
+            return;
+        };
+        let key = exchange.client();
+        send_waiting_head(parts, &mut exchange);
+        end_attempts(parts, &mut exchange, fault);
+        exchange.aborted(fault, parts.conns.clock.now.micros);
+        if exchange.persistence() == Persistence::UntilClose {
+            parts.conns.reset_on_close(key);
+        }
+        self.record(parts, exchange);
+        parts.close_client(key, None);
+    }
+
+    /// Ends HTTP on both connections of an exchange, which become a tunnel.
+    #[cold]
+    fn switch<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
-        listener: &Listener,
-        arrival: Arrival,
-        admission: Admission,
-    ) {
-        let refused = admission != Admission::Admitted;
-        let mut client = Client::new(listener.slot, refused);
-        let tls = listener.tls.as_ref();
-        client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
-        let key = admit(&mut parts.conns, arrival, tls.is_some(), |_| {
-            Role::Client(client)
-        });
-        // Every request is counted for its client.
-        parts.conns.remember_address(key);
-        let timeouts = listener.config.timeouts;
-        let mut timeout = timeouts.head.min(timeouts.idle);
-        if let Some(tls) = tls {
-            timeout = tls.handshake_timeout;
-        } else if refused {
-            timeout = timeout.min(REFUSED_WAIT.into());
+        id: ExchangeId,
+        early: ReadBuffer,
+    ) -> Option<Box<Switched>> {
+        let mut exchange = self.exchanges.remove(id)?;
+        exchange.request_mut().release(&mut parts.conns);
+        let client = exchange.client();
+        Some(Box::new(Switched {
+            client,
+            upstream: exchange.upstream()?,
+            ahead: parts.conns.client(client)?.end_http(),
+            early,
+            exchange,
+        }))
+    }
+
+    /// Ends an exchange at once, without a complete response.
+    pub(super) fn abort<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, fault: Fault) {
+        self.conclude(parts, id, Step::Abort(fault));
+    }
+
+    /// Passes an event to an exchange.
+    #[cold]
+    fn on_event<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, event: Event) {
+        if let Some(exchange) = self.exchanges.at(id) {
+            let step = self.dispatcher.on_event(parts, exchange, event);
+            self.conclude(parts, id, step);
         }
-        parts.conns.set_deadline(key, timeout.ticks());
     }
 
     #[inline(always)]
@@ -140,11 +293,152 @@ impl Http {
         match client.exchange {
             Some(id) => self.further_bytes(parts, id, segment),
             None if unlikely(client.lingering) => parts.conns.give_back(segment),
-            None if client.stash.is_empty() => {
-                self.read_head(parts, key, Input::Received(segment));
-            }
+            None if client.stash.is_empty() => self.read_head(parts, key, Input::Received(segment)),
             None => self.further_head(parts, key, segment),
         }
+    }
+
+    /// Handles further bytes during an exchange.
+    fn further_bytes<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, segment: Segment) {
+        let exchange = self.exchanges.at(id);
+        if unlikely(exchange.is_some_and(|exchange| exchange.request().has_copies())) {
+            self.copy_body(parts, id, segment.bytes());
+        }
+        let Some(exchange) = self.exchanges.at(id) else {
+            return parts.conns.give_back(segment);
+        };
+        let step = request::receive(parts, &mut self.dispatcher, exchange, segment);
+        self.conclude(parts, id, step);
+    }
+
+    /// Parses a request head from `input` and starts its exchange.
+    fn read_head<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, input: Input) {
+        let client = parts.conns.client(key);
+        if let Some(scan) = unlikely(client.and_then(|client| client.scan.as_mut()))
+            && scan.advance(input.bytes())
+        {
+            return keep_partial(parts, key, input);
+        }
+        match self.start_request(parts, key, input.bytes()) {
+            Some(HeadOutcome::Forward { id, head, received }) => {
+                let Some(exchange) = self.exchanges.at(id) else {
+                    return input.give_back(&mut parts.conns);
+                };
+                let step =
+                    request::forward(parts, &mut self.dispatcher, exchange, head, input, received);
+                self.conclude(parts, id, step);
+            }
+            Some(HeadOutcome::Answered { id, step, received }) => {
+                keep_rest(parts, key, input, received);
+                self.conclude(parts, id, step);
+            }
+            Some(HeadOutcome::Partial) => keep_partial(parts, key, input),
+            Some(HeadOutcome::Refused(refusal)) => self.refuse_head(parts, key, input, refusal),
+            None => input.give_back(&mut parts.conns),
+        }
+    }
+
+    /// Parses and routes a request, and begins its exchange. Returns `None` if its bytes are of no
+    /// further use.
+    #[inline(always)]
+    fn start_request<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        bytes: &[u8],
+    ) -> Option<HeadOutcome> {
+        let client = parts.conns.client(key)?;
+        let accepted_by = client.listener;
+        let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
+        let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
+            carrier::leave(&mut parts.conns, key);
+            self.refuse(parts, key, bytes, NO_LONGER_SERVED);
+            return None;
+        };
+        let slot = listener.slot;
+        let table = PinnedTable::clone(table);
+        let listener = table.listener(slot)?;
+        let stream = unlikely(client.is_stream).then(|| streams::version(&parts.conns, key));
+        let mut storage = FieldStorage::new();
+        match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
+            Err(NoHead::Partial) => Some(HeadOutcome::Partial),
+            Err(NoHead::Refused(refusal)) => Some(HeadOutcome::Refused(*refusal)),
+            Ok(head) => {
+                let request = IncomingRequest {
+                    client: key,
+                    source: RequestSource::of(&mut parts.conns, key, listener, head),
+                    table: &table,
+                    listener,
+                    head,
+                    routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
+                    authenticated_by: None,
+                };
+                match route_request(parts, &mut self.authentications, &request, bytes) {
+                    Some(routed) => self.begin(parts, &request, routed, bytes),
+                    None => Some(HeadOutcome::Partial),
+                }
+            }
+        }
+    }
+
+    /// Begins the exchange of a request that was routed, has a backend chosen, and writes the head
+    /// that the backend gets. `bytes` is the request as far as it has arrived.
+    #[inline(always)]
+    fn begin<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        request: &IncomingRequest<'_, '_, '_>,
+        routed: Routed,
+        bytes: &[u8],
+    ) -> Option<HeadOutcome> {
+        let Routed { decision, matched } = routed;
+        let client = request.client;
+        let received = request.head.head_len();
+        let scan = parts
+            .conns
+            .client(client)
+            .and_then(|client| client.scan.take());
+        let continued = unlikely(scan.as_ref()).filter(|scan| scan.continued);
+        let without_expectation = continued.map(|_| request.head.without_expectation());
+        let request = &IncomingRequest {
+            head: without_expectation.as_ref().unwrap_or(request.head),
+            ..*request
+        };
+
+        let exchange = begin_exchange(&mut self.exchanges, parts, request, matched.route)?;
+        let id = exchange.id();
+        exchange.original_mut().keep(
+            &bytes[..received],
+            request.routed_micros,
+            request.table.epoch,
+            scan,
+        );
+        let trace = apply_route(parts, exchange, request, routed);
+        if parts.journal.is_reportable(exchange.log().readers) {
+            // The address is looked up now, because the kernel may have forgotten it when the
+            // request ends.
+            parts.conns.remember_address(client);
+        }
+        let head = match request::start(
+            parts,
+            &mut self.dispatcher,
+            exchange,
+            request,
+            decision,
+            trace,
+            bytes.len(),
+        ) {
+            Continue(head) => head,
+            Break(step) => return Some(HeadOutcome::Answered { id, step, received }),
+        };
+        let mirrors = matched
+            .route
+            .map_or(&[][..], |at| &request.listener.route(at).mirrors);
+        if unlikely(!mirrors.is_empty()) {
+            self.begin_copies(parts, id, request, mirrors, trace);
+            self.copy_body(parts, id, &bytes[received..]);
+        }
+        Some(HeadOutcome::Forward { id, head, received })
     }
 
     /// Handles a further part of a head, or of a body that contains the shard key.
@@ -159,26 +453,6 @@ impl Http {
             }
         }
         parts.conns.give_back(segment);
-    }
-
-    /// Parses a request head from `input` and starts its exchange.
-    pub(super) fn read_head<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, input: Input) {
-        let client = parts.conns.client(key);
-        if let Some(scan) = unlikely(client.and_then(|client| client.scan.as_mut()))
-            && scan.advance(input.bytes())
-        {
-            return keep_partial(parts, key, input);
-        }
-        match self.start_request(parts, key, input.bytes()) {
-            HeadOutcome::Dispatched { id, head, received } => {
-                parts.journal.forwarded.requests += 1;
-                self.forward(parts, id, head, input, received);
-            }
-            HeadOutcome::Buffering(id, used) => self.forward(parts, id, Vec::new(), input, used),
-            HeadOutcome::Answered(used) => keep_rest(parts, key, input, used),
-            HeadOutcome::Partial => keep_partial(parts, key, input),
-            HeadOutcome::Refused(refusal) => self.refuse_head(parts, key, input, refusal),
-        }
     }
 
     /// Responds to an invalid head. A later minor version alone is no error: the request is
@@ -229,169 +503,7 @@ impl Http {
                 refused.add(exchange, cause, head, now);
             }
         }
-        self.respond(parts, id, reply);
-    }
-
-    /// Parses and routes a request, and begins its exchange.
-    #[inline(always)]
-    fn start_request<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        key: Key,
-        bytes: &[u8],
-    ) -> HeadOutcome {
-        let Some(client) = parts.conns.client(key) else {
-            return HeadOutcome::Answered(bytes.len());
-        };
-        let accepted_by = client.listener;
-        let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
-        let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
-            carrier::leave(&mut parts.conns, key);
-            self.refuse(parts, key, bytes, NO_LONGER_SERVED);
-            return HeadOutcome::Answered(bytes.len());
-        };
-        let slot = listener.slot;
-        let table = PinnedTable::clone(table);
-        let Some(listener) = table.listener(slot) else {
-            return HeadOutcome::Answered(bytes.len());
-        };
-        let stream = unlikely(client.is_stream).then(|| streams::version(&parts.conns, key));
-        let mut storage = FieldStorage::new();
-        match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
-            Err(NoHead::Partial) => HeadOutcome::Partial,
-            Err(NoHead::Refused(refusal)) => HeadOutcome::Refused(*refusal),
-            Ok(head) => {
-                let request = IncomingRequest {
-                    client: key,
-                    source: RequestSource::of(&mut parts.conns, key, listener, head),
-                    table: &table,
-                    listener,
-                    head,
-                    routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
-                    authenticated_by: None,
-                };
-                match route_request(parts, &mut self.authentications, &request, bytes) {
-                    Some(routed) => self.begin(parts, &request, routed, bytes),
-                    None => HeadOutcome::Partial,
-                }
-            }
-        }
-    }
-
-    /// Begins the exchange of a request that was routed, has a backend chosen, and writes the head
-    /// that the backend gets. `bytes` is the request as far as it has arrived.
-    #[inline(always)]
-    fn begin<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        request: &IncomingRequest<'_, '_, '_>,
-        routed: Routed,
-        bytes: &[u8],
-    ) -> HeadOutcome {
-        let Routed { decision, matched } = routed;
-        let client = request.client;
-        let received = request.head.head_len();
-        let scan = parts
-            .conns
-            .client(client)
-            .and_then(|client| client.scan.take());
-        let continued = unlikely(scan.as_ref()).filter(|scan| scan.continued);
-        let without_expectation = continued.map(|_| request.head.without_expectation());
-        let request = &IncomingRequest {
-            head: without_expectation.as_ref().unwrap_or(request.head),
-            ..*request
-        };
-        let Some(exchange) = begin_exchange(&mut self.exchanges, parts, request, matched.route)
-        else {
-            return HeadOutcome::Answered(received);
-        };
-        let id = exchange.id();
-        exchange.original_mut().keep(
-            &bytes[..received],
-            request.routed_micros,
-            request.table.epoch,
-            scan,
-        );
-        let trace = apply_route(parts, exchange, request, routed);
-        if parts.journal.is_reportable(exchange.log().readers) {
-            // The address is looked up now, because the kernel may have forgotten it when the
-            // request ends.
-            parts.conns.remember_address(client);
-        }
-        if unlikely(decision == RouteDecision::Local) {
-            self.respond_locally(parts, id, request);
-            return HeadOutcome::Answered(received);
-        }
-        if !exchange.has_request()
-            && let Some(limit) = buffering::limit_of(exchange, bytes.len())
-        {
-            buffering::begin(parts, exchange, request, trace, limit);
-            mirror::offer(self, parts, id, request, matched.route, trace, bytes);
-            return HeadOutcome::Buffering(id, received);
-        }
-        let dispatched = match decision {
-            RouteDecision::Group(_) if !exchange.request().body().is_oversized() => self
-                .dispatcher
-                .dispatch(parts, exchange, DispatchReason::NewRequest)
-                .map_err(Reply::from),
-            _ => Err(refusal_of(parts, exchange, request.table, decision)),
-        };
-        if let Err(reply) = dispatched {
-            self.respond(parts, id, reply);
-            return HeadOutcome::Answered(received);
-        }
-        let head = write_head(request, exchange, trace, || {
-            parts.conns.remember_address(client)
-        });
-        let head = with_proxy_header(parts, exchange, head);
-        exchange.original_mut().set_written(head.len());
-        mirror::offer(self, parts, id, request, matched.route, trace, bytes);
-        HeadOutcome::Dispatched { id, head, received }
-    }
-
-    /// Passes on the head for the backend, unless it is empty, with the body bytes that follow the
-    /// first `used` ones of `input`.
-    #[inline(always)]
-    fn forward<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        head: Vec<u8>,
-        input: Input,
-        used: usize,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return input.give_back(&mut parts.conns);
-        };
-        match exchange.forward_request(&mut parts.conns, head, input, used) {
-            Ok(rest) => keep_pipelined(parts, exchange.client(), rest),
-            Err(refusal) => return self.respond(parts, id, Reply::from(refusal)),
-        }
-        if unlikely(matches!(exchange.phase(), Phase::Buffering)) {
-            buffering::advance(self, parts, id);
-        } else {
-            request_progress(parts, exchange);
-        }
-    }
-
-    /// Handles further bytes during an exchange: the body of its request, or pipelined requests.
-    fn further_bytes<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, segment: Segment) {
-        if unlikely(
-            self.exchanges
-                .at(id)
-                .is_some_and(|exchange| exchange.request().has_copies()),
-        ) {
-            mirror::copy_body(self, parts, id, segment.bytes());
-        }
-        let Some(exchange) = self.exchanges.at(id) else {
-            return parts.conns.give_back(segment);
-        };
-        let client = exchange.client();
-        if exchange.has_request() {
-            buffer(parts, client, segment.bytes());
-            return parts.conns.give_back(segment);
-        }
-        self.forward(parts, id, Vec::new(), Input::Received(segment), 0);
+        self.conclude(parts, id, Step::respond(reply));
     }
 
     /// Handles the end of a client's input.
@@ -401,11 +513,153 @@ impl Http {
         };
         let pipelined = !client.stash.is_empty();
         match client.exchange {
-            Some(id) => on_event(self, parts, id, Event::ClientEnded { pipelined }),
+            Some(id) => self.on_event(parts, id, Event::ClientEnded { pipelined }),
             None => {
                 let fault = client.scan.is_some().then_some(Fault::ClientAborted);
                 parts.close_client(key, fault);
             }
+        }
+    }
+
+    /// Handles a failed receive from or send to a client.
+    #[cold]
+    pub(super) fn client_failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        match exchange_of_client(parts, key) {
+            Some(id) if self.abandon(parts, id) => {
+                self.conclude(parts, id, Step::Continue(Progress::Nothing))
+            }
+            Some(id) => self.on_event(parts, id, Event::ClientFailed),
+            None => parts.close_client(key, None),
+        }
+    }
+
+    /// Continues after everything queued for a client has been sent.
+    #[inline(always)]
+    pub(super) fn client_flushed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        if let Some(id) = exchange_of_client(parts, key)
+            && let Some(exchange) = self.exchanges.at(id)
+        {
+            let step = match exchange.phase() {
+                Phase::Done => Step::Finish,
+                _ => Step::Continue(Progress::Nothing),
+            };
+            self.conclude(parts, id, step);
+        }
+    }
+
+    /// Continues after a client has taken a part of its backlog, or a job of its file has finished.
+    #[cold]
+    pub(super) fn backlog_moved<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        if let Some(id) = exchange_of_client(parts, key) {
+            self.conclude(parts, id, Step::Continue(Progress::Response));
+        }
+    }
+
+    /// Handles the deadline of a client's connection.
+    pub(super) fn client_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        match client.exchange {
+            Some(id) => self.exchange_due(parts, id),
+            None if client.lingering => parts.close_client(key, None),
+            None if client.waits_for_authentication().is_some() => {
+                self.authentication_due(parts, key)
+            }
+            None if client.stash.is_empty() => close_idle_client(parts, key),
+            None => {
+                client.scan = None;
+                let stash = client.stash.take();
+                self.refuse(parts, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
+            }
+        }
+    }
+
+    fn exchange_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+        let Some(exchange) = self.exchanges.at(id) else {
+            return;
+        };
+        if !exchange.is_queued() {
+            let step = self.dispatcher.timed_out(parts, exchange);
+            return self.conclude(parts, id, step);
+        }
+        if exchange.ticket().is_none() {
+            let client = exchange.client();
+            return self.authentication_due(parts, client);
+        }
+        // The latest table decides whether it waits on.
+        self.follow_table(parts, id);
+        if let Some(exchange) = self.exchanges.find(id)
+            && exchange.ticket().is_some()
+        {
+            let step = self.dispatcher.wait_due(parts, exchange);
+            self.conclude(parts, id, step);
+        }
+    }
+
+    /// Handles bytes from a backend. Returns both connections if they are a tunnel from now on.
+    #[inline(always)]
+    pub(super) fn upstream_bytes<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        segment: Segment,
+    ) -> Option<Box<Switched>> {
+        let Some(upstream) = parts.conns.upstream(key) else {
+            parts.conns.give_back(segment);
+            return None;
+        };
+        if let Some(stats) = parts.upstreams.stats(upstream.slot) {
+            stats.bytes_received.add(segment.len() as u64);
+        }
+        let is_first = upstream.stash.is_empty();
+        let Some(id) = upstream.exchange else {
+            let is_closing = upstream.closing;
+            parts.conns.give_back(segment);
+            if !is_closing {
+                // Unsolicited bytes could be taken for the response to the next request.
+                parts.upstreams.close(&mut parts.conns, key);
+            }
+            return None;
+        };
+        let Some(mut reader) = self.reader(parts, id, key) else {
+            parts.conns.give_back(segment);
+            return None;
+        };
+        let step = reader.receive(segment, is_first);
+        self.conclude(parts, id, step);
+        self.switched.take()
+    }
+
+    #[inline(always)]
+    fn reader<'r, D>(
+        &'r mut self,
+        parts: &'r mut Parts<D>,
+        id: ExchangeId,
+        upstream: Key,
+    ) -> Option<ResponseReader<'r, D>> {
+        Some(ResponseReader {
+            parts,
+            dispatcher: &mut self.dispatcher,
+            compressor: &mut self.compressor,
+            exchange: self.exchanges.at(id)?,
+            upstream,
+        })
+    }
+
+    /// Records that a connection to a backend is established.
+    #[cold]
+    pub(super) fn upstream_connected<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(upstream) = parts.conns.upstream(key) else {
+            return;
+        };
+        if let Some(stats) = parts.upstreams.stats(upstream.slot)
+            && !upstream.is_stream
+        {
+            stats.connects.inc();
+        }
+        if let Some(exchange) = upstream.exchange.and_then(|id| self.exchanges.at(id)) {
+            events::connected(exchange, key, parts.conns.clock.now.micros);
         }
     }
 
@@ -418,103 +672,158 @@ impl Http {
         segment: Segment,
         is_first: bool,
     ) {
-        let id = parts
-            .conns
-            .upstream(key)
-            .and_then(|upstream| upstream.exchange);
-        match id.and_then(|id| self.exchanges.at(id)) {
+        match exchange_of_upstream(parts, key).and_then(|id| self.exchanges.at(id)) {
             Some(exchange) => exchange.keep_sent(&mut parts.conns, key, segment, is_first),
             None => parts.conns.give_back(segment),
         }
     }
 
-    /// Handles a failed receive from or send to a client.
-    #[cold]
-    pub(super) fn client_failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        match parts.conns.client(key).and_then(|client| client.exchange) {
-            Some(id) if abandon(self, parts, id) => {}
-            Some(id) => on_event(self, parts, id, Event::ClientFailed),
-            None => parts.close_client(key, None),
+    /// Continues with a request after everything queued for its backend has been sent.
+    #[inline]
+    pub(super) fn upstream_flushed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(exchange) = exchange_of_upstream(parts, key).and_then(|id| self.exchanges.at(id))
+        else {
+            return;
+        };
+        let progress = if unlikely(exchange.request().is_buffered()) {
+            Progress::Request
+        } else if unlikely(parts.conns.is_paused(exchange.client())) {
+            Progress::Nothing
+        } else {
+            // Nothing has waited for this, as with most requests.
+            return;
+        };
+        let id = exchange.id();
+        self.conclude(parts, id, Step::Continue(progress));
+    }
+
+    /// Handles the end of a backend's input.
+    pub(super) fn upstream_ended<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(id) = exchange_of_upstream(parts, key) else {
+            return parts.upstreams.close(&mut parts.conns, key);
+        };
+        if let Some(mut reader) = self.reader(parts, id, key) {
+            let step = reader.input_ended();
+            self.conclude(parts, id, step);
         }
     }
 
-    /// Continues after everything queued for a client has been sent.
-    #[inline(always)]
-    pub(super) fn client_flushed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(id) = parts.conns.client(key).and_then(|client| client.exchange) else {
-            return;
-        };
-        let Some(exchange) = self.exchanges.at(id) else {
-            return;
-        };
-        if matches!(exchange.phase(), Phase::Done) {
-            self.finish(parts, id);
-        } else if let Some(upstream) = exchange.upstream()
-            && !exchange.response().is_full()
-        {
-            parts.conns.resume_reading(upstream);
-        }
-    }
-
-    /// Handles the deadline of a client's connection.
-    pub(super) fn client_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(client) = parts.conns.client(key) else {
-            return;
-        };
-        match client.exchange {
-            Some(id) => exchange_due(self, parts, id),
-            None if client.lingering => parts.close_client(key, None),
-            None if client.waits_for_authentication().is_some() => {
-                authentication::give_up(self, parts, key);
-            }
-            None if client.stash.is_empty() => close_idle_client(parts, key),
-            None => {
-                client.scan = None;
-                let stash = client.stash.take();
-                self.refuse(parts, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
-            }
-        }
-    }
-
-    pub(super) fn next_request<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(client) = parts.conns.client(key) else {
-            return;
-        };
-        let (slot, stash) = (client.listener, client.stash.take());
-        let timeouts = parts.listeners.timeouts(slot);
-        let idle = timeouts.map_or(0, |timeouts| timeouts.idle.ticks());
-        parts.conns.set_deadline(key, idle);
-        if !stash.is_empty() {
-            self.read_head(parts, key, Input::Gathered(stash));
-            // The client may have half-closed after its pipelined requests, or inside the last one.
-            if parts.conns.has_ended(key) {
-                return self.client_ended(parts, key);
-            }
-        } else if unlikely(parts.closes_when_idle(key, slot)) {
-            return close_idle_client(parts, key);
-        }
-        resume_client(parts, key);
-    }
-
-    /// Handles a notification of free capacity for a waiting request. If its client has left, the
-    /// request is not sent to a backend.
-    #[cold]
-    pub(super) fn capacity_freed<D: Driver>(
+    /// Handles a failed send to a backend.
+    pub(super) fn upstream_send_failed<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
-        id: ExchangeId,
-        call: &Call,
+        key: Key,
+        error: Errno,
     ) {
-        reroute::follow_table(self, parts, id);
-        let exchange = self.exchanges.find(id);
-        let Some(exchange) = exchange.filter(|exchange| exchange.is_called(call)) else {
+        self.on_failure(parts, key, error, Dispatcher::send_failed);
+    }
+
+    /// Handles a failed connection to a backend.
+    pub(super) fn upstream_failed<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        error: Errno,
+    ) {
+        self.on_failure(parts, key, error, Dispatcher::connection_failed);
+    }
+
+    /// Handles the last completion of a failed connection to a backend.
+    pub(super) fn upstream_lost<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        error: Errno,
+    ) {
+        self.on_failure(parts, key, error, Dispatcher::connection_lost);
+    }
+
+    /// Runs `step` for the exchange of a connection to a backend, or closes it if it has none.
+    #[cold]
+    fn on_failure<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        key: Key,
+        error: Errno,
+        step: fn(&mut Dispatcher, &mut Parts<D>, &mut Exchange, Key, Errno) -> Step,
+    ) {
+        let Some(exchange) = exchange_of_upstream(parts, key).and_then(|id| self.exchanges.at(id))
+        else {
+            return parts.upstreams.close(&mut parts.conns, key);
+        };
+        let id = exchange.id();
+        let next = step(&mut self.dispatcher, parts, exchange, key, error);
+        self.conclude(parts, id, next);
+    }
+
+    /// Handles the deadline of a connection to a backend: it took too long to be established, or
+    /// was idle for too long. An HTTP/2 stream has a deadline only if its gRPC call has one.
+    pub(super) fn upstream_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(upstream) = parts.conns.upstream(key) else {
             return;
         };
-        if parts.conns.has_left(exchange.client()) && !outlives_client(exchange) {
-            return self.abort(parts, id, Fault::ClientAborted);
-        }
-        if let Err(fault) = self.dispatcher.capacity_freed(parts, exchange, Some(call)) {
-            self.respond(parts, id, Reply::from(fault));
+        match (upstream.exchange, upstream.is_stream) {
+            (Some(id), true) => self.on_event(parts, id, Event::Expired),
+            (Some(_), false) if parts.conns.is_connected(key) => {}
+            _ => self.upstream_failed(parts, key, Errno::TIMEDOUT),
         }
     }
+
+    /// Counts bytes that a transfer took from `source`, and continues with their exchange.
+    pub(super) fn transferred<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        source: Key,
+        count: u64,
+        is_over: bool,
+    ) {
+        if let Some(Role::Upstream(upstream)) = parts.conns.role(source) {
+            if let Some(stats) = parts.upstreams.stats(upstream.slot) {
+                stats.bytes_received.add(count);
+            }
+            if let Some(id) = upstream.exchange
+                && let Some(mut reader) = self.reader(parts, id, source)
+            {
+                let step = reader.spliced(count, is_over);
+                self.conclude(parts, id, step);
+            }
+        } else if let Some(id) = exchange_of_client(parts, source)
+            && let Some(exchange) = self.exchanges.at(id)
+        {
+            let step = request::spliced(parts, exchange, count);
+            self.conclude(parts, id, step);
+        }
+    }
+
+    /// Returns where the bytes of a transfer from `source` go, and how many may still be moved:
+    /// `u64::MAX` for all until its end.
+    pub(super) fn transfer_target<D: Driver>(
+        &mut self,
+        parts: &Parts<D>,
+        source: Key,
+    ) -> Option<(Key, u64)> {
+        match parts.conns.role(source)? {
+            Role::Client(client) => {
+                let exchange = self.exchanges.at(client.exchange?)?;
+                let left = exchange.request().body().remaining().unwrap_or(0);
+                Some((exchange.upstream()?, left))
+            }
+            Role::Upstream(upstream) => {
+                let exchange = self.exchanges.at(upstream.exchange?)?;
+                let left = exchange.response().body().remaining().unwrap_or(u64::MAX);
+                Some((exchange.client(), left))
+            }
+            Role::Relay(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
+        }
+    }
+}
+
+#[inline(always)]
+fn exchange_of_client<D: Driver>(parts: &mut Parts<D>, key: Key) -> Option<ExchangeId> {
+    parts.conns.client(key)?.exchange
+}
+
+#[inline(always)]
+fn exchange_of_upstream<D: Driver>(parts: &mut Parts<D>, key: Key) -> Option<ExchangeId> {
+    parts.conns.upstream(key)?.exchange
 }

@@ -10,17 +10,23 @@ use weir_balance::rules::{Variables, cors, page};
 use weir_balance::table::{Listener, RouteAction, Table};
 use weir_base::fault::Fault;
 use weir_config::Template;
+use weir_http::h2::head_end;
 use weir_http::proxy_protocol::begins_proxy_header;
 use weir_http::{self as http, LocalReply, Method, Refusal, RefusalReason};
 use weir_runtime::driver::Driver;
+use weir_telemetry::access_log::Readers;
 use weir_telemetry::overload::Shed;
 
-use super::client::HTTP2_START;
+use super::client::{HTTP2_START, is_last_request};
+use super::dispatch::end_attempts;
 use super::grpc;
 use super::response::head::DecisionHeaders;
 use super::route::RouteDecision;
+use super::route::incoming_request::{HeadView, IncomingRequest};
 use super::rules::{edit_response, id_of, with_variables};
-use crate::exchange::{Exchange, RefusalCause};
+use super::step::Step;
+use crate::exchange::flow::Progress;
+use crate::exchange::{BodyFilter, ClientBytes, Exchange, RefusalCause};
 use crate::parts::Parts;
 use crate::transport::UNEXPECTED_PROXY_HEADER;
 use crate::upstreams::placement::PinnedTable;
@@ -189,6 +195,82 @@ const AMBIGUOUS_PATH: Reply = Reply {
     retry_after: None,
     close: false,
 };
+
+/// Queues a response of weir's own, or closes the client's connection if a response has already
+/// begun, so that the client cannot take it for complete.
+#[cold]
+pub(super) fn respond<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    mut reply: Reply,
+) -> Step {
+    if reply.fault == Fault::NoBackend
+        && let Some(group) = exchange.placement().group()
+        && group.backends.is_empty()
+    {
+        reply.status = group.config.empty_status.unwrap_or(reply.status);
+    }
+    if let Some(cause) = reply.refusal {
+        exchange.set_refusal(cause);
+    }
+    if !exchange.is_awaiting() || exchange.is_detached() {
+        return Step::Abort(reply.fault);
+    }
+    end_attempts(parts, exchange, reply.fault);
+    let (client, now) = (exchange.client(), parts.conns.clock.now);
+    exchange.replied(reply.status, now.micros);
+    exchange.set_fault(reply.fault);
+    if reply.close || is_last_request(parts, client) {
+        exchange.end_keep_alive();
+    }
+    // Jitter for `Retry-After`. The client's index makes it differ between clients that are
+    // answered in the same iteration, for which `now` is the same.
+    let chance = (now.micros ^ u64::from(client.index())).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let date = parts.conns.clock.date();
+    let bytes = write_reply(exchange, &reply, now.unix_micros(), chance, &date);
+    send_reply(parts, exchange, &bytes)
+}
+
+/// Queues the response that the configuration gives to a request.
+#[cold]
+pub(super) fn respond_locally<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+) -> Step {
+    let view = HeadView::new(request, &parts.conns);
+    let mut reply = match ConfiguredReply::of(request.listener, exchange, &view) {
+        Ok(reply) => reply,
+        Err(refusal) => return Step::respond(refusal),
+    };
+    let client = exchange.client();
+    let has_route = exchange.info().route.is_some();
+    if !has_route {
+        exchange.log_mut().readers = Readers::NONE;
+    }
+    let is_monitor = !has_route && reply.page.is_none();
+    let is_ready = !parts.listeners.ends_after_request(exchange.info().listener)
+        && parts.conns.stats.not_ready.read() == 0;
+    if is_monitor && !is_ready {
+        reply.status = 503;
+    }
+    exchange.replied(reply.status, parts.conns.clock.now.micros);
+    if is_last_request(parts, client) {
+        exchange.end_keep_alive();
+    }
+    let bytes = reply.write(exchange, &parts.conns.clock.date());
+    send_reply(parts, exchange, &bytes)
+}
+
+/// Queues a complete response of weir's own.
+fn send_reply<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, response: &[u8]) -> Step {
+    let length = head_end(response).map_or(0, |head| response.len() - head);
+    exchange
+        .response_mut()
+        .set_filter(BodyFilter::Replace { length });
+    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(response));
+    Step::Continue(Progress::Response)
+}
 
 /// The response that the configuration gives to a request.
 pub(crate) struct ConfiguredReply<'l> {

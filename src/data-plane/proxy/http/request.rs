@@ -9,6 +9,7 @@
 //! with the same bytes.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow::{self, Break, Continue};
 
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{ForwardedHeaders, Group};
@@ -19,19 +20,26 @@ use weir_http::proxy_protocol::Endpoints;
 use weir_http::{
     self as http, FieldStorage, Forwarding, Parsed, RequestEdits, RequestHead, TraceEdit,
 };
+use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::line_buffer::{IP_BYTES_MAX, LineBuffer, put_ip};
 
-use super::client::{announce_end_if_due, note_handshake};
+use super::buffering;
+use super::client::{announce_end_if_due, keep_pipelined, note_handshake};
 use super::connection_age::retire_if_old;
+use super::dispatch::Dispatcher;
+use super::reply::{refusal_of, respond_locally};
 use super::route::incoming_request::IncomingRequest;
 use super::route::{MatchedBy, RouteDecision, Routed, assign};
 use super::rules::{collect_facts, edit_request, id_of, keeps_facts};
-use crate::exchange::{Exchange, Exchanges, head_limits};
+use super::step::Step;
+use crate::exchange::flow::Progress;
+use crate::exchange::{DispatchReason, Exchange, Exchanges, head_limits};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::Roles;
 use crate::transport::peer::endpoints;
+use crate::transport::read_buffer::Input;
 use crate::upstreams::header_for;
 use crate::upstreams::placement::PinnedTable;
 
@@ -137,6 +145,49 @@ fn keep_facts<D: Driver>(
     if unlikely(exchange.facts().is_some() || !request.listener.trusted_proxies.is_empty()) {
         exchange.request_mut().drop_trailers();
     }
+}
+
+/// Has a backend chosen for a request that was routed, unless its body is to be buffered first.
+/// `arrived` bytes of it are here. Continues with the head for the backend, which is empty for a
+/// buffered request; breaks if weir responds itself.
+#[inline(always)]
+pub(super) fn start<D: Driver>(
+    parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    decision: RouteDecision,
+    trace: Option<Trace>,
+    arrived: usize,
+) -> ControlFlow<Step, Vec<u8>> {
+    if unlikely(decision == RouteDecision::Local) {
+        return Break(respond_locally(parts, exchange, request));
+    }
+    if !exchange.has_request()
+        && let Some(limit) = buffering::limit_of(exchange, arrived)
+    {
+        buffering::begin(parts, exchange, request, trace, limit);
+        return Continue(Vec::new());
+    }
+    let has_group = matches!(decision, RouteDecision::Group(_));
+    if unlikely(!has_group || exchange.request().body().is_oversized()) {
+        return Break(Step::respond(refusal_of(
+            parts,
+            exchange,
+            request.table,
+            decision,
+        )));
+    }
+    if let Err(fault) = dispatcher.dispatch(parts, exchange, DispatchReason::NewRequest) {
+        return Break(Step::respond(fault));
+    }
+    let written = write_head(request, exchange, trace, || {
+        parts.conns.remember_address(request.client)
+    });
+    let head = with_proxy_header(parts, exchange, written);
+    exchange.original_mut().set_written(head.len());
+    parts.journal.forwarded.requests += 1;
+    Continue(head)
 }
 
 /// Returns the head of a request as its backend gets it.
@@ -271,4 +322,63 @@ fn prepend_header<D: Driver>(
     .unwrap_or_default();
     written.extend_from_slice(head);
     written
+}
+
+/// Passes on the head for the backend, unless it is empty, with the body bytes that follow the
+/// first `used` ones of `input`.
+#[inline(always)]
+pub(super) fn forward<D: Driver>(
+    parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+    head: Vec<u8>,
+    input: Input,
+    used: usize,
+) -> Step {
+    let progress = if head.is_empty() {
+        Progress::Request
+    } else {
+        Progress::Dispatched
+    };
+    match exchange.forward_request(&mut parts.conns, head, input, used) {
+        Ok(rest) => keep_pipelined(parts, exchange.client(), rest),
+        Err(refusal) => return Step::respond(refusal),
+    }
+    if unlikely(exchange.is_buffering()) {
+        return buffering::advance(parts, dispatcher, exchange);
+    }
+    Step::Continue(progress)
+}
+
+/// Handles further bytes during an exchange: the body of its request, or pipelined requests.
+pub(super) fn receive<D: Driver>(
+    parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+    segment: Segment,
+) -> Step {
+    if !exchange.has_request() {
+        return forward(
+            parts,
+            dispatcher,
+            exchange,
+            Vec::new(),
+            Input::Received(segment),
+            0,
+        );
+    }
+    if let Some(client) = parts.conns.client(exchange.client()) {
+        client.stash.append(segment.bytes());
+    }
+    parts.conns.give_back(segment);
+    Step::Continue(Progress::Nothing)
+}
+
+/// Counts bytes of the body that went to the backend by splice.
+pub(super) fn spliced<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, count: u64) -> Step {
+    exchange.count_spliced_request(count);
+    if let Some(backend) = exchange.placement().backend() {
+        backend.stats.of(parts.worker).bytes_sent.add(count);
+    }
+    Step::Continue(Progress::Request)
 }

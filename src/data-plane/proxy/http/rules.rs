@@ -59,7 +59,6 @@ pub(crate) fn collect_facts<D: Driver>(
             .zip(route.and_then(|route| route.authentication.as_ref()))
             .and_then(|(begun, rules)| begun.into_result_of(rules)),
         request_id: trusted_id(source, head).map(Box::from),
-        defers_response_rules: false,
     })
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         relay.moved(parts, false, early.len() as u64);
         relay.moved(parts, true, ahead.len() as u64);
     }
-    parts.conns.send_bytes(client, &early);
+    parts.conns.send_bytes(client, early.bytes());
     parts.conns.send_bytes(upstream, ahead.bytes());
     for key in [client, upstream] {
         parts.conns.resume_reading(key);

@@ -235,7 +235,7 @@ pub(crate) fn check_flow<D: Driver>(plane: &DataPlane<D>) {
         if let Some(Role::Client(client)) = conns.find_role(key)
             && let Some(id) = client.exchange
         {
-            let exchange = plane.http.exchanges.peek(id).expect("an exchange");
+            let exchange = plane.http.exchange(id).expect("an exchange");
             // Nothing follows from a failure before the last completion.
             if !exchange
                 .upstream()
@@ -251,20 +251,14 @@ fn check_exchange<D: Driver>(conns: &Connections<D>, exchange: &Exchange) {
     /// A deadline is rounded up, and set when a part of the present tick is over.
     const ROUNDING_TICKS: u64 = 2;
     let client = exchange.client();
-    let mut links = Links {
-        client: LinkState::of(conns, client).expect("a client"),
-        upstream: exchange
-            .upstream()
-            .and_then(|upstream| LinkState::of(conns, upstream)),
-        backlog_has_room: false,
-    };
+    let mut links = Links::of(conns, exchange).expect("a client");
     // Asking a backlog for room would change it.
     links.backlog_has_room = links
         .upstream
         .is_some_and(|upstream| upstream.reading == ReadMode::Receive);
     let expected = flow(exchange, &links, Progress::Nothing);
     let mut is_right = is_read_as(conns, links.client, exchange.upstream(), expected.client);
-    is_right |= is_known_difference(exchange, links.client.reading, expected.client);
+
     if let Some(upstream) = links.upstream {
         is_right &= is_read_as(conns, upstream, Some(client), expected.upstream);
     }
@@ -287,22 +281,6 @@ fn check_exchange<D: Driver>(conns: &Connections<D>, exchange: &Exchange) {
             "tick {deadline} for {waits:?} at {}",
             now.tick
         );
-    }
-}
-
-/// Reports whether the code that pauses and resumes clients is known to differ from [`flow`] here.
-fn is_known_difference(exchange: &Exchange, reading: ReadMode, expected: ReadMode) -> bool {
-    let is_done = exchange.upstream().is_none() && !exchange.is_awaiting();
-    match (reading, expected) {
-        // It stays paused although its request is complete, or has been overtaken by the response.
-        (ReadMode::Pause | ReadMode::Splice, ReadMode::Receive) => {
-            exchange.has_request() || is_done
-        }
-        // A splice begins only with the next bytes.
-        (ReadMode::Pause, ReadMode::Splice) => true,
-        // It is resumed after a wait or a pipelined request, wherever its bytes would go.
-        (ReadMode::Receive, ReadMode::Pause) => !exchange.has_request(),
-        _ => false,
     }
 }
 

@@ -26,6 +26,7 @@ mod disk;
 mod driver;
 mod failures;
 
+mod flow;
 mod grpc;
 mod heads;
 mod health;

@@ -21,7 +21,6 @@ pub(super) mod closing;
 mod conn;
 mod deadlines;
 mod handshakes;
-#[cfg(test)]
 pub(super) mod link;
 pub(super) mod peer;
 pub(super) mod pooling;

@@ -39,7 +39,6 @@ impl Role {
     }
 
     /// Returns the number of bytes that a client has sent behind its present request.
-    #[cfg(test)]
     #[inline]
     pub(super) fn pipelined_bytes(&self) -> usize {
         match self {

@@ -80,6 +80,10 @@ impl Splice {
         self.held > 0
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.left.is_some()
+    }
+
     /// Whether the next round takes something from the source.
     fn wants_more(&self) -> bool {
         self.held == 0 && self.left != Some(0) && !self.ended

@@ -17,7 +17,7 @@ use weir_telemetry::overload::Shed;
 use super::data_plane::DataPlane;
 use super::eviction::relieve_pressure;
 use super::{client_access, proxy_header};
-use crate::http::client::{ClientState, close_idle_client};
+use crate::http::client::{ClientState, accept_client, close_idle_client};
 use crate::transport::peer::Arrival;
 use crate::transport::{Role, carrier, is_local_resource_error, tls};
 use crate::upstreams::placement::PinnedTable;
@@ -105,7 +105,7 @@ impl<D: Driver> DataPlane<D> {
         let Some(arrival) = arrival else { return };
         match listener.config.protocol {
             Protocol::Tcp => self.relays.accepted(parts, table, listener, arrival),
-            Protocol::Http => self.http.accepted(parts, listener, arrival, admission),
+            Protocol::Http => accept_client(parts, listener, arrival, admission),
         }
     }
 

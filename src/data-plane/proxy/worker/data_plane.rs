@@ -12,11 +12,8 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Driver, Event, Readiness};
 
 use super::{http3, proxy_header};
+use crate::http::Http;
 use crate::http::client::await_request;
-use crate::http::dispatch::events;
-use crate::http::response::slow_clients;
-use crate::http::route::authentication;
-use crate::http::{Http, buffering};
 use crate::parts::Parts;
 use crate::tcp::named_handshake::continue_handshake;
 use crate::tcp::record::note_unannounced_end;
@@ -43,18 +40,15 @@ pub(crate) struct DataPlane<D> {
 impl<D: Driver> DataPlane<D> {
     /// Returns how long the worker may sleep without being late for anything, at most `most`.
     pub(super) fn time_to_next_task(&mut self, mut most: Duration) -> Duration {
-        if unlikely(!self.parts.conns.quic.open.is_empty()) {
-            most = quic_sockets::time_to_next_task(&mut self.parts.conns, most);
+        let conns = &mut self.parts.conns;
+        if unlikely(!conns.quic.open.is_empty()) {
+            most = quic_sockets::time_to_next_task(conns, most);
         }
-        let parts = &self.parts;
-        let is_idle = !self.http.authentications.has_results()
-            && !self.http.compressor.has_work()
-            && parts.upstreams.calls.may_sleep();
-        let most = if is_idle { most } else { Duration::ZERO };
-        let to_deadline = parts.conns.time_to_next_deadline(most);
-        let (http, now) = (&mut self.http, parts.conns.clock.now.micros);
-        let to_check = (http.slow_clients).time_to_next(&mut http.exchanges, now, to_deadline);
-        events::time_to_next_hedge(http, now, to_check)
+        most = self.http.time_to_next_task(conns.clock.now.micros, most);
+        if most.is_zero() || !self.parts.upstreams.calls.may_sleep() {
+            return Duration::ZERO;
+        }
+        conns.time_to_next_deadline(most)
     }
 
     /// Handles all completions, and then everything else that is due.
@@ -79,16 +73,11 @@ impl<D: Driver> DataPlane<D> {
         if unlikely(self.parts.upstreams.calls.are_expected()) {
             self.serve_waiting();
         }
-        if unlikely(self.http.authentications.is_waiting()) {
-            authentication::take_results(&mut self.http, &mut self.parts);
-        }
+
         if unlikely(self.parts.conns.store.has_jobs()) {
             self.take_file_jobs();
         }
-        if unlikely(!self.http.slow_clients.is_empty()) {
-            slow_clients::check_clients(&mut self.http, &mut self.parts);
-        }
-        events::send_hedges(&mut self.http, &mut self.parts);
+        self.http.run_due_tasks(&mut self.parts);
         while let Some((key, next)) = self.parts.conns.next_ready() {
             self.continue_with(key, next);
         }
@@ -101,10 +90,9 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn take_file_jobs(&mut self) {
         while let Some(job) = self.parts.conns.store.next_finished() {
-            let step = buffering::job_finished(&mut self.http, &mut self.parts, job);
-            if let Some((client, next)) = step {
-                self.continue_with(client, next);
-            }
+            let client = job.owner;
+            let next = self.http.job_finished(&mut self.parts, job);
+            self.continue_with(client, next);
         }
     }
 
@@ -379,9 +367,7 @@ impl<D: Driver> DataPlane<D> {
         match next {
             Next::Nothing => {}
             Next::Flushed => self.flushed(key),
-            Next::BacklogMoved => {
-                slow_clients::backlog_moved(&mut self.http, &mut self.parts, key);
-            }
+            Next::BacklogMoved => self.http.backlog_moved(&mut self.parts, key),
             Next::Failed(error) => self.lost(key, error),
             Next::Left => self.parts.upstreams.share(&mut self.parts.conns, key),
             Next::Transfer => self.transfer(key),
@@ -392,9 +378,7 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn connected(&mut self, key: Key) {
         match self.parts.conns.role(key) {
-            Some(Role::Upstream(_)) => {
-                events::upstream_connected(&mut self.http, &mut self.parts, key)
-            }
+            Some(Role::Upstream(_)) => self.http.upstream_connected(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.connected(&mut self.parts, key),
             Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
@@ -410,7 +394,7 @@ impl<D: Driver> DataPlane<D> {
                 let step = carrier::ended(&mut self.parts.conns, key);
                 self.parts.carrier_step(key, step);
             }
-            Some(Role::Upstream(_)) => events::upstream_ended(&mut self.http, &mut self.parts, key),
+            Some(Role::Upstream(_)) => self.http.upstream_ended(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.ended(&mut self.parts, key),
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
@@ -428,9 +412,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_failed(&mut self.parts, key),
             Some(Role::Carrier(_)) => self.parts.close_carrier(key, error),
-            Some(Role::Upstream(_)) => {
-                events::upstream_failed(&mut self.http, &mut self.parts, key, error)
-            }
+            Some(Role::Upstream(_)) => self.http.upstream_failed(&mut self.parts, key, error),
             Some(Role::Relay(_)) => self.relays.failed(&mut self.parts, key, error),
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
@@ -442,9 +424,7 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn send_failed(&mut self, key: Key, error: Errno) {
         match self.parts.conns.role(key) {
-            Some(Role::Upstream(_)) => {
-                events::upstream_send_failed(&mut self.http, &mut self.parts, key, error);
-            }
+            Some(Role::Upstream(_)) => self.http.upstream_send_failed(&mut self.parts, key, error),
             _ => self.receive_failed(key, error),
         }
     }
@@ -455,9 +435,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_flushed(&mut self.parts, key),
             Some(Role::Carrier(_)) => carrier::queue(&mut self.parts.conns, key),
-            Some(Role::Upstream(_)) => {
-                events::upstream_flushed(&mut self.http, &mut self.parts, key)
-            }
+            Some(Role::Upstream(_)) => self.http.upstream_flushed(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.flushed(&mut self.parts, key),
             Some(Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
@@ -467,9 +445,7 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn lost(&mut self, key: Key, error: Errno) {
         match self.parts.conns.role(key) {
-            Some(Role::Upstream(_)) => {
-                events::upstream_lost(&mut self.http, &mut self.parts, key, error)
-            }
+            Some(Role::Upstream(_)) => self.http.upstream_lost(&mut self.parts, key, error),
             Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.parts, key, error),
             Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
@@ -488,7 +464,7 @@ impl<D: Driver> DataPlane<D> {
                 let step = carrier::due(&mut self.parts.conns, key);
                 self.parts.carrier_step(key, step);
             }
-            Some(Role::Upstream(_)) => events::upstream_due(&mut self.http, &mut self.parts, key),
+            Some(Role::Upstream(_)) => self.http.upstream_due(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.due(&mut self.parts, key),
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientTimeout));

@@ -32,8 +32,8 @@ use self::old_tables::OldTables;
 pub(super) use self::proxy_header::AwaitedHeader;
 use self::removed::RemovedBackends;
 use crate::WorkerSetup;
+use crate::http::Http;
 use crate::http::route::authentication::Authentications;
-use crate::http::{Http, compressor};
 use crate::journal::Journal;
 use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
 use crate::listeners::{DrainStep, Listeners};
@@ -188,9 +188,9 @@ impl<D: Driver> Worker<D> {
     fn continue_drain(&mut self) {
         let tick = self.data_plane.parts.conns.clock.now.tick;
         loop {
-            let detached = &self.data_plane.http.detached;
+            let http = &self.data_plane.http;
             let listeners = &mut self.data_plane.parts.listeners;
-            match listeners.drain_step(tick, || detached.has_abandoned()) {
+            match listeners.drain_step(tick, || http.has_abandoned()) {
                 DrainStep::Wait => return,
                 DrainStep::CloseIdle => self.data_plane.close_idle_clients(None),
                 DrainStep::Done if http3::has_handshakes(&mut self.data_plane.parts) => return,
@@ -294,9 +294,9 @@ impl<D: Driver> EventLoop for Worker<D> {
         if unlikely(streams::has_work(&self.data_plane.parts.conns)) {
             self.data_plane.serve_streams();
         }
-        if unlikely(self.data_plane.http.compressor.has_work()) {
+        if unlikely(self.data_plane.http.has_content_to_compress()) {
             // Streams bring content, and send it.
-            compressor::take_turns(&mut self.data_plane.http, &mut self.data_plane.parts);
+            self.data_plane.http.compress(&mut self.data_plane.parts);
             self.data_plane.serve_streams();
         }
         if unlikely(!self.data_plane.parts.conns.quic.open.is_empty()) {

@@ -15,7 +15,6 @@ use weir_runtime::driver::Driver;
 
 use crate::exchange::{Exchange, Phase};
 use crate::http::Http;
-use crate::http::route::reroute;
 use crate::parts::Parts;
 use crate::tcp::record::shard_name;
 use crate::tcp::{Origin, Relay, Relays};
@@ -51,9 +50,9 @@ impl OldTables {
             self.next = key.index() + 1;
             match conns.find_role(key) {
                 Some(Role::Client(client)) => {
-                    let exchange = client.exchange.and_then(|id| http.exchanges.find(id));
+                    let exchange = client.exchange.and_then(|id| http.exchange_mut(id));
                     let Some(exchange) = exchange else { continue };
-                    if matches!(exchange.phase(), Phase::Buffering) {
+                    if exchange.is_buffering() {
                         buffering.push(exchange.id());
                     } else if needs_no_other(exchange, conns) {
                         move_exchange(exchange, &mut present);
@@ -71,7 +70,7 @@ impl OldTables {
             self.next = 0;
         }
         for id in buffering {
-            reroute::follow_table(http, parts, id);
+            http.follow_table(parts, id);
         }
     }
 }

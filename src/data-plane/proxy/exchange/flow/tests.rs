@@ -87,6 +87,7 @@ fn client_is_read_unless_its_bytes_have_nowhere_to_go() {
         ("backend catches up", upload(10), PAUSED, SENDING, Pause),
         ("backend has caught up", upload(10), PAUSED, IDLE, Receive),
         ("long", upload(LONG), IDLE, IDLE, Splice),
+        ("long, after a wait", upload(LONG), PAUSED, SENDING, Pause),
         ("long, with TLS", upload(LONG), IDLE, SECURE, Receive),
         ("end of a splice", upload(10), SPLICING, IDLE, Splice),
         ("discarded", discarded(upload(LONG)), IN_PIPE, IDLE, Receive),

@@ -9,21 +9,21 @@
 use std::sync::Arc;
 
 use weir_balance::route::shard::key::chance;
-use weir_balance::route::site::{Mirror, RouteLimits, RoutePosition};
-use weir_base::cold::unlikely;
+use weir_balance::route::site::{Mirror, RouteLimits};
 use weir_base::id::ListenerSlot;
 use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
 
-use crate::exchange::detached::DetachedKind;
-use crate::exchange::{DispatchReason, Exchange, MirrorCopy, RequestInfo, request_limits};
-use crate::http::Http;
-use crate::http::client::{Client, request_progress};
-use crate::http::detached::{client_address, detach};
+use super::Dispatcher;
+use crate::exchange::detached::ExchangePermits;
+use crate::exchange::flow::Progress;
+use crate::exchange::{DispatchReason, Exchange, Exchanges, MirrorCopy, request_limits};
+use crate::http::client::Client;
 use crate::http::request::{with_proxy_header, write_head};
 use crate::http::route::incoming_request::IncomingRequest;
 use crate::http::route::{assign, reroute};
 use crate::http::rules::collect_facts;
+use crate::http::step::Step;
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::{ExchangeId, Role, Roles, streams};
@@ -32,47 +32,24 @@ use crate::upstreams::placement::{PinnedTable, Placement};
 /// The listener of all copies. No table has it, so no listener or route counts them.
 pub(crate) const NO_LISTENER: ListenerSlot = ListenerSlot(u32::MAX);
 
-/// Offers a request to the mirrors of its route, if that has any. `bytes` is the request as far as
-/// it has arrived.
-#[inline(always)]
-pub(crate) fn offer<D: Driver>(
-    http: &mut Http,
-    parts: &mut Parts<D>,
-    id: ExchangeId,
-    request: &IncomingRequest<'_, '_, '_>,
-    route: Option<RoutePosition>,
-    trace: Option<Trace>,
-    bytes: &[u8],
-) {
-    let mirrors = route.map_or(&[][..], |at| &request.listener.route(at).mirrors);
-    if unlikely(!mirrors.is_empty()) {
-        for mirror in mirrors {
-            begin(http, parts, id, request, *mirror, trace);
-        }
-        copy_body(http, parts, id, &bytes[request.head.head_len()..]);
-    }
-}
-
-/// Begins the copy of a request, if it is among those that the mirror gets.
+/// Begins the copy of a request, if it is among those that the mirror gets. Returns the exchange
+/// whose copies have to make room for it.
 #[cold]
-fn begin<D: Driver>(
-    http: &mut Http,
+pub(crate) fn begin<D: Driver>(
     parts: &mut Parts<D>,
-    id: ExchangeId,
+    permits: &ExchangePermits,
+    exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     mirror: Mirror,
     trace: Option<Trace>,
-) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
+) -> Option<ExchangeId> {
     let config = &request.table.group(mirror.group).config;
     let serving = exchange.placement().group();
     if exchange.info().wants_upgrade
         || serving.is_some_and(|group| Arc::ptr_eq(&group.config, config))
         || !is_chosen(parts, mirror.config.percent)
     {
-        return;
+        return None;
     }
     let framing = request.head.framing();
     let output = match framing {
@@ -82,13 +59,15 @@ fn begin<D: Driver>(
     let mut copied = Body::new(framing, output, request_limits(mirror.config.body_bytes.0));
     copied.drop_trailers();
     if copied.is_oversized() {
-        return parts.conns.stats.mirror.too_large.inc();
+        parts.conns.stats.mirror.too_large.inc();
+        return None;
     }
     if parts.pressure.ends_keep_alive() || parts.listeners.is_draining() {
-        return parts.conns.stats.mirror.overload.inc();
+        parts.conns.stats.mirror.overload.inc();
+        return None;
     }
-    let client = client_address(parts, exchange).map(|address| address.ip());
-    let (permit, displaced) = http.detached.incomplete_copies.take(client, id);
+    let client = parts.client_address(exchange).map(|address| address.ip());
+    let (permit, displaced) = permits.take(client, exchange.id());
     let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace);
     exchange.request_mut().add_copy(Box::new(MirrorCopy {
         placement,
@@ -97,10 +76,7 @@ fn begin<D: Driver>(
         _permit: permit,
         next: None,
     }));
-    if let Some(displaced) = displaced.and_then(|id| http.exchanges.find(id)) {
-        let dropped = displaced.request_mut().take_copies().count();
-        parts.conns.stats.mirror.overload.add(dropped as u64);
-    }
+    displaced
 }
 
 /// Draws whether the present request is among `percent` of all.
@@ -155,47 +131,36 @@ fn write_copy<D: Driver>(
     (std::mem::replace(exchange.placement_mut(), own), head)
 }
 
-/// Adds the next bytes from the client to the copies of its request, and sends them if they are
-/// complete.
-#[cold]
+/// Adds the next bytes from the client to the copies of its request. Returns those that are
+/// complete and still wanted.
 pub(crate) fn copy_body<D: Driver>(
-    http: &mut Http,
-    parts: &mut Parts<D>,
-    id: ExchangeId,
+    parts: &Parts<D>,
+    exchange: &mut Exchange,
     input: &[u8],
-) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
+) -> Vec<MirrorCopy> {
+    let stats = &parts.conns.stats.mirror;
+    let mut complete = Vec::new();
     for mut copy in exchange.request_mut().take_copies() {
         match copy.body.transcode(input, &mut copy.bytes) {
-            Ok(_) if copy.body.is_done() => send(http, parts, id, *copy),
-            Ok(_) => {
-                if let Some(exchange) = http.exchanges.at(id) {
-                    exchange.request_mut().add_copy(copy);
-                }
+            Ok(_) if !copy.body.is_done() => exchange.request_mut().add_copy(copy),
+            Ok(_) if reroute::supersedes(parts, exchange, copy.placement.epoch) => {
+                stats.outdated.inc()
             }
-            Err(refusal) if refusal.status == 413 => parts.conns.stats.mirror.too_large.inc(),
+            Ok(_) => complete.push(*copy),
+            Err(refusal) if refusal.status == 413 => stats.too_large.inc(),
             // The request itself is refused for the same reason.
             Err(_) => {}
         }
     }
+    complete
 }
 
-/// Starts the exchange of a complete copy of the request `original`.
-fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, copy: MirrorCopy) {
-    let Some(original) = http.exchanges.at(original) else {
-        return;
-    };
-    if reroute::supersedes(parts, original, copy.placement.epoch) {
-        return parts.conns.stats.mirror.outdated.inc();
-    }
-    let RequestInfo { method, grpc, .. } = *original.info();
-    let address = client_address(parts, original);
-    let sender = address.map(|address| address.ip());
-    if !http.detached.admits(DetachedKind::Mirrored, sender) {
-        return parts.conns.stats.mirror.overload.inc();
-    }
+/// Begins the exchange of a complete copy, whose client is a connection without another end.
+pub(crate) fn open_exchange<D: Driver>(
+    parts: &mut Parts<D>,
+    exchanges: &mut Exchanges,
+    copy: &MirrorCopy,
+) -> ExchangeId {
     let client = Client {
         // With `reuse = "safe"`, a first request would never use an idle connection.
         requests: 1,
@@ -204,23 +169,27 @@ fn send<D: Driver>(http: &mut Http, parts: &mut Parts<D>, original: ExchangeId, 
     let key = streams::open_sink(&mut parts.conns, Role::Client(client));
     let table = PinnedTable::clone(&copy.placement.table);
     let now = parts.conns.clock.now.micros;
-    let id = http.exchanges.begin(key, table, NO_LISTENER, now, now);
-    detach(http, parts, id, DetachedKind::Mirrored, sender);
-    let (Some(client), Some(exchange)) = (parts.conns.client(key), http.exchanges.at(id)) else {
-        return;
-    };
-    client.exchange = Some(id);
-    exchange.describe_copy(copy.placement, copy.body, method, grpc);
-    exchange.set_named_client(address);
+    let id = exchanges.begin(key, table, NO_LISTENER, now, now);
+    if let Some(client) = parts.conns.client(key) {
+        client.exchange = Some(id);
+    }
+    id
+}
 
-    let reason = DispatchReason::NewRequest;
-    if let Err(fault) = http.dispatcher.dispatch(parts, exchange, reason) {
+/// Sends the `bytes` of a copy, if a backend can take them at once.
+pub(crate) fn send<D: Driver>(
+    parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+    bytes: &[u8],
+) -> Step {
+    if let Err(fault) = dispatcher.dispatch(parts, exchange, DispatchReason::NewRequest) {
         parts.conns.stats.mirror.no_backend.inc();
-        return http.abort(parts, id, fault);
+        return Step::Abort(fault);
     }
     parts.conns.stats.mirror.sent.inc();
     if let Some(upstream) = exchange.upstream() {
-        parts.conns.send_bytes(upstream, &copy.bytes);
+        parts.conns.send_bytes(upstream, bytes);
     }
-    request_progress(parts, exchange);
+    Step::Continue(Progress::Dispatched)
 }

@@ -37,8 +37,6 @@ use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
-use super::buffering;
-use super::client::{request_progress, resume_client};
 use super::route::reroute;
 use crate::exchange::detached::is_mirrored;
 use crate::exchange::{DispatchReason, Event, Exchange, Fallback, NextAttempt};
@@ -193,7 +191,6 @@ impl Dispatcher {
                     waited.ticket.into_iter().for_each(Ticket::served);
                     parts.conns.send_bytes(upstream, &waited.bytes);
                 }
-                continue_after_wait(parts, exchange);
             }
         }
         Ok(())
@@ -223,10 +220,8 @@ impl Dispatcher {
             waiting.bytes = waited.bytes;
             // A move to another queue does not prolong the wait.
             waiting.end = waiting.end.min(waited.end);
-            request_progress(parts, exchange);
         } else if let Some(upstream) = exchange.upstream() {
             parts.conns.send_bytes(upstream, &waited.bytes);
-            continue_after_wait(parts, exchange);
         }
         Ok(())
     }
@@ -300,7 +295,7 @@ impl Dispatcher {
                     && !exchange.attempts().is_hedged()
                     && reroute::is_outdated(parts, exchange)
                 {
-                    reroute::suspend(parts, exchange);
+                    reroute::suspend(exchange, parts.conns.clock.now.micros);
                     Ok(())
                 } else {
                     self.start_retry(parts, exchange, fault)
@@ -317,7 +312,6 @@ impl Dispatcher {
                     upstream.reused = false;
                 }
                 exchange.replay_request(&mut parts.conns, unsent);
-                request_progress(parts, exchange);
                 Ok(())
             }
             Err(fault) => {
@@ -387,7 +381,6 @@ impl Dispatcher {
             parts.upstreams.close(&mut parts.conns, upstream);
         }
         exchange.replay_request(&mut parts.conns, SendQueue::default());
-        request_progress(parts, exchange);
         true
     }
 }
@@ -408,28 +401,9 @@ pub(crate) fn enqueue<D: Driver>(
     let end = WaitEnd::after(placement.queue_timeout(), now);
     placement.attempt = None;
     exchange.queue(Some(ticket), end, now);
-    parts
-        .conns
-        .set_deadline(exchange.client(), end.first_check(now));
-    parts.conns.cancel_transfer(exchange.client());
+
     restart::watch(parts, exchange);
     Ok(())
-}
-
-/// Continues with a request whose backend has got the bytes that waited.
-fn continue_after_wait<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    if exchange.attempts().pause().is_none() || exchange.has_request() {
-        request_progress(parts, exchange);
-        resume_client(parts, exchange.client());
-    } else {
-        // The attempt may be refused again. Reading resumes when the backend has taken what waits,
-        // or else that would grow with each probe.
-        let timeout = exchange.request_timeout();
-        parts.conns.set_deadline(exchange.client(), timeout);
-        if exchange.request().is_buffered() {
-            buffering::send(parts, exchange);
-        }
-    }
 }
 
 /// Returns whether a request may use a connection on which another client was served.
@@ -501,4 +475,19 @@ fn assign_connection<D: Driver>(
         sent_micros: now.micros,
         connect_micros,
     })
+}
+
+/// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
+pub(crate) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
+    exchange.request_mut().release(&mut parts.conns);
+    if let Some(backend) = exchange.placement().backend()
+        && exchange.blames_backend()
+    {
+        backend.stats.of(parts.worker).faults[fault as usize].inc();
+    }
+    let other = exchange.attempts_mut().end_other(parts.worker);
+    let selected = exchange.placement_mut().end_attempt(parts.worker);
+    for upstream in other.into_iter().chain(selected) {
+        parts.upstreams.close(&mut parts.conns, upstream);
+    }
 }

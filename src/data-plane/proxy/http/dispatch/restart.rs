@@ -8,18 +8,16 @@
 //! attempts of a paused request are no retries, so the retry budget is intact when the backends
 //! return.
 
-use weir_balance::backends::restart::{PROBE_INTERVAL, RestartPhase};
+use weir_balance::backends::restart::RestartPhase;
 use weir_base::fault::Fault;
-use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 
-use super::enqueue;
-use crate::exchange::detached::outlives_client;
+use super::{Dispatcher, enqueue};
+use crate::exchange::detached::is_given_up;
+use crate::exchange::flow::Progress;
 use crate::exchange::{DispatchReason, Exchange, Pause};
-use crate::http::Http;
-use crate::http::reply::Reply;
+use crate::http::step::Step;
 use crate::parts::Parts;
-use crate::transport::ExchangeId;
 use crate::transport::clock::LoopTime;
 use crate::upstreams::placement::Placement;
 
@@ -88,19 +86,15 @@ pub(crate) fn begin<D: Driver>(
     enqueue(parts, exchange).map_err(|_| fault)
 }
 
-/// Pauses a waiting request if its group refuses connections, and sets the deadline of a paused
-/// one. Returns whether the group refuses connections.
-pub(crate) fn watch<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+/// Pauses a waiting request if its group refuses connections, and returns whether it does.
+pub(crate) fn watch<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange) -> bool {
     let now = parts.conns.clock.now;
     let is_refusing = phase_of(exchange.placement(), now) != RestartPhase::Normal;
     if is_refusing {
         let pause = exchange.attempts().pause().unwrap_or_default();
         exchange.attempts_mut().set_pause(Some(pause));
     }
-    if exchange.attempts().pause().is_some() {
-        let wait = exchange.pause_left(now.micros).min(PROBE_INTERVAL);
-        parts.conns.set_deadline(exchange.client(), ticks(wait));
-    }
+
     is_refusing
 }
 
@@ -150,36 +144,32 @@ pub(crate) fn keeps_waiting<D: Driver>(
 
 /// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.
 #[cold]
-pub(crate) fn due<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
+pub(super) fn due<D: Driver>(
+    parts: &mut Parts<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+) -> Step {
     let now = parts.conns.clock.now;
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
-    let left = exchange.pause_left(now.micros);
-    if left.is_zero() {
-        let fault = match phase_of(exchange.placement(), now) {
+    if exchange.pause_left(now.micros).is_zero() {
+        return Step::respond(match phase_of(exchange.placement(), now) {
             RestartPhase::Normal => Fault::GroupFull,
             RestartPhase::Restarting | RestartPhase::Outage => Fault::NoBackend,
-        };
-        return http.respond(parts, id, Reply::from(fault));
+        });
     }
-    let wait = ticks(left.min(PROBE_INTERVAL));
-    parts.conns.set_deadline(exchange.client(), wait);
     let group = exchange.placement().group();
     if !group.is_some_and(|group| group.standing.take_probe(now.unix_micros())) {
-        return;
+        return Step::Continue(Progress::Dispatched);
     }
-    if parts.conns.has_left(exchange.client()) && !outlives_client(exchange) {
-        return http.abort(parts, id, Fault::ClientAborted);
+    if is_given_up(&parts.conns, exchange) {
+        return Step::Abort(Fault::ClientAborted);
     }
     let pause = exchange.attempts().pause();
-    exchange.attempts_mut().set_pause(pause.map(|pause| Pause {
+    let probe = pause.map(|pause| Pause {
         is_probe: true,
         ..pause
-    }));
-    let resumed = http.dispatcher.capacity_freed(parts, exchange, None);
+    });
+    exchange.attempts_mut().set_pause(probe);
+    let resumed = dispatcher.capacity_freed(parts, exchange, None);
     exchange.attempts_mut().set_pause(pause);
-    if let Err(fault) = resumed {
-        http.respond(parts, id, Reply::from(fault));
-    }
+    Step::dispatched(resumed)
 }

@@ -25,9 +25,7 @@ pub(crate) fn finish_head<D: Driver>(
     let Some(facts) = exchange.facts() else {
         return head;
     };
-    if facts.defers_response_rules {
-        return head;
-    }
+
     let mut head = edit_addresses(exchange, head);
     let filter = if let Some((kind, text)) = intercepting_page(exchange, &head) {
         head = edit_response(

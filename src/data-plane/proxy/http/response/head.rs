@@ -14,12 +14,10 @@ use weir_http::{
 };
 use weir_runtime::driver::Driver;
 
-use super::filter::finish_head;
 use crate::exchange::grpc::status_in_head;
 use crate::exchange::{ClientBytes, Exchange};
-use crate::http::buffering;
-use crate::http::compressor::Compressor;
 use crate::http::rules::{edit_response, id_of};
+use crate::http::step::Step;
 use crate::parts::Parts;
 use crate::transport::Roles;
 use crate::upstreams::private;
@@ -36,12 +34,12 @@ const ALT_SVC: &[u8] = b"Alt-Svc";
 /// Number of bytes reserved for the fields that weir adds to a head.
 const ADDED_BYTES: usize = 256;
 
-pub(crate) enum ResponseOutcome {
-    /// The request was sent to another backend; this connection is closed.
-    Again,
+pub(super) enum ResponseOutcome {
+    /// This response is not used, and its connection is closed.
+    Again(Step),
     /// The response is malformed, or was not asked for.
     Bad(RefusalReason),
-    /// The final head, as the client gets it, and its length as received.
+    /// The final head before rules change it, and its length as received.
     Final(Vec<u8>, usize),
     /// An interim head of this length was forwarded or dropped.
     Interim(usize),
@@ -54,7 +52,7 @@ pub(crate) enum ResponseOutcome {
 /// Forwards an interim response, or a response that opens a tunnel. WebDAV servers send 102 every
 /// few seconds for as long as an operation takes, so the next response has the full time again.
 #[cold]
-pub(crate) fn interim_response<D: Driver>(
+pub(super) fn interim_response<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
     head: &ResponseHead<'_, '_>,
@@ -76,9 +74,7 @@ pub(crate) fn interim_response<D: Driver>(
     if exchange.response_mut().count_interim() > INTERIMS_MAX {
         return ResponseOutcome::Bad(RefusalReason::TooManyInterims);
     }
-    parts
-        .conns
-        .set_deadline(exchange.client(), exchange.request_timeout());
+
     let is_wanted = head.status() != 100 || exchange.info().wants_continue;
     // Clients of HTTP/1.0 do not understand interim responses (RFC 9110 section 15.2).
     if exchange.info().version != Version::Http10 && is_wanted {
@@ -101,11 +97,11 @@ fn settle<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
     }
 }
 
-/// Begins the final response; returns its head as the client gets it.
+/// Begins the final response; returns its head before rules change it.
 #[inline(always)]
-pub(crate) fn begin_response<D: Driver>(
+pub(super) fn begin_response<D: Driver>(
     parts: &mut Parts<D>,
-    compressor: &Compressor,
+
     exchange: &mut Exchange,
     head: &ResponseHead<'_, '_>,
 ) -> Vec<u8> {
@@ -149,7 +145,7 @@ pub(crate) fn begin_response<D: Driver>(
     let upstream = exchange.upstream();
     exchange.request_mut().release_blocks(&mut parts.conns);
     if unlikely(exchange.request().is_buffered()) {
-        buffering::send(parts, exchange);
+        exchange.send_buffered(&mut parts.conns, &parts.upstreams);
     }
     if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
         upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;
@@ -159,12 +155,7 @@ pub(crate) fn begin_response<D: Driver>(
         }
     }
     let date = parts.conns.clock.date();
-    let written = write_head(exchange, head, false, &date);
-    if unlikely(exchange.facts().is_some()) && !exchange.is_detached() {
-        finish_head(parts, compressor, exchange, written)
-    } else {
-        written
-    }
+    write_head(exchange, head, false, &date)
 }
 
 /// Returns the head of a backend's response before rules change it; `upgrade` if the connection is

@@ -1,161 +1,132 @@
-//! Responses on their way to clients: those of the backends, and weir's own.
+//! Responses of backends on their way to clients.
 //!
 //! The head of a response is checked and written anew; interim responses pass through; a 101 turns
-//! both connections into a tunnel, but only if the request asked for it. The body is streamed:
-//! unchanged if its framing can stay, otherwise decoded and encoded again. The end of a response is
-//! the end of its exchange.
+//! both connections into a tunnel, but only if the request asked for it. The body is streamed. The
+//! end of a response is the end of its exchange.
 
-pub(crate) mod filter;
-pub(crate) mod head;
-pub(crate) mod legacy;
-pub(crate) mod slow_clients;
+mod filter;
+pub(super) mod head;
+mod legacy;
+pub(super) mod slow_clients;
 
+use rustix::io::Errno;
 use weir_balance::backends::availability::ExchangeResult;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_http::{FieldStorage, NoHead, parse_response};
+use weir_http::{FieldStorage, NoHead, RefusalReason, parse_response};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
-use weir_telemetry::access_log::Readers;
 
+use self::filter::finish_head;
 use self::head::{ResponseOutcome, begin_response, interim_response};
-use self::legacy::read_again;
-use super::client::{
-    can_finish_early, end_attempts, is_last_request, linger, request_progress, send_local_reply,
-};
-use super::dispatch::events::{carry_out, on_event};
+use super::client::can_finish_early;
+use super::compressor::Compressor;
+use super::dispatch::Dispatcher;
 use super::grpc::record_end;
-use super::reply::{ConfiguredReply, Reply, write_reply};
-use super::route::incoming_request::{HeadView, IncomingRequest};
-use super::{Http, compressor};
+use super::step::Step;
 use crate::exchange::detached::is_too_long;
+use crate::exchange::flow::Progress;
 use crate::exchange::{
-    Action, ClientBytes, Event, Exchange, Persistence, Phase, RefusalCause, ResponseEnd, Switched,
-    response_head_limits,
+    Action, ClientBytes, Event, Exchange, Phase, RefusalCause, ResponseEnd, response_head_limits,
 };
 use crate::parts::Parts;
-use crate::transport::read_buffer::Input;
-use crate::transport::{ExchangeId, Role, Roles, SendQueue, backlog};
+use crate::transport::read_buffer::{Input, ReadBuffer};
+use crate::transport::{Roles, SendQueue, tls};
 
-impl Http {
-    /// Handles bytes from a backend. Returns a tunnel if they open one.
+/// Handles one event of the connection that brings the response of an exchange.
+pub(super) struct ResponseReader<'r, D> {
+    pub(super) parts: &'r mut Parts<D>,
+    /// Finds another backend if the response is a failure.
+    pub(super) dispatcher: &'r mut Dispatcher,
+    pub(super) compressor: &'r mut Compressor,
+    pub(super) exchange: &'r mut Exchange,
+    pub(super) upstream: Key,
+}
+
+impl<D: Driver> ResponseReader<'_, D> {
+    /// Handles bytes from the backend. `is_first` is true unless a part of a head is stashed.
     #[inline(always)]
-    pub(crate) fn upstream_bytes<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        key: Key,
-        segment: Segment,
-    ) -> Option<Box<Switched>> {
-        let Some(upstream) = parts.conns.upstream(key) else {
-            parts.conns.give_back(segment);
-            return None;
-        };
-        if let Some(stats) = parts.upstreams.stats(upstream.slot) {
-            stats.bytes_received.add(segment.len() as u64);
-        }
-        let is_first = upstream.stash.is_empty();
-        let Some(id) = upstream.exchange else {
-            let is_closing = upstream.closing;
-            parts.conns.give_back(segment);
-            if !is_closing {
-                // Unsolicited bytes could be taken for the response to the next request.
-                parts.upstreams.close(&mut parts.conns, key);
+    pub(super) fn receive(&mut self, segment: Segment, is_first: bool) -> Step {
+        self.exchange.attempts_mut().select(self.upstream);
+        match self.exchange.phase() {
+            Phase::Awaiting if is_first => self.read_heads(Input::Received(segment)),
+            Phase::Awaiting => self.further_head(segment),
+            Phase::Relaying => self.further_body(segment),
+            Phase::Buffering | Phase::Queued(_) | Phase::Done => {
+                self.parts.conns.give_back(segment);
+                Step::Continue(Progress::Nothing)
             }
-            return None;
-        };
-        let Some(exchange) = self.exchanges.at(id) else {
-            parts.conns.give_back(segment);
-            return None;
-        };
-        exchange.attempts_mut().select(key);
-        match exchange.phase() {
-            Phase::Awaiting if is_first => {
-                return self.read_response(parts, id, key, Input::Received(segment));
-            }
-            Phase::Awaiting => return self.further_response_head(parts, id, key, segment),
-            Phase::Relaying => self.response_body(parts, id, key, segment),
-            Phase::Buffering | Phase::Queued(_) | Phase::Done => parts.conns.give_back(segment),
         }
-        None
     }
 
-    /// Handles a further part of a response head.
+    /// Handles a further part of a head.
     #[cold]
-    fn further_response_head<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        key: Key,
-        segment: Segment,
-    ) -> Option<Box<Switched>> {
-        let group = self
-            .exchanges
-            .at(id)
-            .and_then(|exchange| exchange.placement().group());
-        let head_max = group.map_or(0, |group| group.head_bytes_max);
-        let upstream = parts.conns.upstream(key)?;
-        let is_complete = upstream.stash.append_to_head(segment.bytes(), head_max);
-        let stash = is_complete.then(|| upstream.stash.take());
-        parts.conns.give_back(segment);
-        self.read_response(parts, id, key, Input::Gathered(stash?))
+    fn further_head(&mut self, segment: Segment) -> Step {
+        let head_max = response_head_limits(self.exchange).head_bytes;
+        let stash = self
+            .parts
+            .conns
+            .upstream(self.upstream)
+            .and_then(|upstream| {
+                let is_complete = upstream.stash.append_to_head(segment.bytes(), head_max);
+                is_complete.then(|| upstream.stash.take())
+            });
+        self.parts.conns.give_back(segment);
+        match stash {
+            Some(stash) => self.read_heads(Input::Gathered(stash)),
+            None => Step::Continue(Progress::Nothing),
+        }
     }
 
     /// Reads the head of a response, and the interim responses before it.
     #[inline(always)]
-    pub(crate) fn read_response<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        key: Key,
-        mut input: Input,
-    ) -> Option<Box<Switched>> {
+    fn read_heads(&mut self, mut input: Input) -> Step {
         let mut used = 0;
         loop {
-            match self.response_head(parts, id, &input.bytes()[used..]) {
+            match self.read_head(&input.bytes()[used..]) {
                 ResponseOutcome::Final(head, length) => {
-                    self.forward_response(parts, id, key, head, input, used + length);
-                    return None;
+                    return self.forward(head, input, used + length);
                 }
                 ResponseOutcome::Interim(length) => used += length,
-                ResponseOutcome::Again => {
-                    input.give_back(&mut parts.conns);
-                    return None;
+                ResponseOutcome::Again(step) => {
+                    input.give_back(&mut self.parts.conns);
+                    return step;
                 }
                 ResponseOutcome::Partial => {
-                    let rest = input.into_rest(used, &mut parts.conns);
-                    parts.conns.upstream(key)?.stash = rest;
-                    // Interim responses may have filled the queue of a client that does not read.
-                    if parts.conns.is_congested(self.exchanges.at(id)?.client()) {
-                        parts.conns.pause_reading(key);
-                    }
-                    return None;
+                    let rest = input.into_rest(used, &mut self.parts.conns);
+                    return self.keep_partial(rest).after_interims(used > 0);
                 }
                 ResponseOutcome::Switched(head, length) => {
-                    let early = input.bytes()[used + length..].to_vec();
-                    input.give_back(&mut parts.conns);
-                    return self.switch(parts, id, key, &head, early);
+                    let conns = &mut self.parts.conns;
+                    self.exchange.send_to_client(
+                        conns,
+                        self.parts.worker,
+                        ClientBytes::Bytes(&head),
+                    );
+                    return Step::Switch(input.into_rest(used + length, conns));
                 }
                 ResponseOutcome::Bad(_) if input.lower_version(used) => {}
                 ResponseOutcome::Bad(reason) => {
-                    let rest = input.into_rest(used, &mut parts.conns);
-                    return read_again(self, parts, id, key, rest, reason);
+                    let rest = input.into_rest(used, &mut self.parts.conns);
+                    return self.read_again(rest, reason).after_interims(used > 0);
                 }
             }
         }
     }
 
+    /// Keeps the beginning of a head until more of it arrives. That is no progress, or else a
+    /// backend could keep a request waiting with a byte now and then.
+    fn keep_partial(&mut self, bytes: ReadBuffer) -> Step {
+        if let Some(upstream) = self.parts.conns.upstream(self.upstream) {
+            upstream.stash = bytes;
+        }
+        Step::Continue(Progress::Nothing)
+    }
+
     #[inline(always)]
-    pub(crate) fn response_head<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        bytes: &[u8],
-    ) -> ResponseOutcome {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return ResponseOutcome::Again;
-        };
-        let limits = response_head_limits(exchange);
+    fn read_head(&mut self, bytes: &[u8]) -> ResponseOutcome {
+        let limits = response_head_limits(self.exchange);
         let mut storage = FieldStorage::new();
         let parsed = parse_response(bytes, &limits, &mut storage);
         let head = match &parsed {
@@ -163,160 +134,137 @@ impl Http {
             Err(NoHead::Partial) => return ResponseOutcome::Partial,
             Err(NoHead::Refused(refusal)) => return ResponseOutcome::Bad(refusal.reason),
         };
-        // This includes 101 (Switching Protocols).
-        if unlikely(head.status() < 200) {
-            return interim_response(parts, exchange, head);
-        }
         let status = head.status();
+        // This includes 101 (Switching Protocols).
+        if unlikely(status < 200) {
+            return interim_response(self.parts, self.exchange, head);
+        }
         let event = Event::Answered { status };
-        let action = exchange.on_event(event);
+        let action = self.exchange.on_event(event);
         if unlikely(action != Action::Continue)
-            && carry_out(self, parts, id, event, action, SendQueue::default())
+            && let Some(step) = self.dispatcher.carry_out(
+                self.parts,
+                self.exchange,
+                event,
+                action,
+                SendQueue::default(),
+            )
         {
-            return ResponseOutcome::Again;
+            return ResponseOutcome::Again(step);
         }
-        match self.exchanges.at(id) {
-            Some(exchange) => {
-                let written = begin_response(parts, &self.compressor, exchange, head);
-                ResponseOutcome::Final(written, head.head_len())
-            }
-            None => ResponseOutcome::Again,
-        }
+        let written = begin_response(self.parts, self.exchange, head);
+        ResponseOutcome::Final(written, head.head_len())
     }
 
-    /// Sends the head of a response with the body bytes after the first `used` ones of `input`.
+    /// Applies the rules to the head of the response, and sends it with the body bytes after the
+    /// first `used` ones of `input`.
     #[inline(always)]
-    pub(crate) fn forward_response<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        key: Key,
-        head: Vec<u8>,
-        input: Input,
-        used: usize,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return input.give_back(&mut parts.conns);
-        };
+    fn forward(&mut self, mut head: Vec<u8>, input: Input, used: usize) -> Step {
+        if unlikely(self.exchange.facts().is_some()) && !self.exchange.is_detached() {
+            head = finish_head(self.parts, self.compressor, self.exchange, head);
+        }
         match input {
-            Input::Received(mut segment) if exchange.response().is_verbatim() => {
+            Input::Received(mut segment) if self.exchange.response().is_verbatim() => {
                 segment.advance(used);
-                let end = exchange.response_mut().cut(&mut segment);
-                exchange.send_to_client(
-                    &mut parts.conns,
-                    parts.worker,
-                    ClientBytes::Message(&head, segment),
-                );
-                self.response_progress(parts, id, key, end);
+                let end = self.exchange.response_mut().cut(&mut segment);
+                self.send(ClientBytes::Message(&head, segment));
+                self.advance(end)
             }
             input => {
-                let body = &input.bytes()[used..];
-                self.encode_response(parts, id, key, head, body);
-                input.give_back(&mut parts.conns);
+                let step = self.encode(head, &input.bytes()[used..]);
+                input.give_back(&mut self.parts.conns);
+                step
             }
         }
     }
 
-    fn response_body<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        key: Key,
-        mut segment: Segment,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return parts.conns.give_back(segment);
-        };
-        if !exchange.response().is_verbatim() {
-            self.encode_response(parts, id, key, Vec::new(), segment.bytes());
-            return parts.conns.give_back(segment);
+    fn further_body(&mut self, mut segment: Segment) -> Step {
+        if !self.exchange.response().is_verbatim() {
+            let step = self.encode(Vec::new(), segment.bytes());
+            self.parts.conns.give_back(segment);
+            return step;
         }
-        let end = exchange.response_mut().cut(&mut segment);
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Block(segment));
-        self.response_progress(parts, id, key, end);
+        let end = self.exchange.response_mut().cut(&mut segment);
+        self.send(ClientBytes::Block(segment));
+        self.advance(end)
     }
 
-    /// Encodes the body bytes in `input` for the client, and sends them behind `out`.
-    fn encode_response<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        key: Key,
-        mut out: Vec<u8>,
-        input: &[u8],
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return;
-        };
-        let result = exchange.response_mut().push(input, &mut out);
-        if let Some(body) = unlikely(exchange.response_mut().compressed_mut()) {
+    /// Passes the body bytes in `input` through the filter, and sends the result behind `out`.
+    fn encode(&mut self, mut out: Vec<u8>, input: &[u8]) -> Step {
+        let id = self.exchange.id();
+        let result = self.exchange.response_mut().push(input, &mut out);
+        if let Some(body) = unlikely(self.exchange.response_mut().compressed_mut()) {
             self.compressor.enqueue(id, body);
         }
-        if unlikely(exchange.info().grpc.is_some()) {
-            record_end(parts, exchange, &out);
+        if unlikely(self.exchange.info().grpc.is_some()) {
+            record_end(self.parts, self.exchange, &out);
         }
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&out));
+        self.send(ClientBytes::Bytes(&out));
         match result {
-            Ok(end) => {
-                if end == ResponseEnd::Pending && exchange.response().is_full() {
-                    parts.conns.pause_reading(key);
-                }
-                self.response_progress(parts, id, key, end);
-            }
-            Err(refusal) => {
-                exchange.set_refusal(RefusalCause::Response(refusal.reason));
-                on_event(self, parts, id, Event::BrokeOff(Fault::UpstreamBadResponse));
-            }
+            Ok(end) => self.advance(end),
+            Err(refusal) => self.break_off(refusal.reason),
         }
     }
 
-    /// Continues after a part of a response was queued: finishes the response if it is complete,
-    /// else sets the deadline and pauses reading from the backend if necessary.
-    #[inline(always)]
-    pub(crate) fn response_progress<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        key: Key,
-        end: ResponseEnd,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return;
-        };
-        if end != ResponseEnd::Pending {
-            return self.response_done(parts, id, end == ResponseEnd::Clean);
+    /// Counts bytes that went to the client by splice. Until the transfer `is_over`, the last ones
+    /// of the response may still be in its pipe.
+    pub(super) fn spliced(&mut self, count: u64, is_over: bool) -> Step {
+        self.exchange
+            .count_spliced_response(count, self.parts.worker);
+        if is_over {
+            self.advance(self.exchange.response().end_if_done(true))
+        } else {
+            Step::Continue(Progress::Response)
         }
-        let client = exchange.client();
-        parts
-            .conns
-            .set_deadline(client, exchange.response_timeout());
-        if unlikely(exchange.is_detached()) {
-            if is_too_long(exchange, parts.conns.clock.now.micros) {
-                self.abort(parts, id, Fault::ClientAborted);
-            }
-        } else if exchange.response().permits_splice()
-            && parts.conns.can_splice(key, client)
-            && !backlog::exists(&parts.conns, client)
+    }
+
+    /// Handles the end of the backend's input.
+    pub(super) fn input_ended(&mut self) -> Step {
+        if !matches!(self.exchange.phase(), Phase::Relaying) {
+            return self.dispatcher.connection_failed(
+                self.parts,
+                self.exchange,
+                self.upstream,
+                Errno::PIPE,
+            );
+        }
+        let group = self.exchange.placement().group();
+        if self.exchange.response().body().is_until_close()
+            && tls::lacks_close(&self.parts.conns, self.upstream)
+            && !group.is_some_and(|group| group.legacy_responses)
         {
-            parts.conns.start_transfer(key);
-            self.slow_clients.plan(&parts.conns, exchange);
-        } else if self.slow_clients.must_pause(&mut parts.conns, exchange) {
-            parts.conns.pause_reading(key);
+            return self.break_off(RefusalReason::NoCloseNotify);
+        }
+        let mut last = Vec::new();
+        let result = self.exchange.response_mut().end(&mut last);
+        self.send(ClientBytes::Bytes(&last));
+        match result {
+            Ok(()) => self.release_backend(false),
+            Err(_) => self.on_event(Event::BrokeOff(Fault::UpstreamAborted)),
         }
     }
 
-    /// Handles a response that needs nothing more of its backend, whose connection may serve the
-    /// next request.
+    /// Continues after a part of the body has passed.
     #[inline(always)]
-    pub(crate) fn response_done<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        is_clean: bool,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return;
-        };
+    pub(super) fn advance(&mut self, end: ResponseEnd) -> Step {
+        if end != ResponseEnd::Pending {
+            self.release_backend(end == ResponseEnd::Clean)
+        } else if unlikely(self.exchange.is_detached())
+            && is_too_long(self.exchange, self.parts.conns.clock.now.micros)
+        {
+            Step::Abort(Fault::ClientAborted)
+        } else {
+            Step::Continue(Progress::Response)
+        }
+    }
+
+    /// Ends the attempt, because the response needs nothing more of its backend. If the end
+    /// `is_clean`, the connection may serve the next request.
+    #[inline(always)]
+    fn release_backend(&mut self, is_clean: bool) -> Step {
+        let ResponseReader {
+            parts, exchange, ..
+        } = self;
         if let Some(attempt) = &exchange.placement().attempt
             && let Some(group) = exchange.placement().group()
         {
@@ -333,248 +281,47 @@ impl Http {
             && !unlikely(exchange.has_unexpected_body())
             && !parts.listeners.is_draining();
         if let Some(upstream) = exchange.placement_mut().end_attempt(parts.worker) {
-            let placement = exchange.placement();
-            parts
-                .upstreams
-                .take_back(&mut parts.conns, upstream, placement, is_reusable);
+            parts.upstreams.take_back(
+                &mut parts.conns,
+                upstream,
+                exchange.placement(),
+                is_reusable,
+            );
         }
-        if unlikely(exchange.response().compressed().is_some())
-            && compressor::content_ended(parts, &mut self.compressor, exchange)
-        {
-            return;
+        let id = exchange.id();
+        if let Some(body) = unlikely(exchange.response_mut().compressed_mut()) {
+            // A turn has yet to send the end.
+            self.compressor.enqueue(id, body);
+            return Step::Continue(Progress::Response);
         }
-        if response_queued(parts, exchange) {
-            self.finish(parts, id);
-        }
+        response_queued(parts, exchange)
     }
 
-    /// Records the exchange whose response was sent, then starts the next one or closes the
-    /// connection.
-    pub(crate) fn finish<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
-        let Some(exchange) = self.exchanges.remove(id) else {
-            return;
-        };
-        let key = exchange.client();
-        parts.conns.cancel_transfer(key);
-        let Some(client) = parts.conns.client(key) else {
-            return;
-        };
-        client.exchange = None;
-        client.forget_authentication();
-        client.requests = client.requests.saturating_add(1);
-        let is_last = exchange.persistence().is_over();
-        let is_unread = unlikely(is_last) && client.has_unread_input(&exchange);
-        self.record(parts, exchange);
-        if !unlikely(is_last) {
-            return self.next_request(parts, key);
-        }
-        if is_unread && !parts.conns.has_ended(key) {
-            linger(parts, key)
-        } else {
-            parts.close_client(key, None)
-        }
+    #[cold]
+    fn break_off(&mut self, reason: RefusalReason) -> Step {
+        self.exchange.set_refusal(RefusalCause::Response(reason));
+        self.on_event(Event::BrokeOff(Fault::UpstreamBadResponse))
     }
 
-    /// Counts and logs a finished exchange.
+    fn on_event(&mut self, event: Event) -> Step {
+        self.dispatcher.on_event(self.parts, self.exchange, event)
+    }
+
     #[inline(always)]
-    fn record<D: Driver>(&mut self, parts: &mut Parts<D>, mut exchange: Box<Exchange>) {
-        parts.record(&mut exchange);
-        self.exchanges.recycle(exchange);
-    }
-
-    /// Queues a response of weir's own, or closes the client's connection if a response has already
-    /// begun, so that the client cannot take it for complete.
-    #[cold]
-    pub(crate) fn respond<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        mut reply: Reply,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return;
-        };
-        if reply.fault == Fault::NoBackend
-            && let Some(group) = exchange.placement().group()
-            && group.backends.is_empty()
-        {
-            reply.status = group.config.empty_status.unwrap_or(reply.status);
-        }
-        if let Some(cause) = reply.refusal {
-            exchange.set_refusal(cause);
-        }
-        if !exchange.is_awaiting() || exchange.is_detached() {
-            return self.abort(parts, id, reply.fault);
-        }
-        end_attempts(parts, exchange, reply.fault);
-        let (client, now) = (exchange.client(), parts.conns.clock.now);
-        exchange.replied(reply.status, now.micros);
-        exchange.set_fault(reply.fault);
-        if reply.close || is_last_request(parts, client) {
-            exchange.end_keep_alive();
-        }
-        // Jitter for `Retry-After`. The client's index makes it differ between clients that are
-        // answered in the same iteration, for which `now` is the same.
-        let chance = (now.micros ^ u64::from(client.index())).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let date = parts.conns.clock.date();
-        let bytes = write_reply(exchange, &reply, now.unix_micros(), chance, &date);
-        send_local_reply(parts, exchange, &bytes);
-    }
-
-    /// Queues the response that the configuration gives to a request.
-    #[cold]
-    pub(crate) fn respond_locally<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        request: &IncomingRequest<'_, '_, '_>,
-    ) {
-        let Some(exchange) = self.exchanges.at(id) else {
-            return;
-        };
-        let view = HeadView::new(request, &parts.conns);
-        let mut reply = match ConfiguredReply::of(request.listener, exchange, &view) {
-            Ok(reply) => reply,
-            Err(refusal) => return self.respond(parts, id, refusal),
-        };
-        let client = exchange.client();
-        let has_route = exchange.info().route.is_some();
-        if !has_route {
-            exchange.log_mut().readers = Readers::NONE;
-        }
-        let is_monitor = !has_route && reply.page.is_none();
-        let is_ready = !parts.listeners.ends_after_request(exchange.info().listener)
-            && parts.conns.stats.not_ready.read() == 0;
-        if is_monitor && !is_ready {
-            reply.status = 503;
-        }
-        exchange.replied(reply.status, parts.conns.clock.now.micros);
-        if is_last_request(parts, client) {
-            exchange.end_keep_alive();
-        }
-        let bytes = reply.write(exchange, &parts.conns.clock.date());
-        send_local_reply(parts, exchange, &bytes);
-    }
-
-    /// Ends an exchange without a (complete) response.
-    #[cold]
-    pub(crate) fn abort<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, fault: Fault) {
-        let Some(mut exchange) = self.exchanges.remove(id) else {
-            return;
-        };
-        let key = exchange.client();
-        compressor::send_waiting_head(parts, &mut exchange);
-        end_attempts(parts, &mut exchange, fault);
-        exchange.aborted(fault, parts.conns.clock.now.micros);
-        if exchange.persistence() == Persistence::UntilClose {
-            parts.conns.reset_on_close(key);
-        }
-        self.record(parts, exchange);
-        parts.close_client(key, None);
-    }
-
-    /// Counts bytes that a transfer took from `source`, and continues the exchange if the transfer
-    /// is over.
-    pub(crate) fn transferred<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        source: Key,
-        count: u64,
-        is_over: bool,
-    ) {
-        if let Some(Role::Upstream(upstream)) = parts.conns.role(source) {
-            if let Some(stats) = parts.upstreams.stats(upstream.slot) {
-                stats.bytes_received.add(count);
-            }
-            if let Some(id) = upstream.exchange
-                && let Some(exchange) = self.exchanges.at(id)
-            {
-                exchange.count_spliced_response(count, parts.worker);
-                let wait = exchange.response_timeout();
-                parts.conns.set_deadline(exchange.client(), wait);
-                if is_over {
-                    let end = exchange.response().end_if_done(true);
-                    self.response_progress(parts, id, source, end);
-                } else {
-                    self.slow_clients.plan(&parts.conns, exchange);
-                }
-            }
-        } else if let Some(id) = parts
-            .conns
-            .client(source)
-            .and_then(|client| client.exchange)
-            && let Some(exchange) = self.exchanges.at(id)
-        {
-            exchange.count_spliced_request(count);
-            if let Some(backend) = exchange.placement().backend() {
-                backend.stats.of(parts.worker).bytes_sent.add(count);
-            }
-            parts.conns.set_deadline(source, exchange.client_timeout());
-            if is_over {
-                request_progress(parts, exchange);
-            }
-        }
-    }
-
-    /// Returns where the bytes of a transfer from `source` go, and how many may still be moved:
-    /// `u64::MAX` for all until its end.
-    pub(crate) fn transfer_target<D: Driver>(
-        &mut self,
-        parts: &Parts<D>,
-        source: Key,
-    ) -> Option<(Key, u64)> {
-        match parts.conns.role(source)? {
-            Role::Client(client) => {
-                let exchange = self.exchanges.at(client.exchange?)?;
-                let left = exchange.request().body().remaining().unwrap_or(0);
-                Some((exchange.upstream()?, left))
-            }
-            Role::Upstream(upstream) => {
-                let exchange = self.exchanges.at(upstream.exchange?)?;
-                let left = exchange.response().body().remaining().unwrap_or(u64::MAX);
-                Some((exchange.client(), left))
-            }
-            Role::Relay(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
-        }
-    }
-
-    /// Turns both connections of an exchange into a tunnel.
-    fn switch<D: Driver>(
-        &mut self,
-        parts: &mut Parts<D>,
-        id: ExchangeId,
-        upstream: Key,
-        head: &[u8],
-        early: Vec<u8>,
-    ) -> Option<Box<Switched>> {
-        let mut exchange = self.exchanges.remove(id)?;
-        let client = exchange.client();
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(head));
-        exchange.request_mut().release(&mut parts.conns);
-        let ahead = parts.conns.client(client)?.end_http();
-        Some(Box::new(Switched {
-            client,
-            upstream,
-            exchange,
-            ahead,
-            early,
-        }))
+    fn send(&mut self, bytes: ClientBytes<'_>) {
+        self.exchange
+            .send_to_client(&mut self.parts.conns, self.parts.worker, bytes);
     }
 }
 
-/// Handles a response whose last byte is queued. Returns true if its exchange can end now, and need
-/// not wait until that is sent.
+/// Handles a response whose last byte is queued. Its exchange ends when that has been sent, or at
+/// once if nothing has to wait for that.
 #[inline(always)]
-pub(crate) fn response_queued<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+pub(super) fn response_queued<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> Step {
     exchange.response_queued();
-    if can_finish_early(parts, exchange) {
-        return true;
+    if can_finish_early(parts, exchange) || parts.conns.is_flushed(exchange.client()) {
+        return Step::Finish;
     }
-    let client = exchange.client();
-    parts.conns.set_deadline(client, exchange.client_timeout());
-    let is_sent = parts.conns.is_flushed(client);
-    if !is_sent {
-        parts.conns.driver.expedite_completions();
-    }
-    is_sent
+    parts.conns.driver.expedite_completions();
+    Step::Continue(Progress::Response)
 }

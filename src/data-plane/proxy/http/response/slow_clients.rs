@@ -12,16 +12,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use weir_balance::backends::availability::ClientMark;
-use weir_base::fault::Fault;
-use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
-use crate::exchange::{Exchange, Exchanges, Phase};
-use crate::http::Http;
-use crate::parts::Parts;
+use crate::exchange::flow::Links;
+use crate::exchange::{Exchange, Exchanges};
+use crate::transport::link::{LinkState, ReadMode};
 use crate::transport::spool::BodyBuffer;
-use crate::transport::{Connections, ExchangeId, HELD_MAX, Roles, backlog};
+use crate::transport::{Connections, ExchangeId, HELD_MAX, backlog};
 
 /// Time for which a backend may have to wait for a client. A client in the same data centre reads
 /// several megabytes in it.
@@ -33,37 +32,37 @@ const PATIENCE_MICROS: u64 = 10_000;
 pub(crate) struct SlowClientChecks(VecDeque<(u64, ExchangeId)>);
 
 impl SlowClientChecks {
-    /// Plans a check for a response that may have to wait for its client.
+    /// Plans a check for a response whose backend is read in this `mode`, if it may have to wait
+    /// for its `client`.
     #[cold]
-    pub(crate) fn plan<D: Driver>(&mut self, conns: &Connections<D>, exchange: &mut Exchange) {
-        if !exchange.response().has_client_check() && limit_of(conns, exchange).is_some() {
+    pub(crate) fn plan<D: Driver>(
+        &mut self,
+        conns: &Connections<D>,
+        exchange: &mut Exchange,
+        mode: ReadMode,
+        client: LinkState,
+    ) {
+        let may_wait = mode == ReadMode::Splice || client.is_congested && !client.has_backlog;
+        if may_wait
+            && !exchange.is_awaiting()
+            && !exchange.response().has_client_check()
+            && limit_of(conns, exchange).is_some()
+        {
             exchange.response_mut().set_client_check(true);
             let due = conns.clock.now.micros + PATIENCE_MICROS;
             self.0.push_back((due, exchange.id()));
         }
     }
 
-    /// Reports whether the backend of a response must pause, because many bytes are queued for its
-    /// client and no more can be buffered.
-    #[inline]
-    pub(crate) fn must_pause<D: Driver>(
-        &mut self,
-        conns: &mut Connections<D>,
-        exchange: &mut Exchange,
-    ) -> bool {
-        if !conns.is_congested(exchange.client()) {
-            false
-        } else if backlog::exists(conns, exchange.client()) {
-            !may_grow(conns, exchange)
-        } else {
-            self.plan(conns, exchange);
-            true
-        }
-    }
-
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Removes and returns the next exchange whose check is due.
+    pub(crate) fn next_due(&mut self, now_micros: u64) -> Option<ExchangeId> {
+        let (_, id) = self.0.pop_front_if(|(due, _)| *due <= now_micros)?;
+        Some(id)
     }
 
     /// Returns the time until the next check is due, at most `most`.
@@ -103,63 +102,45 @@ fn configured_limit(exchange: &Exchange) -> Option<u64> {
     Some(limit.unwrap_or(of_group).0?.0)
 }
 
-/// Begins to buffer the responses that still wait for their clients when their check is due.
-#[cold]
-pub(crate) fn check_clients<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
-    while let Some(&(due, id)) = http.slow_clients.0.front()
-        && due <= parts.conns.clock.now.micros
-    {
-        http.slow_clients.0.pop_front();
-        let Some(exchange) = http.exchanges.find(id) else {
-            continue;
-        };
-        exchange.response_mut().set_client_check(false);
-        let (client, conns) = (exchange.client(), &mut parts.conns);
-        let (Some(upstream), Some(limit)) = (exchange.upstream(), configured_limit(exchange))
-        else {
-            continue;
-        };
-        if backlog::exists(conns, client) || !backlog::holds_up(conns, client, upstream) {
-            continue;
-        }
-        if conns.interrupt_transfer(upstream, client).is_err() {
-            http.abort(parts, id, Fault::Overload);
-            continue;
-        }
-        let address = exchange
-            .info()
-            .named_client
-            .or_else(|| conns.address(client));
-        let body = BodyBuffer::new(client, ClientMark::from(address), limit);
-        backlog::attach(conns, client, body);
-        conns.resume_reading(upstream);
-        let end = exchange.response().end_if_done(true);
-        http.response_progress(parts, id, upstream, end);
-    }
-}
-
-/// Continues after a client has taken a part of its backlog, or a job of its file has finished.
-#[cold]
-pub(crate) fn backlog_moved<D: Driver>(http: &mut Http, parts: &mut Parts<D>, client: Key) {
-    let id = parts.conns.client(client).and_then(|it| it.exchange);
-    let Some(exchange) = id.and_then(|id| http.exchanges.at(id)) else {
-        return;
+/// Begins to buffer a response if it still waits for its client. Returns whether it has begun.
+///
+/// # Errors
+/// If bytes of the response were lost in their pipe.
+pub(crate) fn begin_backlog<D: Driver>(
+    conns: &mut Connections<D>,
+    exchange: &Exchange,
+) -> Result<bool, Errno> {
+    let client = exchange.client();
+    let (Some(upstream), Some(limit)) = (exchange.upstream(), configured_limit(exchange)) else {
+        return Ok(false);
     };
-    let conns = &mut parts.conns;
-    match (exchange.phase(), exchange.upstream()) {
-        (Phase::Relaying, Some(upstream)) => {
-            conns.set_deadline(client, exchange.response_timeout());
-            let is_held_up = exchange.response().is_full();
-            if conns.is_paused(upstream) && !is_held_up && may_grow(conns, exchange) {
-                conns.resume_reading(upstream);
-            }
-        }
-        _ => conns.set_deadline(client, exchange.client_timeout()),
+    if backlog::exists(conns, client) || !backlog::holds_up(conns, client, upstream) {
+        return Ok(false);
     }
+    conns.interrupt_transfer(upstream, client)?;
+    let address = exchange
+        .info()
+        .named_client
+        .or_else(|| conns.address(client));
+    let body = BodyBuffer::new(client, ClientMark::from(address), limit);
+    backlog::attach(conns, client, body);
+    Ok(true)
 }
 
+/// Makes room in the backlog of a client if the backend would have to wait otherwise. Returns
+/// whether there is room.
 #[cold]
-fn may_grow<D: Driver>(conns: &mut Connections<D>, exchange: &Exchange) -> bool {
+pub(crate) fn make_room<D: Driver>(
+    conns: &mut Connections<D>,
+    exchange: &Exchange,
+    links: &Links,
+) -> bool {
+    let Some(upstream) = links.upstream else {
+        return false;
+    };
+    if !links.client.is_congested && upstream.reading != ReadMode::Pause {
+        return true;
+    }
     let limit = limit_of(conns, exchange).unwrap_or(0);
     backlog::make_room(conns, exchange.client(), limit)
 }

@@ -20,20 +20,17 @@ use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_config::{Authentication, ForwardAuth};
 use weir_http::{self as http, Forwarding, RequestEdits};
-use weir_link::authentication::{AuthId, AuthQuestion, AuthReplies, Authenticator, Evidence};
+use weir_link::authentication::{AuthQuestion, AuthReplies, Authenticator, Evidence};
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 
+use super::RouteDecision;
 use super::client_access::Passage;
 use super::incoming_request::{HeadView, IncomingRequest};
-use super::{RouteDecision, reroute};
 use crate::exchange::AUTHENTICATION_WAIT;
-use crate::http::Http;
-use crate::http::client::resume_client;
 use crate::http::request::address_text;
 use crate::parts::Parts;
-use crate::transport::read_buffer::Input;
-use crate::transport::{Role, Roles};
+use crate::transport::{Connections, Role, Roles};
 
 /// The pending questions of a worker, and the passwords that it has found to be correct.
 pub(crate) struct Authentications {
@@ -79,10 +76,20 @@ impl Authentications {
         self.pending > 0 && !self.replies.is_empty()
     }
 
-    fn next_result(&mut self) -> Option<(AuthId, AuthResult)> {
-        let result = self.replies.pop()?;
-        self.pending = self.pending.saturating_sub(1);
-        Some(result)
+    /// Stores the next result with the client that waits for it, and returns that client.
+    pub(crate) fn next_answered<D: Driver>(&mut self, conns: &mut Connections<D>) -> Option<Key> {
+        loop {
+            let ((key, number), result) = self.replies.pop()?;
+            self.pending = self.pending.saturating_sub(1);
+            let now = conns.clock.now.unix_micros();
+            if matches!(conns.find_role(key), Some(Role::Client(_)))
+                && let Some(client) = conns.client(key)
+                && let Some(pending) = &mut client.authentication
+                && pending.finish(number, result, &mut self.passwords, now)
+            {
+                return Some(key);
+            }
+        }
     }
 
     /// Asks for a result. Returns `Failed` at once if there are too many questions.
@@ -106,6 +113,11 @@ impl PendingAuthentication {
     /// Returns the longest time that the request may wait; `None` if it has a result.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.result.is_none().then_some(AUTHENTICATION_WAIT)
+    }
+
+    /// Rejects the request, because it has waited too long.
+    pub(crate) fn give_up(&mut self) {
+        self.result.get_or_insert(AuthResult::Failed);
     }
 
     /// Stores the result of question `number`; returns false if the request does not wait for it.
@@ -191,52 +203,6 @@ pub(crate) fn check<D: Driver>(
         client.authentication = Some(Box::new(authentication));
     }
     passage
-}
-
-/// Takes the results that have arrived, and continues with their requests.
-#[cold]
-pub(crate) fn take_results<D: Driver>(http: &mut Http, parts: &mut Parts<D>) {
-    while let Some(((key, number), result)) = http.authentications.next_result() {
-        let now = parts.conns.clock.now.unix_micros();
-        if !matches!(parts.conns.find_role(key), Some(Role::Client(_))) {
-            continue;
-        }
-        let client = parts.conns.client(key);
-        let authentication = client.and_then(|client| client.authentication.as_mut());
-        let passwords = &mut http.authentications.passwords;
-        if !authentication.is_some_and(|it| it.finish(number, result, passwords, now)) {
-            continue;
-        }
-        resume(http, parts, key);
-    }
-}
-
-/// Refuses a request that has waited too long.
-#[cold]
-pub(crate) fn give_up<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
-    let client = parts.conns.client(key);
-    if let Some(waiting) = client.and_then(|client| client.authentication.as_mut()) {
-        waiting.result.get_or_insert(AuthResult::Failed);
-    }
-    resume(http, parts, key);
-}
-
-/// Continues with a request whose authentication has a result.
-fn resume<D: Driver>(http: &mut Http, parts: &mut Parts<D>, key: Key) {
-    let Some(client) = parts.conns.client(key) else {
-        return;
-    };
-    if let Some(id) = client.exchange {
-        return reroute::route_again(http, parts, id);
-    }
-    let stash = client.stash.take();
-    if parts.conns.has_left(key) {
-        return parts.close_client(key, Some(Fault::ClientAborted));
-    }
-    http.read_head(parts, key, Input::Gathered(stash));
-    if parts.conns.find_role(key).is_some() {
-        resume_client(parts, key);
-    }
 }
 
 /// Returns the result for a name and a password, if it is known; otherwise asks for it.

@@ -28,21 +28,23 @@ use std::time::Duration;
 use weir_balance::route::shard::key::RequestView;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
-use weir_base::ticks::ticks;
 use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
 use weir_runtime::driver::Driver;
 
 use super::authentication::Authentications;
 use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use super::{RouteDecision, Routed, route_request};
-use crate::exchange::detached::outlives_client;
+use crate::exchange::detached::is_given_up;
+use crate::exchange::flow::Progress;
 use crate::exchange::{Exchange, Phase, request_limits};
+use crate::http::buffering;
+use crate::http::dispatch::Dispatcher;
 use crate::http::dispatch::mirror::NO_LISTENER;
-use crate::http::reply::{NO_LONGER_SERVED, Reply, TOO_LARGE, refusal_of};
+use crate::http::reply::{NO_LONGER_SERVED, Reply, TOO_LARGE, refusal_of, respond_locally};
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
-use crate::http::{Http, buffering};
+use crate::http::step::Step;
 use crate::parts::Parts;
-use crate::transport::{ExchangeId, Roles, streams};
+use crate::transport::{Roles, streams};
 use crate::upstreams::placement::{PinnedTable, WaitEnd};
 
 /// What the latest table says about a waiting request.
@@ -52,8 +54,8 @@ enum Rerouted {
     AsBefore,
     /// Its site can no longer be reached in this way.
     SiteMoved,
-    /// The request waits for its authentication, for at most this time.
-    Waits(Duration),
+    /// The request waits for its authentication.
+    Waits,
 }
 
 /// Reports whether there is a newer table than the one that has routed a request.
@@ -62,80 +64,68 @@ pub(crate) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
         && exchange.info().original.epoch() < parts.listeners.epoch()
 }
 
+/// Reports whether a request waits, and a newer table has to route it again.
+pub(crate) fn is_due<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
+    (exchange.is_buffering() || exchange.is_queued()) && is_outdated(parts, exchange)
+}
+
 /// Reports whether a newer table than that of `epoch` has routed a request, or is going to.
 pub(crate) fn supersedes<D>(parts: &Parts<D>, exchange: &Exchange, epoch: Epoch) -> bool {
-    let waits = matches!(exchange.phase(), Phase::Buffering | Phase::Queued(_));
-    epoch < exchange.info().original.epoch() || waits && is_outdated(parts, exchange)
+    epoch < exchange.info().original.epoch() || is_due(parts, exchange)
 }
 
-/// Makes a request wait outside any queue, until [`follow_table`] has routed it again.
-pub(crate) fn suspend<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    let now = parts.conns.clock.now.micros;
-    exchange.queue(None, WaitEnd::after(Duration::MAX, now), now);
-    parts.conns.cancel_transfer(exchange.client());
+/// Makes a request wait outside any queue, until it has been routed again.
+pub(crate) fn suspend(exchange: &mut Exchange, now_micros: u64) {
+    exchange.queue(None, WaitEnd::after(Duration::MAX, now_micros), now_micros);
 }
 
-/// Routes a request again if it waits and its table is outdated. This may end its wait.
-pub(crate) fn follow_table<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
-    let exchange = http.exchanges.find(id);
-    if exchange.is_some_and(|exchange| is_outdated(parts, exchange)) {
-        route_again(http, parts, id);
-    }
-}
-
-/// Routes a request by the latest table, unless it no longer waits.
+/// Routes a request by the latest table, unless it no longer waits. This may end its wait.
 #[cold]
-pub(crate) fn route_again<D: Driver>(http: &mut Http, parts: &mut Parts<D>, id: ExchangeId) {
-    let Some(exchange) = http.exchanges.find(id) else {
-        return;
-    };
-    if !matches!(exchange.phase(), Phase::Buffering | Phase::Queued(_)) {
-        return;
+pub(crate) fn route_again<D: Driver>(
+    parts: &mut Parts<D>,
+    authentications: &mut Authentications,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+) -> Step {
+    if !exchange.is_buffering() && !exchange.is_queued() {
+        return Step::Continue(Progress::Nothing);
     }
     let client = exchange.client();
     if !streams::has_lost_carrier(&parts.conns, client)
-        && apply_latest_table(http, parts, id).is_break()
+        && let Break(step) = apply_latest_table(parts, authentications, exchange)
     {
-        return;
+        return step;
     }
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
     exchange.original_mut().set_epoch(parts.listeners.epoch());
     if let Some(client) = parts.conns.client(client) {
         client.forget_authentication();
     }
     if !exchange.is_queued() || exchange.ticket().is_some() {
-        return;
-    }
-    if parts.conns.has_left(client) && !outlives_client(exchange) {
-        http.abort(parts, id, Fault::ClientAborted);
-    } else if let Err(fault) = http.dispatcher.resume(parts, exchange) {
-        http.respond(parts, id, Reply::from(fault));
+        Step::Continue(Progress::Dispatched)
+    } else if is_given_up(&parts.conns, exchange) {
+        Step::Abort(Fault::ClientAborted)
+    } else {
+        Step::dispatched(dispatcher.resume(parts, exchange))
     }
 }
 
-/// Decides everything about a waiting request again. Breaks if the request has got a response or
+/// Decides everything about a waiting request again. Breaks if the request gets a response or
 /// waits for its authentication.
 fn apply_latest_table<D: Driver>(
-    http: &mut Http,
     parts: &mut Parts<D>,
-    id: ExchangeId,
-) -> ControlFlow<()> {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return Break(());
-    };
+    authentications: &mut Authentications,
+    exchange: &mut Exchange,
+) -> ControlFlow<Step> {
     let client = exchange.client();
     let accepted_by = parts.conns.client(client).map(|client| client.listener);
     let Some((table, listener)) = accepted_by.and_then(|slot| parts.listeners.current_http(slot))
     else {
-        http.respond(parts, id, NO_LONGER_SERVED);
-        return Break(());
+        return Break(Step::respond(NO_LONGER_SERVED));
     };
     let slot = listener.slot;
     let table = PinnedTable::clone(table);
     let Some(listener) = table.listener(slot) else {
-        return Break(());
+        return Break(Step::respond(NO_LONGER_SERVED));
     };
     let received = received_bytes(exchange);
     let is_stream = parts
@@ -152,8 +142,7 @@ fn apply_latest_table<D: Driver>(
                 NoHead::Refused(refusal) => Reply::from(refusal),
                 NoHead::Partial => Fault::ClientBadRequest.into(),
             };
-            http.respond(parts, id, reply);
-            return Break(());
+            return Break(Step::respond(reply));
         }
     };
     // Only the backend may send 100 (Continue) now, and only if weir has not done so.
@@ -169,38 +158,31 @@ fn apply_latest_table<D: Driver>(
         routed_micros: exchange.info().original.routed_micros(),
         authenticated_by: passed.as_ref().map(|rules| &rules.method),
     };
-    let rerouted = decide(
-        parts,
-        &mut http.authentications,
-        exchange,
-        &request,
-        &received,
-    );
+    let rerouted = decide(parts, authentications, exchange, &request, &received);
     if exchange.info().wants_continue {
         request.head = &head;
     }
     match rerouted {
-        Rerouted::Waits(timeout) => {
+        Rerouted::Waits => {
             if let Some(waiting) = exchange.waiting_mut() {
                 waiting.ticket = None;
-                parts.conns.set_deadline(client, ticks(timeout));
             }
+            Break(Step::Continue(Progress::Dispatched))
         }
-        Rerouted::AsBefore => return Continue(()),
-        Rerouted::SiteMoved => http.respond(parts, id, NO_LONGER_SERVED),
+        Rerouted::AsBefore => Continue(()),
+        Rerouted::SiteMoved => Break(Step::respond(NO_LONGER_SERVED)),
         Rerouted::To(routed) => {
             switch_table(parts, exchange, &request, routed);
             let body_bytes_max = listener.body_bytes_max(exchange.info().route);
             if !matches!(routed.decision, RouteDecision::Group(_)) {
-                respond(http, parts, id, &request, routed.decision);
+                Break(respond(parts, exchange, &request, routed.decision))
             } else if exchange.request_mut().limit_to(body_bytes_max) {
-                return Continue(());
+                Continue(())
             } else {
-                http.respond(parts, id, TOO_LARGE);
+                Break(Step::respond(TOO_LARGE))
             }
         }
     }
-    Break(())
 }
 
 /// Returns the head that the client sent, with the part of the body that waits in memory.
@@ -223,13 +205,17 @@ fn decide<D: Driver>(
         client.scan = exchange.original_mut().scan.take();
     }
     let routed = route_request(parts, authentications, request, received);
-    let mut wait = None;
+    let mut waits = false;
     if let Some(client) = parts.conns.client(request.client) {
         exchange.original_mut().scan = client.scan.take();
-        wait = client.waits_for_authentication();
+        waits = client.waits_for_authentication().is_some();
     }
     let Some(routed) = routed else {
-        return wait.map_or_else(|| keep_table(parts, exchange, request), Rerouted::Waits);
+        return if waits {
+            Rerouted::Waits
+        } else {
+            keep_table(parts, exchange, request)
+        };
     };
     let site = routed.matched.route.map(|at| request.listener.site(at));
     let is_other_site = site
@@ -329,20 +315,15 @@ fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
 
 /// Responds to a request that no longer goes to a group.
 fn respond<D: Driver>(
-    http: &mut Http,
     parts: &mut Parts<D>,
-    id: ExchangeId,
+    exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     decision: RouteDecision,
-) {
-    let Some(exchange) = http.exchanges.at(id) else {
-        return;
-    };
+) -> Step {
     if decision == RouteDecision::Local && !exchange.is_detached() {
         exchange.request_mut().release(&mut parts.conns);
-        http.respond_locally(parts, id, request);
+        respond_locally(parts, exchange, request)
     } else {
-        let reply = refusal_of(parts, exchange, request.table, decision);
-        http.respond(parts, id, reply);
+        Step::respond(refusal_of(parts, exchange, request.table, decision))
     }
 }

@@ -46,7 +46,7 @@ impl<'p, D: Driver> Activity<'p, D> {
         Some(match plane.parts.conns.find_role(key)? {
             Role::Client(client) if client.listener == NO_LISTENER => return None,
             Role::Client(client) => match client.exchange {
-                Some(id) => idle(client.listener).with_exchange(plane.http.exchanges.peek(id)?),
+                Some(id) => idle(client.listener).with_exchange(plane.http.exchange(id)?),
                 None => idle(client.listener).before_exchange(client),
             },
             Role::Relay(side) if side.is_client => {

@@ -1,0 +1,347 @@
+//! The work of [`Http`] that no event of a connection brings, or that involves a second exchange.
+//!
+//! Each task runs its steps like an event does, and has them concluded.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use weir_balance::backends::queue::Call;
+use weir_balance::route::site::Mirror;
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+use weir_base::limits::COMPRESSION_TURN_BYTES;
+use weir_base::slab::Key;
+use weir_runtime::buffer_files::FileJob;
+use weir_runtime::driver::Driver;
+
+use super::client::resume_client;
+use super::dispatch::mirror;
+use super::response::slow_clients::begin_backlog;
+use super::route::incoming_request::IncomingRequest;
+use super::route::reroute;
+use super::step::Step;
+use super::{Http, buffering};
+use crate::exchange::detached::{DetachedKind, is_given_up, outlives_client};
+use crate::exchange::{Event, Exchange, RequestInfo};
+use crate::journal::trace::Trace;
+use crate::parts::Parts;
+use crate::transport::read_buffer::Input;
+use crate::transport::{ExchangeId, Next, Role, Roles, backlog};
+
+impl Http {
+    /// Returns an exchange, or `None` if it has ended.
+    pub(crate) fn exchange(&self, id: ExchangeId) -> Option<&Exchange> {
+        self.exchanges.peek(id)
+    }
+
+    pub(crate) fn exchange_mut(&mut self, id: ExchangeId) -> Option<&mut Exchange> {
+        self.exchanges.find(id)
+    }
+
+    /// Whether requests go on whose clients have left.
+    pub(crate) fn has_abandoned(&self) -> bool {
+        self.detached.has_abandoned()
+    }
+
+    /// Returns the time until the next task is due, at most `most`.
+    #[inline]
+    pub(crate) fn time_to_next_task(&mut self, now_micros: u64, most: Duration) -> Duration {
+        if self.authentications.has_results() || self.compressor.has_work() {
+            return Duration::ZERO;
+        }
+        let most = self
+            .slow_clients
+            .time_to_next(&mut self.exchanges, now_micros, most);
+        while let Some((due, id)) = self.dispatcher.next_hedge() {
+            if self
+                .exchanges
+                .find(id)
+                .is_some_and(|exchange| exchange.awaits_hedge(due))
+            {
+                return most.min(Duration::from_micros(due.saturating_sub(now_micros)));
+            }
+            self.dispatcher.remove_hedge();
+        }
+        most
+    }
+
+    /// Does the tasks that are due.
+    #[inline]
+    pub(crate) fn run_due_tasks<D: Driver>(&mut self, parts: &mut Parts<D>) {
+        if unlikely(self.authentications.is_waiting()) {
+            self.take_authentications(parts);
+        }
+        if unlikely(!self.slow_clients.is_empty()) {
+            self.check_slow_clients(parts);
+        }
+        if unlikely(self.dispatcher.next_hedge().is_some()) {
+            self.send_hedges(parts);
+        }
+    }
+
+    #[cold]
+    fn send_hedges<D: Driver>(&mut self, parts: &mut Parts<D>) {
+        while let Some((due, id)) = self.dispatcher.next_hedge()
+            && due <= parts.conns.clock.now.micros
+        {
+            self.dispatcher.remove_hedge();
+            if let Some(exchange) = self.exchanges.find(id)
+                && exchange.awaits_hedge(due)
+            {
+                let step = self.dispatcher.hedge_due(parts, exchange);
+                self.conclude(parts, id, step);
+            }
+        }
+    }
+
+    /// Begins to buffer the responses that still wait for their clients when their check is due.
+    #[cold]
+    fn check_slow_clients<D: Driver>(&mut self, parts: &mut Parts<D>) {
+        while let Some(id) = self.slow_clients.next_due(parts.conns.clock.now.micros) {
+            let Some(exchange) = self.exchanges.find(id) else {
+                continue;
+            };
+            exchange.response_mut().set_client_check(false);
+            let upstream = exchange.upstream();
+            match begin_backlog(&mut parts.conns, exchange) {
+                Ok(false) => {}
+                Ok(true) => {
+                    // The end of the response may have been in the pipe.
+                    let end = exchange.response().end_if_done(true);
+                    if let Some(mut reader) = upstream.and_then(|key| self.reader(parts, id, key)) {
+                        let step = reader.advance(end);
+                        self.conclude(parts, id, step);
+                    }
+                }
+                Err(_) => self.conclude(parts, id, Step::Abort(Fault::Overload)),
+            }
+        }
+    }
+
+    /// Continues with the requests whose authentication has got a result.
+    #[cold]
+    fn take_authentications<D: Driver>(&mut self, parts: &mut Parts<D>) {
+        while let Some(client) = self.authentications.next_answered(&mut parts.conns) {
+            self.authenticated(parts, client);
+        }
+    }
+
+    /// Rejects a request that has waited too long for its authentication.
+    #[cold]
+    pub(super) fn authentication_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        if let Some(client) = parts.conns.client(key)
+            && let Some(pending) = &mut client.authentication
+        {
+            pending.give_up();
+        }
+        self.authenticated(parts, key);
+    }
+
+    /// Routes a request again, now that its authentication has a result.
+    fn authenticated<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
+        let Some(client) = parts.conns.client(key) else {
+            return;
+        };
+        if let Some(id) = client.exchange {
+            return self.conclude(parts, id, Step::Reroute);
+        }
+        let stash = client.stash.take();
+        if parts.conns.has_left(key) {
+            return parts.close_client(key, Some(Fault::ClientAborted));
+        }
+        self.read_head(parts, key, Input::Gathered(stash));
+        if parts.conns.find_role(key).is_some() {
+            resume_client(parts, key);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_content_to_compress(&self) -> bool {
+        self.compressor.has_work()
+    }
+
+    /// Gives turns to the responses that have waited longest for the compressor, until the budget
+    /// of an iteration is used up.
+    #[inline(never)]
+    pub(crate) fn compress<D: Driver>(&mut self, parts: &mut Parts<D>) {
+        let mut spent = 0;
+        while spent < COMPRESSION_TURN_BYTES
+            && let Some(id) = self.compressor.next()
+        {
+            if let Some(exchange) = self.exchanges.find(id)
+                && let Some(body) = exchange.response().compressed()
+            {
+                spent += body.work();
+                let step = self.compressor.take_turn(parts, exchange);
+                self.conclude(parts, id, step);
+            }
+        }
+    }
+
+    /// Returns a finished job of a file to its body. If that is a response, returns what is due on
+    /// the connection of its client.
+    #[cold]
+    pub(crate) fn job_finished<D: Driver>(&mut self, parts: &mut Parts<D>, job: FileJob) -> Next {
+        let exchange = match parts.conns.find_role(job.owner) {
+            Some(Role::Client(client)) => client.exchange.and_then(|id| self.exchanges.at(id)),
+            _ => None,
+        };
+        let Some(exchange) = exchange else {
+            for block in job.blocks {
+                parts.conns.give_back(block);
+            }
+            return Next::Nothing;
+        };
+        let id = exchange.id();
+        let step = if exchange
+            .request()
+            .buffered()
+            .is_some_and(|request| request.owns(&job))
+        {
+            buffering::job_finished(parts, &mut self.dispatcher, exchange, job)
+        } else {
+            match backlog::job_finished(&mut parts.conns, job) {
+                Ok(next) => return next,
+                Err(_) => Step::respond(Fault::Overload),
+            }
+        };
+        self.conclude(parts, id, step);
+        Next::Nothing
+    }
+
+    /// Routes a request again if it waits and its table is outdated. This may end its wait.
+    pub(crate) fn follow_table<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+        if self
+            .exchanges
+            .peek(id)
+            .is_some_and(|exchange| reroute::is_due(parts, exchange))
+        {
+            self.conclude(parts, id, Step::Reroute);
+        }
+    }
+
+    /// Handles a notification of free capacity for a waiting request. If its client has left, the
+    /// request is not sent to a backend.
+    #[cold]
+    pub(crate) fn capacity_freed<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        call: &Call,
+    ) {
+        self.follow_table(parts, id);
+        let Some(exchange) = self
+            .exchanges
+            .find(id)
+            .filter(|exchange| exchange.is_called(call))
+        else {
+            return;
+        };
+        let step = if is_given_up(&parts.conns, exchange) {
+            Step::Abort(Fault::ClientAborted)
+        } else {
+            Step::dispatched(self.dispatcher.capacity_freed(parts, exchange, Some(call)))
+        };
+        self.conclude(parts, id, step);
+    }
+
+    /// Lets an exchange go on although the connection of its client has failed. Returns false if it
+    /// must end instead.
+    pub(super) fn abandon<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) -> bool {
+        if let Some(exchange) = self.exchanges.at(id)
+            && !exchange.is_detached()
+            && exchange.is_awaiting()
+            && outlives_client(exchange)
+        {
+            let client = parts.client_address(exchange).map(|address| address.ip());
+            if self.detached.admits(DetachedKind::Abandoned, client) {
+                self.detach(parts, id, DetachedKind::Abandoned, client);
+            }
+        }
+        let Some(exchange) = self
+            .exchanges
+            .at(id)
+            .filter(|exchange| exchange.is_detached())
+        else {
+            return false;
+        };
+        exchange.set_fault(Fault::ClientAborted);
+        exchange.end_keep_alive();
+        let unsent = parts.conns.stop_sending(exchange.client());
+        parts.conns.give_back_all(unsent);
+        true
+    }
+
+    /// Gives an exchange the permit to go on without a client, and aborts the one that it
+    /// displaces.
+    fn detach<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        kind: DetachedKind,
+        client: Option<IpAddr>,
+    ) {
+        let Some(exchange) = self.exchanges.at(id) else {
+            return;
+        };
+        let (detached, displaced) = self.detached.take(kind, client, id);
+        exchange.detach(detached);
+        if let Some(displaced) = displaced.filter(|id| self.exchanges.peek(*id).is_some()) {
+            self.on_event(parts, displaced, Event::ClientFailed);
+        }
+    }
+
+    /// Begins the copies of a request for the mirrors of its route.
+    #[cold]
+    pub(super) fn begin_copies<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: ExchangeId,
+        request: &IncomingRequest<'_, '_, '_>,
+        mirrors: &[Mirror],
+        trace: Option<Trace>,
+    ) {
+        let permits = &self.detached.incomplete_copies;
+        for mirror in mirrors {
+            if let Some(exchange) = self.exchanges.at(id)
+                && let Some(displaced) =
+                    mirror::begin(parts, permits, exchange, request, *mirror, trace)
+                && let Some(displaced) = self.exchanges.find(displaced)
+            {
+                let dropped = displaced.request_mut().take_copies().count();
+                parts.conns.stats.mirror.overload.add(dropped as u64);
+            }
+        }
+    }
+
+    /// Adds the next bytes from the client to the copies of its request, and sends those that are
+    /// complete, each as an exchange of its own.
+    #[cold]
+    pub(super) fn copy_body<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        original: ExchangeId,
+        input: &[u8],
+    ) {
+        let Some(original) = self.exchanges.at(original) else {
+            return;
+        };
+        let RequestInfo { method, grpc, .. } = *original.info();
+        let address = parts.client_address(original);
+        let sender = address.map(|address| address.ip());
+        for copy in mirror::copy_body(parts, original, input) {
+            if !self.detached.admits(DetachedKind::Mirrored, sender) {
+                parts.conns.stats.mirror.overload.inc();
+                continue;
+            }
+            let id = mirror::open_exchange(parts, &mut self.exchanges, &copy);
+            self.detach(parts, id, DetachedKind::Mirrored, sender);
+            if let Some(exchange) = self.exchanges.at(id) {
+                exchange.describe_copy(copy.placement, copy.body, method, grpc);
+                exchange.set_named_client(address);
+                let step = mirror::send(parts, &mut self.dispatcher, exchange, &copy.bytes);
+                self.conclude(parts, id, step);
+            }
+        }
+    }
+}
