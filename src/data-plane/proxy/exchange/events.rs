@@ -188,11 +188,10 @@ impl Exchange {
     /// Decides what follows an event.
     pub(crate) fn on_event(&mut self, event: Event) -> Action {
         match event {
-            // A response that has begun is sent to its end. A client that closes earlier counts as
-            // gone, as in nginx and Envoy. A client that only half-closes and still waits looks the
-            // same, but is rare.
+            // A client that closes while a backend works for it counts as gone, as in nginx and
+            // Envoy. A client that only half-closes and still waits looks the same, but is rare.
             Event::ClientEnded { pipelined }
-                if self.has_request() && !self.is_awaiting() || outlives_client(self) =>
+                if self.has_both_messages() || outlives_client(self) =>
             {
                 if !pipelined {
                     self.persistence.end();
@@ -230,6 +229,11 @@ impl Exchange {
                 }
             }
         }
+    }
+
+    /// Whether request and response have arrived completely, so that no backend is needed any more.
+    fn has_both_messages(&self) -> bool {
+        self.has_request() && !self.is_awaiting() && self.upstream().is_none()
     }
 
     fn on_timeout(&mut self, silence: Silence) -> Action {

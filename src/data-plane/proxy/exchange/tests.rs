@@ -280,8 +280,9 @@ fn status_to_retry_replaces_the_backend_only_with_a_copy() {
 }
 
 #[test]
-fn client_that_closes_before_its_response_begins_has_left() {
+fn client_that_closes_while_a_backend_works_for_it_has_left() {
     let mut last = relaying(sent(PLAIN));
+    last.attempts.placement.attempt = None;
     let ended = |pipelined| Event::ClientEnded { pipelined };
     assert_eq!(last.on_event(ended(true)), Action::Continue);
     assert!(!last.persistence.is_over(), "another request is buffered");
@@ -291,6 +292,7 @@ fn client_that_closes_before_its_response_begins_has_left() {
     check(uploading(sent(PLAIN)), ended(false), aborted);
     check(sent(PLAIN), ended(false), aborted);
     check(sent(PLAIN), ended(true), aborted);
+    check(relaying(sent(PLAIN)), ended(false), aborted);
     check(sent(PLAIN), Event::ClientFailed, aborted);
 }
 

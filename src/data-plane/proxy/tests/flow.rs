@@ -2,7 +2,7 @@
 
 use crate::tests::peers::{Act, Service};
 use crate::tests::rule::Fate;
-use crate::tests::site::{WEB, millis, send, text};
+use crate::tests::site::{WEB, millis, request, send, text};
 use crate::tests::world::World;
 
 const CHUNKED_POST: &str = "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -31,4 +31,42 @@ fn request_that_ends_after_its_response_has_begun_does_not_start_the_timeout_of_
         vec![send(CHUNKED_POST), Act::Wait(10_000), send("0\r\n\r\n")],
     );
     assert_eq!(text(&world.wait_for(&client, 0).unwrap()), "late");
+}
+
+#[test]
+fn client_that_leaves_a_silent_stream_frees_its_backend() {
+    for departure in [Act::Close, Act::Finish, Act::Reset] {
+        let mut world = World::site(1, "", "");
+        world.backend(1, |_, _| {
+            vec![send(
+                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
+            )]
+        });
+        world.client(
+            WEB,
+            vec![send(&request("GET", "/")), Act::Wait(20_000), departure],
+        );
+        world.run_for(millis(10));
+        assert_eq!(world.open_links(), 2);
+        world.run_for(millis(20));
+        assert_eq!(world.open_links(), 0);
+        world.run_for(millis(2_000));
+        assert!(
+            world.failed_requests().is_empty(),
+            "the backend is not to blame"
+        );
+    }
+}
+
+#[test]
+fn paused_client_that_leaves_gives_up_its_place_in_the_queue() {
+    let group =
+        "queue.timeout = \"10s\"\nbackend = [{ address = \"10.0.0.1:80\", requests_max = 1 }]";
+    let mut world = World::site(0, "", group);
+    world.backend(1, |_, _| Vec::new());
+    world.client(WEB, vec![send(&request("GET", "/"))]);
+    world.run_for(millis(5));
+    world.client(WEB, vec![send(CHUNKED_POST), Act::Wait(20_000), Act::Close]);
+    world.run_for(millis(400));
+    assert_eq!(world.requests_with(499), 1);
 }

@@ -3,10 +3,12 @@
 
 use rustix::io::Errno;
 use weir_balance::backends::restart::accepted;
+use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
+use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
 use crate::exchange::{Action, Event, Exchange, Silence, failure_of};
 use crate::http::grpc::end_call;
@@ -125,6 +127,9 @@ impl Dispatcher {
         parts: &mut Parts<D>,
         exchange: &mut Exchange,
     ) -> Step {
+        if parts.conns.is_paused(exchange.client()) && is_given_up(&parts.conns, exchange) {
+            return Step::Abort(Fault::ClientAborted);
+        }
         if exchange.attempts().pause().is_some() {
             return restart::due(parts, self, exchange);
         }

@@ -7,24 +7,12 @@ use weir_balance::backends::limit::Limited;
 
 use super::backend::Arrival;
 use super::client::Record;
-use super::connection::Departure;
+
 use super::messages::{id_of, kind_of};
 use super::properties::{Property, Violation};
-use super::table::{Event, Kind, Role, Transport};
+use super::table::Event;
 use crate::tests::checker::check_nothing_is_left;
 use crate::tests::world::World;
-
-/// Reports whether weir is known not to notice that this client has left, as long as its backend is
-/// silent. This is the only exception from the properties: after a response has begun, the end of a
-/// TCP connection counts as a half-close, so the backend stays busy until it sends more.
-pub(super) fn leaves_unnoticed(role: Role) -> bool {
-    let closes = match role.transport {
-        Transport::Plain | Transport::Tls => role.departure != Departure::Reset,
-        Transport::Http2 => role.departure == Departure::Close,
-        Transport::Http3 | Transport::Tcp => false,
-    };
-    closes && matches!(role.kind, Kind::Stream | Kind::Grpc)
-}
 
 /// Checks that nothing is left a second after all exchanges have ended, while `connected` clients
 /// keep an idle connection.

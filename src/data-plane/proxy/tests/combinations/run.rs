@@ -289,7 +289,7 @@ impl Run {
     fn pause(&self, role: Role) -> u64 {
         let is_detached = self.settings.has(Section::Site, "ignore_client_abort")
             && role.persona.tenant == Tenant::First;
-        if self.event == Event::ClientsLeave && !is_detached && !leftovers::leaves_unnoticed(role) {
+        if self.event == Event::ClientsLeave && !is_detached {
             FOR_EVER
         } else {
             PAUSE
