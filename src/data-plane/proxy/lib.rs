@@ -92,7 +92,8 @@ fn spawn_over<D: Driver + 'static>(
     let name = format!("weir-{}", setup.worker.0);
     let cpu = setup.cpu;
     executor::spawn(&name, cpu, setup.io, move || {
-        let (worker, io) = (setup.worker.0, setup.io.name());
+        let worker = setup.worker.0;
+        let io = setup.io.name();
         setup
             .stats
             .io_uring

@@ -74,7 +74,8 @@ impl<D: Driver> Parts<D> {
         if let Some(fault) = unlikely(exchange.outcome().fault) {
             self.exchange_failed(exchange, fault);
         }
-        let (conns, key) = (&self.conns, exchange.client());
+        let conns = &self.conns;
+        let key = exchange.client();
         self.journal.record(exchange, conns.clock.now, || {
             (conns.address(key), tls::suite(conns, key))
         });
@@ -100,7 +101,8 @@ impl<D: Driver> Parts<D> {
             _ => fault == Fault::UpstreamBadResponse && exchange.outcome().times.answered > 0,
         };
         if is_of_body {
-            let (refused, now) = (&mut self.journal.refused, self.conns.clock.now);
+            let refused = &mut self.journal.refused;
+            let now = self.conns.clock.now;
             refused.add(exchange, refusal, MaskedHead::default(), now);
         }
         if fault == Fault::ClientBadRequest {
@@ -112,7 +114,8 @@ impl<D: Driver> Parts<D> {
                 [b'/', ..] => texts.host,
                 _ => b"",
             };
-            let (method, host) = (texts.method.escape_ascii(), host.escape_ascii());
+            let method = texts.method.escape_ascii();
+            let host = host.escape_ascii();
             let request = format!("{method} {host}{}", masked_target(texts.target));
             let line = request.trim_ascii();
             // Who tries a port by hand, such as by `echo | openssl s_client`, sends an empty line.

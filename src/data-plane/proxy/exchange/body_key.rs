@@ -93,7 +93,7 @@ impl BodyKeyScan {
         let mut searches = self.searches.borrow_mut();
         let at = searches
             .iter()
-            .position(|it| it.key == *key && it.key_bytes_max == key_bytes_max)
+            .position(|search| search.key == *key && search.key_bytes_max == key_bytes_max)
             .unwrap_or_else(|| {
                 searches.push(KeySearch {
                     key: key.clone(),

@@ -133,7 +133,7 @@ pub(crate) fn is_given_up<D: Driver>(conns: &Connections<D>, exchange: &Exchange
 /// Returns whether an exchange is a copy for a mirror.
 pub(crate) fn is_mirrored(exchange: &Exchange) -> bool {
     let detached = exchange.detached.as_ref();
-    detached.is_some_and(|it| it.kind == DetachedKind::Mirrored)
+    detached.is_some_and(|detached| detached.kind == DetachedKind::Mirrored)
 }
 
 /// Returns whether the rest of a response that is dropped is not worth reading. It may be endless.

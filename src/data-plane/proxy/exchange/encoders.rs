@@ -176,7 +176,8 @@ fn write_zstd(
     } else {
         ZSTD_EndDirective::ZSTD_e_flush
     };
-    let (mut output, mut input) = (OutBuffer::around(output), InBuffer::around(content));
+    let mut output = OutBuffer::around(output);
+    let mut input = InBuffer::around(content);
     let left = context.compress_stream2(&mut output, &mut input, directive);
     (left == Ok(0)).then(|| output.pos())
 }

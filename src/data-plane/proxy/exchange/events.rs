@@ -282,14 +282,12 @@ impl Exchange {
         let result = match (&self.phase, next) {
             (_, Some(NextAttempt::Reconnect(_))) | (Phase::Done, _) => None,
             (Phase::Relaying, _) => Some(ExchangeResult::BrokeOff),
-            _ if failed.counted => None,
-            _ if !failed.established => Some(ExchangeResult::ConnectFailed),
-            // The pooled connection may have been closed while it was idle.
-            _ if failed.reused && !failed.answering => None,
-            _ => Some(ExchangeResult::NoAnswer),
+            _ => result_before_response(failed),
         };
+        if self.attempts.is_hedged() {
+            return Action::DropAttempt(result);
+        }
         match next {
-            _ if self.attempts.other.is_some() => Action::DropAttempt(result),
             Some(next) => Action::Retry(next, result),
             None => self.give_up(failed.fault, result),
         }
@@ -425,6 +423,20 @@ impl Exchange {
     }
 }
 
+/// Returns what a connection that has failed before the response shows about its backend.
+fn result_before_response(failed: FailedAttempt) -> Option<ExchangeResult> {
+    if failed.counted {
+        None
+    } else if !failed.established {
+        Some(ExchangeResult::ConnectFailed)
+    } else if failed.reused && !failed.answering {
+        // The pooled connection may have been closed while it was idle.
+        None
+    } else {
+        Some(ExchangeResult::NoAnswer)
+    }
+}
+
 /// Returns why the selected attempt of an exchange has ended with `event`, if its backend has
 /// failed.
 #[cold]
@@ -460,11 +472,11 @@ pub(crate) fn failure_of(
 /// Returns what an operator can do about responses of a group that are refused for this reason.
 fn fix_of_response(reason: RefusalReason, group: Option<&Group>) -> &'static str {
     let accepts_legacy = group.is_some_and(|group| group.legacy_responses);
-    match reason {
-        RefusalReason::HeadTooLarge => "raise limits.head_bytes of its group",
-        _ if reason.is_accepted_as_legacy() && !accepts_legacy => {
-            "legacy_responses = true in its group accepts what old servers send"
-        }
-        _ => "",
+    if reason == RefusalReason::HeadTooLarge {
+        "raise limits.head_bytes of its group"
+    } else if reason.is_accepted_as_legacy() && !accepts_legacy {
+        "legacy_responses = true in its group accepts what old servers send"
+    } else {
+        ""
     }
 }

@@ -24,7 +24,7 @@ impl GrpcCall {
     /// Returns the gRPC call, if the request is one.
     #[cold]
     pub(crate) fn of(head: &RequestHead<'_, '_>, began_micros: u64) -> Option<GrpcCall> {
-        head.field("content-type").filter(|it| is_grpc(it))?;
+        head.field("content-type").filter(|kind| is_grpc(kind))?;
         let timeout = head.field("grpc-timeout").and_then(timeout);
         Some(GrpcCall {
             deadline: timeout.map(|timeout| {
@@ -38,7 +38,9 @@ impl GrpcCall {
     /// on other connections, the deadline is the connect timeout.
     #[cold]
     pub(crate) fn limit<D: Driver>(self, conns: &mut Connections<D>, upstream: Key) {
-        let is_stream = conns.upstream(upstream).is_some_and(|it| it.is_stream);
+        let is_stream = conns
+            .upstream(upstream)
+            .is_some_and(|upstream| upstream.is_stream);
         if let Some(deadline) = self.deadline.filter(|_| is_stream) {
             let left = ticks(Duration::from_micros(
                 deadline.saturating_sub(conns.clock.now.micros),

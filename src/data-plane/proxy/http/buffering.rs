@@ -34,7 +34,9 @@ use crate::transport::spool::BodyGrowth;
 #[cold]
 pub(crate) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
     let group = exchange.placement().group()?;
-    let of_route = exchange.matched_route().and_then(|it| it.request_buffering);
+    let of_route = exchange
+        .matched_route()
+        .and_then(|route| route.request_buffering);
     let limit = of_route.or(group.config.request_buffering)?;
     let length = exchange.request().body().remaining();
     let total = length.map(|length| length.saturating_add(exchange.outcome().bytes_received));

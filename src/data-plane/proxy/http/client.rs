@@ -168,7 +168,7 @@ pub(crate) fn await_request<D: Driver>(parts: &mut Parts<D>, key: Key) {
         client.began_micros = None;
         let slot = client.listener;
         let timeouts = parts.listeners.timeouts(slot);
-        let wait = timeouts.map_or(0, |it| it.head.min(it.idle).ticks());
+        let wait = timeouts.map_or(0, |timeouts| timeouts.head.min(timeouts.idle).ticks());
         parts.conns.set_deadline(key, wait);
     }
 }
@@ -274,7 +274,8 @@ pub(crate) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool
     let Some(client) = parts.conns.client(key) else {
         return true;
     };
-    let (slot, requests) = (client.listener, client.requests.saturating_add(1));
+    let slot = client.listener;
+    let requests = client.requests.saturating_add(1);
     let listener = parts.listeners.listener(slot);
     let requests_max = listener.map_or(u32::MAX, |listener| listener.config.limits.requests_max());
     parts.closes_soon(slot) || requests >= requests_max
@@ -339,7 +340,8 @@ pub(crate) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
         return false;
     };
     let is_first = client.requests == 0 && !client.is_stream;
-    let (slot, refused) = (client.listener, client.refused);
+    let slot = client.listener;
+    let refused = client.refused;
     let Some(listener) = parts.listeners.listener(slot) else {
         return false;
     };

@@ -192,7 +192,8 @@ impl Http {
         let Some(client) = parts.conns.client(key) else {
             return;
         };
-        let (slot, stash) = (client.listener, client.stash.take());
+        let slot = client.listener;
+        let stash = client.stash.take();
         let timeouts = parts.listeners.timeouts(slot);
         let idle = timeouts.map_or(0, |timeouts| timeouts.idle.ticks());
         parts.conns.set_deadline(key, idle);
@@ -495,7 +496,8 @@ impl Http {
             exchange.describe_unreadable(bytes);
             parts.journal.begin_unreadable(exchange.log_mut(), bytes);
             exchange.log_mut().label.client = parts.conns.address(key);
-            let (refused, now) = (&mut parts.journal.refused, parts.conns.clock.now);
+            let refused = &mut parts.journal.refused;
+            let now = parts.conns.clock.now;
             if let Some((cause, listener)) = reply.refusal.zip(exchange.listener())
                 && !refused.is_flooded(&listener.config.name, now)
             {

@@ -217,7 +217,8 @@ pub(super) fn respond<D: Driver>(
         return Step::Abort(reply.fault);
     }
     end_attempts(parts, exchange, reply.fault);
-    let (client, now) = (exchange.client(), parts.conns.clock.now);
+    let client = exchange.client();
+    let now = parts.conns.clock.now;
     exchange.replied(reply.status, now.micros);
     exchange.set_fault(reply.fault);
     if reply.close || is_last_request(parts, client) {

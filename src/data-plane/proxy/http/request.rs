@@ -211,7 +211,10 @@ pub(crate) fn write_head(
     };
     let mut named = [0_u8; IP_BYTES_MAX];
     let mut digits = [0; 16];
-    let id = (listener.config.request_id).then(|| id_of(exchange, &mut digits));
+    let id = listener
+        .config
+        .request_id
+        .then(|| id_of(exchange, &mut digits));
     let traceparent = trace.map(|trace| TraceEdit {
         parent: trace.context.text(),
         keeps_state: trace.is_continued,

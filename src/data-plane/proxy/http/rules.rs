@@ -42,7 +42,7 @@ pub(crate) fn collect_facts<D: Driver>(
         || levels_of(exchange)
             .iter()
             .flatten()
-            .any(|it| it.needs_request);
+            .any(|rules| rules.needs_request);
     let view = HeadView::new(request, &parts.conns);
     Box::new(RequestFacts {
         head: if needs_head {
@@ -218,7 +218,8 @@ fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
 /// Calls `edit` with the values of the variables. Of a request that could not be read, little is
 /// known.
 pub(crate) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variables<'_>) -> T) -> T {
-    let (placement, facts) = (exchange.placement(), exchange.facts());
+    let placement = exchange.placement();
+    let facts = exchange.facts();
     edit(&Variables {
         client: facts.and_then(|facts| facts.client),
         certificate: exchange.info().certificate.as_deref(),

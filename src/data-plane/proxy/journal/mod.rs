@@ -194,7 +194,8 @@ impl Journal {
     #[cold]
     pub(super) fn record_forwarding(&self, sample: IterationSample, before: ForwardedMessages) {
         let IterationSample { micros, weight } = sample;
-        let (now, stats) = (self.forwarded, &self.stats.forwarding);
+        let now = self.forwarded;
+        let stats = &self.stats.forwarding;
         let requests = now.requests - before.requests;
         stats.to_backend.record_many(micros, requests * weight);
         let responses = now.responses - before.responses;
@@ -233,14 +234,13 @@ impl Journal {
                 }
             }
             if let Some(trial) = unlikely(listener.trial.as_ref()) {
-                (self.trial_requests).count(&trial.live, exchange, client().0, now.micros);
+                self.trial_requests
+                    .count(&trial.live, exchange, client().0, now.micros);
             }
             self.count_request(exchange, duration);
         }
-        let (times, connect) = (
-            exchange.outcome().times,
-            connect_micros(exchange).unwrap_or(0),
-        );
+        let times = exchange.outcome().times;
+        let connect = connect_micros(exchange).unwrap_or(0);
         self.stats.phases.record(times.head, times.queue, connect);
         if self.is_reportable(exchange.log().readers) {
             let (client, tls) = client();

@@ -25,8 +25,8 @@ pub(crate) struct RecentRefusals(VecDeque<RefusedMessage>);
 impl RecentRefusals {
     /// Reports whether all requests that are kept for a listener were refused a moment ago.
     pub(crate) fn is_flooded(&self, listener: &str, now: LoopTime) -> bool {
-        let requests = self.0.iter().filter(|it| it.group.is_none());
-        let mut kept = requests.filter(|it| it.listener == listener);
+        let requests = self.0.iter().filter(|message| message.group.is_none());
+        let mut kept = requests.filter(|message| message.listener == listener);
         kept.nth(REFUSED_KEPT_MAX - 1)
             .is_some_and(|oldest| now.unix_micros() / 1000 < oldest.at_ms + FLOOD_MS)
     }
@@ -43,12 +43,14 @@ impl RecentRefusals {
         let placement = matches!(cause, RefusalCause::Response(_)).then_some(exchange.placement());
         let [method, host, target] = exchange.log().label.texts();
         let request = format!("{} {}{}", lossy(method), lossy(host), masked_target(target));
-        let listener = exchange.listener().map(|it| it.config.name.to_string());
+        let listener = exchange
+            .listener()
+            .map(|listener| listener.config.name.to_string());
         let message = RefusedMessage {
             at_ms: now.unix_micros() / 1000,
             listener: listener.unwrap_or_default(),
-            group: placement.and_then(|it| Some(it.group()?.name.to_string())),
-            backend: placement.and_then(|it| Some(it.backend()?.id.to_string())),
+            group: placement.and_then(|placement| Some(placement.group()?.name.to_string())),
+            backend: placement.and_then(|placement| Some(placement.backend()?.id.to_string())),
             client: client_text(exchange.log().label.client),
             request: (!method.is_empty()).then_some(request),
             reason: cause.text().to_owned(),

@@ -176,7 +176,9 @@ impl Pressure {
         };
         let pressures = self.reading.pressures(&table.overload);
         let read = [Resource::Descriptors, Resource::Memory, Resource::Stall];
-        self.near = read.iter().any(|it| pressures[*it as usize] >= NEAR);
+        self.near = read
+            .iter()
+            .any(|resource| pressures[*resource as usize] >= NEAR);
         self.judge(table, tick, conns);
     }
 
@@ -212,7 +214,8 @@ impl Pressure {
                     .map(|(it, usage)| format!("{} {} %", it.name(), usage / 10))
                     .collect::<Vec<_>>()
                     .join(", ");
-                let (worker, action) = (self.worker.0, action.name());
+                let worker = self.worker.0;
+                let action = action.name();
                 tracing::warn!(worker, action, "overload: {usage} of the limit");
             }
         }

@@ -187,7 +187,7 @@ impl Relays {
 
     /// Connects a client whose TLS handshake is complete to a backend.
     pub(super) fn secured<D: Driver>(&mut self, parts: &mut Parts<D>, client: Key) {
-        let Some((id, true)) = parts.conns.relay_side(client).map(|it| it.position()) else {
+        let Some((id, true)) = parts.conns.relay_side(client).map(|side| side.position()) else {
             return;
         };
         self.route(parts, id, &[]);
@@ -242,7 +242,8 @@ impl Relays {
 
     /// Handles the end of input from one side of a relay.
     pub(super) fn ended<D: Driver>(&mut self, parts: &mut Parts<D>, source: Key) {
-        let Some((id, is_client)) = parts.conns.relay_side(source).map(|it| it.position()) else {
+        let Some((id, is_client)) = parts.conns.relay_side(source).map(|side| side.position())
+        else {
             return;
         };
         let Some(relay) = self.at_mut(id) else {
@@ -261,7 +262,8 @@ impl Relays {
 
     /// Continues after everything queued for `target` has been sent.
     pub(super) fn flushed<D: Driver>(&mut self, parts: &mut Parts<D>, target: Key) {
-        let Some((id, is_client)) = parts.conns.relay_side(target).map(|it| it.position()) else {
+        let Some((id, is_client)) = parts.conns.relay_side(target).map(|side| side.position())
+        else {
             return;
         };
         if parts.conns.is_finished(target) {
@@ -301,7 +303,7 @@ impl Relays {
     /// Handles a failed receive or send on one side of a relay. The other side gets everything that
     /// had arrived, and then a reset.
     pub(super) fn failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, error: Errno) {
-        let Some((id, is_client)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+        let Some((id, is_client)) = parts.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
         if !is_client && !parts.conns.is_established(key) {
@@ -341,7 +343,7 @@ impl Relays {
         key: Key,
         error: Errno,
     ) {
-        let Some((id, _)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+        let Some((id, _)) = parts.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
         if parts.conns.is_established(key) {
@@ -374,7 +376,7 @@ impl Relays {
     /// Records that the connection to a backend is established.
     #[cold]
     pub(super) fn connected<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some((id, false)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+        let Some((id, false)) = parts.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
         let Some(relay) = self.at_mut(id) else {
@@ -396,7 +398,7 @@ impl Relays {
     /// Handles the deadline of one side: the idle timeout of a client, the connect timeout of a
     /// backend.
     pub(super) fn due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some((id, is_client)) = parts.conns.relay_side(key).map(|it| it.position()) else {
+        let Some((id, is_client)) = parts.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
         if !is_client {
@@ -492,8 +494,8 @@ impl Relays {
             .filter(|group| group.on_down == OnDown::Close);
         let backends = groups.flat_map(|group| &group.backends);
         let down: BTreeSet<_> = backends
-            .filter(|it| it.is_out())
-            .map(|it| it.slot)
+            .filter(|backend| backend.is_out())
+            .map(|backend| backend.slot)
             .collect();
         if down.is_empty() {
             return;
@@ -661,9 +663,9 @@ impl Relay {
 
     /// Records whether the backend has accepted the connection.
     fn record<D: Driver>(&mut self, parts: &mut Parts<D>, result: ExchangeResult) {
-        let (client, now) = (|| ClientMark::from(None), parts.conns.clock.now);
+        let now = parts.conns.clock.now;
         parts
             .upstreams
-            .record(&mut self.placement, result, client, now);
+            .record(&mut self.placement, result, || ClientMark::from(None), now);
     }
 }

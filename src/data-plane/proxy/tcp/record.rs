@@ -72,7 +72,9 @@ fn record_connection<D: Driver>(
     let placement = &relay.placement;
     let backend = placement.backend().map(|backend| backend.slot);
     let attempt = placement.attempt.as_ref();
-    let connect_micros = attempt.and_then(|it| it.connect_micros).map(u64::from);
+    let connect_micros = attempt
+        .and_then(|attempt| attempt.connect_micros)
+        .map(u64::from);
     let record = AccessRecord {
         backend,
         tls,

@@ -23,7 +23,10 @@ use super::transfer::Splice;
 /// Reports whether the queue of a connection has a backlog.
 #[inline]
 pub(crate) fn exists<D>(conns: &Connections<D>, key: Key) -> bool {
-    conns.conns.at(key).is_some_and(|it| it.out.has_backlog())
+    conns
+        .conns
+        .at(key)
+        .is_some_and(|conn| conn.out.has_backlog())
 }
 
 /// Reports whether `source` is not read because `target` has not taken what came before.
@@ -56,7 +59,7 @@ pub(crate) fn attach<D>(conns: &mut Connections<D>, key: Key, mut body: BodyBuff
 
 /// Reports whether a backlog may grow, given that it should have no more than `limit` bytes.
 pub(crate) fn make_room<D: Driver>(conns: &mut Connections<D>, key: Key, limit: u64) -> bool {
-    let Some(body) = conns.conns.at_mut(key).and_then(|it| it.out.backlog()) else {
+    let Some(body) = conns.conns.at_mut(key).and_then(|conn| conn.out.backlog()) else {
         return false;
     };
     body.count_memory(&conns.store);
@@ -97,9 +100,11 @@ pub(crate) fn job_finished<D: Driver>(
     job: FileJob,
 ) -> Result<Next, Errno> {
     let key = job.owner;
-    let body = conns.conns.at_mut(key).and_then(|it| it.out.backlog());
+    let body = conns.conns.at_mut(key).and_then(|conn| conn.out.backlog());
     let Some(body) = body.filter(|body| body.owns(&job)) else {
-        job.blocks.into_iter().for_each(|it| conns.give_back(it));
+        job.blocks
+            .into_iter()
+            .for_each(|block| conns.give_back(block));
         return Ok(Next::Nothing);
     };
     body.job_finished(job, &mut conns.store, conns.driver.buffers())?;

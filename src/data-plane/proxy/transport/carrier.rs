@@ -338,7 +338,7 @@ pub(crate) fn received<D: Driver>(
     key: Key,
     mut input: &[u8],
 ) -> CarrierStep {
-    if carrier_of(conns, key).is_none_or(|it| it.waits_for == Awaited::End) {
+    if carrier_of(conns, key).is_none_or(|carrier| carrier.waits_for == Awaited::End) {
         // weir has finished and only waits for the other end to close the connection. What still
         // arrives is dropped, and does not put off the deadline.
         return CarrierStep::Continue;
@@ -349,7 +349,8 @@ pub(crate) fn received<D: Driver>(
     let mut has_opened = false;
     while let Some(carrier) = carrier_of(conns, key) {
         carrier.heard = now.tick;
-        let (http2, out) = (&mut carrier.http2, &mut carrier.out);
+        let http2 = &mut carrier.http2;
+        let out = &mut carrier.out;
         match http2.receive(&mut input, now.micros, &mut room, out) {
             Ok(None) => break,
             Ok(Some(StreamEvent::Message {
@@ -394,7 +395,8 @@ pub(crate) fn received<D: Driver>(
         if carrier.is_ready() && !std::mem::replace(&mut carrier.is_connected, true) {
             step = CarrierStep::Connected;
         }
-        let (abuse, is_client) = (carrier.http2.take_abuse(), carrier.listener().is_some());
+        let abuse = carrier.http2.take_abuse();
+        let is_client = carrier.listener().is_some();
         if abuse != AbuseCounts::default() {
             count_abuse(&conns.stats.http2, abuse);
             if abuse.exceeded > 0 && is_client {
@@ -422,7 +424,8 @@ fn count_abuse(stats: &Http2Stats, abuse: AbuseCounts) {
 /// Handles GOAWAY from a backend: it has not processed the streams above `last`, and accepts no
 /// more.
 fn refuse_above<D: Driver>(conns: &mut Connections<D>, key: Key, last: StreamId) {
-    let Some(carrier) = carrier_of(conns, key).filter(|it| it.listener().is_none()) else {
+    let Some(carrier) = carrier_of(conns, key).filter(|carrier| carrier.listener().is_none())
+    else {
         return;
     };
     let above: Vec<Key> = carrier
@@ -455,7 +458,7 @@ pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key
     let mut out = std::mem::take(&mut carrier.out);
     let is_done = carrier.http2.is_over() || has_ended && carrier.streams.is_empty();
     conns.send_bytes(key, &out);
-    if let Some(carrier) = carrier_of(conns, key).filter(|it| !it.streams.is_empty()) {
+    if let Some(carrier) = carrier_of(conns, key).filter(|carrier| !carrier.streams.is_empty()) {
         // An idle connection holds no buffer.
         out.clear();
         carrier.out = out;
@@ -550,18 +553,24 @@ pub(super) fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
         CarrierPeer::Backend(_) => !carrier.is_ready(),
         CarrierPeer::Client(_) => carrier.http2.needs_deadline(),
     };
-    let awaited = match is_in_head {
-        _ if carrier.waits_for == Awaited::End => return,
-        true => Awaited::Head,
-        false if carrier.stream_count() > 0 => Awaited::Streams,
-        false if carrier.is_leaving => Awaited::Farewell,
-        false => Awaited::Request,
+    if carrier.waits_for == Awaited::End {
+        return;
+    }
+    let awaited = if is_in_head {
+        Awaited::Head
+    } else if carrier.stream_count() > 0 {
+        Awaited::Streams
+    } else if carrier.is_leaving {
+        Awaited::Farewell
+    } else {
+        Awaited::Request
     };
     if std::mem::replace(&mut carrier.waits_for, awaited) == awaited {
         return;
     }
     let farewell = carrier.options.farewell(flushed);
-    let (head, idle) = (carrier.options.head, carrier.options.idle);
+    let head = carrier.options.head;
+    let idle = carrier.options.idle;
     match awaited {
         Awaited::Head => conns.set_deadline(key, head.ticks()),
         Awaited::Request => conns.set_deadline(key, idle.ticks()),
@@ -609,7 +618,7 @@ pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierS
             CarrierStep::Close
         }
         Some(carrier) if !carrier.streams.is_empty() => {
-            let streams: Vec<Key> = carrier.streams.iter().map(|it| it.1).collect();
+            let streams: Vec<Key> = carrier.streams.iter().map(|stream| stream.1).collect();
             streams::input_ended(conns, &streams);
             CarrierStep::Continue
         }
@@ -620,7 +629,9 @@ pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierS
 /// Sends what is queued, and then gives the other end a moment to close the connection, so that it
 /// receives everything.
 fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
-    if carrier_of(conns, key).is_some_and(|it| it.listener().is_none() && !it.is_ready()) {
+    if carrier_of(conns, key)
+        .is_some_and(|carrier| carrier.listener().is_none() && !carrier.is_ready())
+    {
         return CarrierStep::Close;
     }
     let flushed = conns.is_flushed(key);
@@ -641,7 +652,7 @@ pub(crate) fn fail_streams<D: Driver>(conns: &mut Connections<D>, key: Key, erro
     if let Some(carrier) = carrier_of(conns, key) {
         let open = std::mem::take(&mut carrier.streams);
         let unopened = std::mem::take(&mut carrier.unopened);
-        let mut streams: Vec<Key> = open.into_iter().map(|it| it.1).collect();
+        let mut streams: Vec<Key> = open.into_iter().map(|stream| stream.1).collect();
         // The failure of a connection counts only once, for the last request that was sent: that
         // may have caused it.
         let counted = streams.last().or(unopened.last()).copied();

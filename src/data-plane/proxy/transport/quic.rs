@@ -124,7 +124,7 @@ pub(crate) fn moved<D>(conns: &mut Connections<D>, key: Key, address: SocketAddr
 
 /// Adds the connection of a new stream.
 pub(crate) fn open_stream<D: Driver>(conns: &mut Connections<D>, carrier_key: Key, number: u64) {
-    let Some(listener) = carrier(conns, carrier_key).map(|it| it.listener) else {
+    let Some(listener) = carrier(conns, carrier_key).map(|carrier| carrier.listener) else {
         return;
     };
     let role = Role::client_stream(listener, false);
@@ -179,7 +179,7 @@ pub(crate) fn push<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let Some(route) = conns
         .conns
         .find(key)
-        .and_then(|it| StreamRoute::of(conns, it))
+        .and_then(|stream| StreamRoute::of(conns, stream))
     else {
         return;
     };
@@ -192,7 +192,11 @@ pub(crate) fn push<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let Transport::Stream(stream) = &mut conn.transport else {
         return;
     };
-    let Some(sending) = stream.sending.as_mut().filter(|it| !it.unsent().is_empty()) else {
+    let Some(sending) = stream
+        .sending
+        .as_mut()
+        .filter(|sending| !sending.unsent().is_empty())
+    else {
         return;
     };
     let write = socket
@@ -214,10 +218,13 @@ pub(super) fn stream_closed<D: Driver>(conns: &mut Connections<D>, carrier_key: 
         return;
     };
     carrier.streams.retain(|stream| stream.0 != number);
-    let (socket, connection) = (carrier.socket, carrier.connection);
+    let socket = carrier.socket;
+    let connection = carrier.connection;
     // After a panic, the key of an ended connection may name another one.
     if carrier.phase != CarrierPhase::Ended {
-        with_endpoint(conns, socket, |it| it.close_stream(connection, number));
+        with_endpoint(conns, socket, |endpoint| {
+            endpoint.close_stream(connection, number)
+        });
     }
     watch(conns, carrier_key);
 }
@@ -228,7 +235,8 @@ pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
         && carrier.phase == CarrierPhase::Open
     {
         carrier.phase = CarrierPhase::Leaving;
-        let (socket, connection) = (carrier.socket, carrier.connection);
+        let socket = carrier.socket;
+        let connection = carrier.connection;
         with_endpoint(conns, socket, |endpoint| endpoint.leave(connection));
         watch(conns, key);
     }
@@ -244,7 +252,8 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
         leave(conns, key);
         return false;
     }
-    let (socket, connection) = (carrier.socket, carrier.connection);
+    let socket = carrier.socket;
+    let connection = carrier.connection;
     let is_late = conns.clock.now.tick >= carrier.idle_since + carrier.idle.ticks();
     let is_flushed = with_endpoint(conns, socket, |endpoint| endpoint.is_flushed(connection));
     conns.set_deadline(key, ticks(LINGER));
@@ -254,10 +263,12 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
 /// Ends the QUIC connection of a carrier, and with it all its streams. Returns its listener, unless
 /// it had ended before.
 pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<ListenerSlot> {
-    let carrier = carrier_mut(conns, key).filter(|it| it.phase != CarrierPhase::Ended)?;
+    let carrier = carrier_mut(conns, key).filter(|carrier| carrier.phase != CarrierPhase::Ended)?;
     carrier.phase = CarrierPhase::Ended;
-    let (listener, open) = (carrier.listener, carrier.streams.clone());
-    let (socket, connection) = (carrier.socket, carrier.connection);
+    let listener = carrier.listener;
+    let open = carrier.streams.clone();
+    let socket = carrier.socket;
+    let connection = carrier.connection;
     for (_, stream) in open {
         streams::fail(conns, stream, Errno::CONNRESET);
     }
@@ -274,7 +285,7 @@ pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<L
 /// Sets the deadline of a carrier that has no streams, or removes it if it has ended.
 fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let tick = conns.clock.now.tick;
-    let Some(carrier) = carrier_mut(conns, key).filter(|it| it.streams.is_empty()) else {
+    let Some(carrier) = carrier_mut(conns, key).filter(|carrier| carrier.streams.is_empty()) else {
         return;
     };
     carrier.idle_since = tick;
@@ -298,8 +309,8 @@ impl StreamRoute {
         let Transport::Stream(stream) = &conn.transport else {
             return None;
         };
-        let carrier =
-            carrier(conns, stream.carrier).filter(|it| it.phase != CarrierPhase::Ended)?;
+        let carrier = carrier(conns, stream.carrier)
+            .filter(|carrier| carrier.phase != CarrierPhase::Ended)?;
         Some(StreamRoute {
             socket: carrier.socket,
             connection: carrier.connection,

@@ -104,7 +104,8 @@ pub(crate) fn open<D: Driver>(
     let features = conns.driver.prepare_datagrams(fd.as_fd())?;
     // The driver closes what it has waited for, and the original must stay open with its group.
     let own = conns.driver.duplicate(&fd)?;
-    let (stats, now) = (Arc::clone(&conns.stats), conns.clock.instant());
+    let stats = Arc::clone(&conns.stats);
+    let now = conns.clock.instant();
     let endpoint = QuicEndpoint::new(listener, assignment.identity, stats, now);
     let key = conns.quic.sockets.insert_with(|key| {
         let role = Role::Quic(QuicRole::Socket(key));
@@ -143,8 +144,11 @@ pub(crate) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key, batches: 
     let Some(socket) = conns.quic.sockets.find_mut(key) else {
         return;
     };
-    let (now, unix_time) = (conns.clock.instant(), conns.clock.now.unix_time());
-    socket.endpoint.run(|it| it.advance(now, unix_time));
+    let now = conns.clock.instant();
+    let unix_time = conns.clock.now.unix_time();
+    socket
+        .endpoint
+        .run(|endpoint| endpoint.advance(now, unix_time));
     if socket.input == SocketWait::Pending {
         return;
     }
@@ -169,19 +173,21 @@ pub(crate) fn send<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let Some(socket) = socket.filter(|socket| socket.output == SocketWait::Over) else {
         return;
     };
-    let (stats, outgoing) = (&conns.stats.http3, &mut socket.outgoing);
+    let stats = &conns.stats.http3;
+    let outgoing = &mut socket.outgoing;
     let mut sent = 0;
     for _ in 0..SENDS_MAX {
         let segments_max = socket.features.segments_max();
         if outgoing.bytes.is_empty()
             && socket
                 .endpoint
-                .run(|it| it.transmit(segments_max, outgoing))
+                .run(|endpoint| endpoint.transmit(segments_max, outgoing))
                 != Some(true)
         {
             return outgoing.bytes.clear();
         }
-        let (fd, count) = (socket.fd.as_fd(), outgoing.each().len());
+        let fd = socket.fd.as_fd();
+        let count = outgoing.each().len();
         let result = conns.driver.send_datagrams(fd, &socket.features, outgoing);
         let unsent = result.map_or(outgoing.each().len(), |()| 0);
         stats.sent.add((count - unsent) as u64);
@@ -205,7 +211,7 @@ pub(crate) fn time_to_next_task<D>(conns: &mut Connections<D>, mut most: Duratio
     let now = conns.clock.instant();
     for key in &conns.quic.open {
         let socket = conns.quic.sockets.at_mut(*key);
-        let Some(socket) = socket.filter(|it| it.service != SocketService::Closing) else {
+        let Some(socket) = socket.filter(|socket| socket.service != SocketService::Closing) else {
             continue;
         };
         let can_send = socket.output == SocketWait::Over;
@@ -286,6 +292,7 @@ impl QuicSocket {
 
     /// Whether its endpoint has datagrams that the socket would take.
     pub(crate) fn has_output(&mut self) -> bool {
-        self.output == SocketWait::Over && self.endpoint.run(|it| it.has_output()) == Some(true)
+        self.output == SocketWait::Over
+            && self.endpoint.run(|endpoint| endpoint.has_output()) == Some(true)
     }
 }

@@ -58,7 +58,7 @@ impl SendQueue {
         if let Some(backlog) = unlikely(self.backlog()) {
             return backlog.tail.merge(segment);
         }
-        let last = self.0.as_ref().and_then(|it| it.segments.back());
+        let last = self.0.as_ref().and_then(|waiting| waiting.segments.back());
         let fits = last.is_some_and(|last| last.room() >= segment.len());
         fits && self.append(segment.bytes()) > 0
     }
@@ -86,7 +86,10 @@ impl SendQueue {
     #[inline]
     pub(crate) fn release(self, store: &BufferStore, buffers: &mut BufPool) {
         if let Some(waiting) = unlikely(self.0) {
-            waiting.segments.into_iter().for_each(|it| buffers.give(it));
+            waiting
+                .segments
+                .into_iter()
+                .for_each(|segment| buffers.give(segment));
             if let Some(backlog) = waiting.backlog {
                 backlog.release(store, buffers);
             }
@@ -130,7 +133,9 @@ impl SendQueue {
 
     /// Returns the segments from the position `first` on.
     pub(crate) fn segments(&self, first: usize) -> impl Iterator<Item = &Segment> {
-        self.0.iter().flat_map(move |it| it.segments.range(first..))
+        self.0
+            .iter()
+            .flat_map(move |waiting| waiting.segments.range(first..))
     }
 
     pub(crate) fn segment_count(&self) -> usize {
@@ -158,6 +163,7 @@ impl SendQueue {
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        unlikely(self.0.as_ref()).is_none_or(|it| it.segments.is_empty() && it.backlog.is_none())
+        unlikely(self.0.as_ref())
+            .is_none_or(|waiting| waiting.segments.is_empty() && waiting.backlog.is_none())
     }
 }

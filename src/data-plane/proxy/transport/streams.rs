@@ -299,7 +299,8 @@ pub(super) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key) {
     {
         return conns.streams.events.push_back((key, Pending::Ended));
     }
-    let (carrier_key, id) = (stream.carrier, stream.id);
+    let carrier_key = stream.carrier;
+    let id = stream.id;
     let now = conns.clock.now.micros;
     if let Some(carrier) = carrier_of(conns, carrier_key)
         && let Some(id) = id

@@ -338,7 +338,7 @@ fn begin_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) {
     tls.is_counted = true;
     if let Some(oldest) = conns.tls.handshakes.begin(key, |key| {
         let conn = conns.conns.find(key);
-        conn.is_some_and(|it| matches!(&it.transport, Transport::Tls(tls) if tls.is_counted))
+        conn.is_some_and(|conn| matches!(&conn.transport, Transport::Tls(tls) if tls.is_counted))
     }) {
         conns.set_deadline(oldest, 0);
     }

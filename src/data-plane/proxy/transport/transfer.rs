@@ -187,8 +187,12 @@ impl<D: Driver> Connections<D> {
     /// # Errors
     /// If the pipe cannot be read, so that bytes are lost.
     pub(crate) fn interrupt_transfer(&mut self, source: Key, target: Key) -> Result<(), Errno> {
-        let splice = self.conns.at_mut(source).and_then(|it| it.splice.as_mut());
-        if let Some((mut held, Some(pipe))) = splice.map(|it| (it.held, it.pipe.take())) {
+        let splice = self
+            .conns
+            .at_mut(source)
+            .and_then(|conn| conn.splice.as_mut());
+        if let Some((mut held, Some(pipe))) = splice.map(|splice| (splice.held, splice.pipe.take()))
+        {
             self.driver.cancel_poll(target, Readiness::Writable);
             let mut block = [0; BUFFER_BYTES];
             while held > 0 {

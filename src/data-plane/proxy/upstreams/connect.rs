@@ -65,10 +65,12 @@ impl Upstream {
 
     pub(crate) fn failure(&self, error: Errno, established: bool) -> FailedAttempt {
         FailedAttempt {
-            fault: match error {
-                _ if established => Fault::UpstreamAborted,
-                Errno::TIMEDOUT => Fault::ConnectTimeout,
-                _ => Fault::ConnectFailed,
+            fault: if established {
+                Fault::UpstreamAborted
+            } else if error == Errno::TIMEDOUT {
+                Fault::ConnectTimeout
+            } else {
+                Fault::ConnectFailed
             },
             error,
             reused: self.reused,
@@ -160,6 +162,6 @@ pub(crate) fn header_for(
         ProxyProtocol::V2 => ProxyVersion::V2,
     };
     // A client of a unix socket has no address to name.
-    let endpoints = endpoints().filter(|it| it.client != UNIX_CLIENT);
+    let endpoints = endpoints().filter(|endpoints| endpoints.client != UNIX_CLIENT);
     Some(write_proxy_header(version, endpoints))
 }

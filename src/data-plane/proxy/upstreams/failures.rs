@@ -86,9 +86,9 @@ impl FailureCounts {
         let has_room = entries.len() < ENTRIES_MAX;
         let known = match entries
             .iter()
-            .position(|it| it.place == new.place && it.is_like(&new))
+            .position(|entry| entry.place == new.place && entry.is_like(&new))
         {
-            None if !has_room => entries.iter().position(|it| it.is_like(&new)),
+            None if !has_room => entries.iter().position(|entry| entry.is_like(&new)),
             known => known,
         };
         match known {

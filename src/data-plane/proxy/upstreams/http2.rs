@@ -148,7 +148,8 @@ impl Upstreams {
         let Some(carrier) = carrier_of(conns, key) else {
             return;
         };
-        let (room, is_unused) = (carrier.room(tick), carrier.stream_count() == 0);
+        let room = carrier.room(tick);
+        let is_unused = carrier.stream_count() == 0;
         let Some(backend) = carrier.backend() else {
             return;
         };
@@ -160,7 +161,8 @@ impl Upstreams {
         }
         let is_surplus = is_unused
             && (pool.idle.len() > backend.idle_max as usize || pool.is_needed_by_others());
-        let (queue, is_new) = (pool.queue.clone(), room > 1 && !has_place);
+        let queue = pool.queue.clone();
+        let is_new = room > 1 && !has_place;
         if !is_current || is_surplus {
             pool.idle.retain(|pooled| *pooled != key);
             carrier::leave(conns, key);
@@ -210,10 +212,12 @@ impl Upstreams {
     ) {
         carrier::fail_streams(conns, key, error);
         let carrier = carrier_of(conns, key);
-        let Some(CarrierPeer::Backend(backend)) = carrier.map(|it| &mut it.options.peer) else {
+        let Some(CarrierPeer::Backend(backend)) = carrier.map(|carrier| &mut carrier.options.peer)
+        else {
             return;
         };
-        let (slot, permits) = (backend.slot, backend.permits.take());
+        let slot = backend.slot;
+        let permits = backend.permits.take();
         backend.stats.of(self.worker).connections_open.down();
         let pool = &mut self.pools[slot.index()];
         pool.idle.retain(|pooled| *pooled != key);

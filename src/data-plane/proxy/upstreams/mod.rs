@@ -149,7 +149,8 @@ impl Upstreams {
         let retries_max = placement.retries_max(group);
         let attempts = &mut placement.attempts;
         loop {
-            let (pools, shared) = (&self.pools, &self.shared);
+            let pools = &self.pools;
+            let shared = &self.shared;
             let request = AttemptRequest {
                 group,
                 affinity: placement.affinity,
@@ -589,7 +590,8 @@ impl Upstreams {
         if upstream.is_stream {
             return self.end_stream(conns, key);
         }
-        let (slot, has_permit) = (upstream.slot, upstream.permits.is_some());
+        let slot = upstream.slot;
+        let has_permit = upstream.permits.is_some();
         if let Some(stats) = self.stats(slot) {
             stats.connections_open.down();
         }

@@ -60,7 +60,8 @@ pub(crate) fn close_in_maintenance<D: Driver>(
 ) {
     let has_private = !upstreams.private.is_empty();
     let pools = upstreams.pools.iter();
-    let closes = pools.map(|it| (has_private || !it.idle.is_empty()) && it.is_in_maintenance());
+    let closes =
+        pools.map(|pool| (has_private || !pool.idle.is_empty()) && pool.is_in_maintenance());
     if closes.clone().any(|closes| closes) {
         let closes: Vec<bool> = closes.collect();
         close_idle(upstreams, &closes, conns);

@@ -85,7 +85,7 @@ impl Pool {
 
     pub(super) fn is_in_maintenance(&self) -> bool {
         let standing = self.standing.as_ref();
-        standing.is_some_and(|it| it.word().state() == BackendState::Maint)
+        standing.is_some_and(|standing| standing.word().state() == BackendState::Maint)
     }
 
     /// Whether another worker may need the permit of a connection.

@@ -51,7 +51,9 @@ pub(crate) fn asks_for_login(head: &ResponseHead<'_, '_>) -> bool {
 /// Reports whether credentials or a challenge are of a scheme that authenticates connections.
 pub(crate) fn is_of_connection(value: &[u8]) -> bool {
     let scheme = value.trim_ascii_start().get(..4);
-    scheme.is_some_and(|it| it.eq_ignore_ascii_case(b"ntlm") || it.eq_ignore_ascii_case(b"nego"))
+    scheme.is_some_and(|scheme| {
+        scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"nego")
+    })
 }
 
 /// Whether any client has a connection of its own.
@@ -107,7 +109,10 @@ pub(crate) fn lend<D: Driver>(
     let key = upstreams.private.0.get(&owner).copied()?;
     let slot = conns.upstream(key)?.slot;
     let group = placement.group()?;
-    let index = group.backends.iter().position(|it| it.slot == slot)?;
+    let index = group
+        .backends
+        .iter()
+        .position(|backend| backend.slot == slot)?;
     let state = group.backends[index].standing.word().state();
     if state == BackendState::Drain && group.sticky.is_none() {
         // The drain would not end while the client sends requests.

@@ -107,7 +107,7 @@ impl SharedPool {
         if self.count.load(Ordering::Acquire) > 0 {
             let mut state = self.lock();
             for idle in state.idle.values_mut() {
-                old.extend(idle.extract_if(.., |it| it.since_micros < micros));
+                old.extend(idle.extract_if(.., |connection| connection.since_micros < micros));
             }
             state.idle.retain(|_, idle| !idle.is_empty());
             self.count_again(&state);

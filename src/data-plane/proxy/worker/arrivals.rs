@@ -33,7 +33,8 @@ impl<D: Driver> DataPlane<D> {
         let Some(slot) = parts.listeners.of_socket(at) else {
             return parts.conns.driver.close(socket);
         };
-        let (calls, driver) = (&parts.upstreams.calls, &mut parts.conns.driver);
+        let calls = &parts.upstreams.calls;
+        let driver = &mut parts.conns.driver;
         if let Some((socket, permit)) = parts.listeners.admit(slot, socket, calls, driver) {
             self.serve(slot, socket, permit);
         }
@@ -42,7 +43,8 @@ impl<D: Driver> DataPlane<D> {
     /// Serves a connection that was accepted before, if the limit of its listener permits it now.
     pub(super) fn serve_accepted(&mut self, slot: ListenerSlot, call: &Call) {
         let parts = &mut self.parts;
-        let (calls, driver) = (&parts.upstreams.calls, &mut parts.conns.driver);
+        let calls = &parts.upstreams.calls;
+        let driver = &mut parts.conns.driver;
         if let Some((socket, permit)) = parts.listeners.capacity_freed(slot, call, calls, driver) {
             self.serve(slot, socket, permit);
         }
@@ -146,7 +148,8 @@ impl<D: Driver> DataPlane<D> {
     /// Handles the end of accepting on the socket at `at`, after a cancellation or an error.
     pub(super) fn accept_ended(&mut self, at: usize, error: Errno) {
         let parts = &mut self.parts;
-        let (tick, driver) = (parts.conns.clock.now.tick, &mut parts.conns.driver);
+        let tick = parts.conns.clock.now.tick;
+        let driver = &mut parts.conns.driver;
         if parts.listeners.accept_ended(at, error, tick, driver) {
             self.close_socket(at);
         } else if is_local_resource_error(error) {

@@ -344,7 +344,8 @@ impl<D: Driver> DataPlane<D> {
     #[inline(always)]
     fn segment_sent(&mut self, key: Key, segment: Segment, count: usize) {
         let parts = &mut self.parts;
-        let (mut is_first, mut is_stream) = (false, false);
+        let mut is_first = false;
+        let mut is_stream = false;
         if let Some(Role::Upstream(upstream)) = parts.conns.role_mut(key) {
             is_first = std::mem::replace(&mut upstream.untouched, false);
             is_stream = upstream.is_stream;

@@ -99,7 +99,8 @@ pub(super) fn relieve_pressure<D: Driver>(parts: &mut Parts<D>, relays: &mut Rel
     if parts.listeners.is_draining() {
         return;
     }
-    let (tick, conns) = (parts.conns.clock.now.tick, parts.conns.len());
+    let tick = parts.conns.clock.now.tick;
+    let conns = parts.conns.len();
     let count = parts.pressure.check(&table, tick, conns);
     streams::limit_windows(&parts.conns, parts.pressure.ends_keep_alive());
     parts.conns.store.is_overloaded = parts.pressure.ends_keep_alive();

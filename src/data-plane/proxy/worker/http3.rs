@@ -79,8 +79,9 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
         // The socket may still serve the connections of a listener that had this address.
         let known = sockets.keys().find(|key| {
             let socket = sockets.at(*key);
-            socket
-                .is_some_and(|it| Arc::ptr_eq(&it.fd, &fd) && it.service != SocketService::Closing)
+            socket.is_some_and(|socket| {
+                Arc::ptr_eq(&socket.fd, &fd) && socket.service != SocketService::Closing
+            })
         });
         if let Some(socket) = known.and_then(|key| sockets.at_mut(key)) {
             (socket.listener, socket.service) = (Some(listener.slot), SocketService::Accepting);
@@ -95,7 +96,7 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
         let listener = socket.listener.and_then(|slot| table.listener(slot));
         socket.listener = listener.map(|listener| listener.slot);
         match listener.filter(|listener| listener.config.http3.is_some()) {
-            Some(listener) => drop(socket.endpoint.run(|it| it.configure(listener))),
+            Some(listener) => drop(socket.endpoint.run(|endpoint| endpoint.configure(listener))),
             None => stop_socket(parts, key),
         }
     }
@@ -117,7 +118,7 @@ pub(super) fn has_handshakes<D: Driver>(parts: &mut Parts<D>) -> bool {
             .is_some_and(|socket| match socket.service {
                 SocketService::Closing => false,
                 SocketService::Finishing(1..) => true,
-                _ => socket.endpoint.run(|it| it.unfinished() > 0) == Some(true),
+                _ => socket.endpoint.run(|endpoint| endpoint.unfinished() > 0) == Some(true),
             })
     })
 }
@@ -129,7 +130,7 @@ pub(super) fn clean_up<D: Driver>(parts: &mut Parts<D>) {
         // During a drain a socket stays open, so that new clients are refused at once.
         if service_of(parts, key) == SocketService::Finishing(0)
             && !parts.listeners.is_draining()
-            && with_endpoint(&mut parts.conns, key, |it| it.is_empty()) == Some(true)
+            && with_endpoint(&mut parts.conns, key, |endpoint| endpoint.is_empty()) == Some(true)
         {
             close_socket(parts, key);
         }
@@ -151,7 +152,7 @@ fn service_of<D>(parts: &Parts<D>, key: Key) -> SocketService {
 fn carriers_of<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
     let socket = parts.conns.quic.sockets.find(key).into_iter();
     socket
-        .flat_map(|it| it.carriers.values())
+        .flat_map(|socket| socket.carriers.values())
         .copied()
         .collect()
 }
@@ -192,7 +193,9 @@ fn close_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
 fn handle_events<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
     loop {
         let parts = &mut plane.parts;
-        while let Some(Some(event)) = with_endpoint(&mut parts.conns, key, |it| it.next_event()) {
+        while let Some(Some(event)) =
+            with_endpoint(&mut parts.conns, key, |endpoint| endpoint.next_event())
+        {
             handle_event(parts, key, event);
         }
         let socket = parts.conns.quic.sockets.find(key);
@@ -221,7 +224,8 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             reason,
             name,
         } => {
-            let (listener, fault) = (listener_of(parts, key)?, Fault::TlsFailed);
+            let listener = listener_of(parts, key)?;
+            let fault = Fault::TlsFailed;
             let reason = FailureReason::specific(reason, "");
             let refused = &mut parts.listeners.refused;
             let printable = name.escape_default().to_string();
@@ -269,9 +273,12 @@ fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
     if socket.endpoint.run(|endpoint| endpoint.backlog()) == Some(0) {
         return false;
     }
-    let listener = socket.listener.and_then(|it| parts.listeners.listener(it));
+    let listener = socket
+        .listener
+        .and_then(|slot| parts.listeners.listener(slot));
     let driver = &parts.conns.driver;
-    let (pressure, service) = (&parts.pressure, &mut socket.service);
+    let pressure = &parts.pressure;
+    let service = &mut socket.service;
     let began = driver.now();
     socket.endpoint.run(|endpoint| {
         while endpoint.admit_next(|client| {
@@ -313,12 +320,12 @@ fn take_permits(
 /// Serves a client whose handshake is complete, if the limits of its listener permit that.
 fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client: QuicClient) {
     let listener = listener_of(parts, key).and_then(|slot| parts.listeners.listener(slot));
-    let permits = listener.and_then(|it| take_permits(it, client.address).ok());
+    let permits = listener.and_then(|listener| take_permits(listener, client.address).ok());
     let conns = &mut parts.conns;
     let (Some(listener), Some((permit, of_client))) = (listener, permits) else {
         conns.stats.http3.handshakes_refused.inc();
-        with_endpoint(conns, key, |it| {
-            it.close(connection, Http3Code::ExcessiveLoad)
+        with_endpoint(conns, key, |endpoint| {
+            endpoint.close(connection, Http3Code::ExcessiveLoad)
         });
         return;
     };
@@ -348,7 +355,8 @@ fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
     }
     let table =
         listener_of(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
-    let (stats, now) = (Arc::clone(&parts.conns.stats), parts.conns.clock.instant());
+    let stats = Arc::clone(&parts.conns.stats);
+    let now = parts.conns.clock.instant();
     match (table, parts.conns.quic.sockets.find_mut(key)) {
         (Some(listener), Some(socket)) if socket.service == SocketService::Accepting => {
             let endpoint = QuicEndpoint::new(listener, socket.assignment.identity, stats, now);

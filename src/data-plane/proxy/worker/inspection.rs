@@ -73,7 +73,7 @@ impl Inspector {
             ScanPurpose::Close(closed, _) => {
                 for key in &keys {
                     let activity = Activity::of(plane, *key);
-                    if activity.is_some_and(|it| it.is_to_be_closed(&scan.filter)) {
+                    if activity.is_some_and(|activity| activity.is_to_be_closed(&scan.filter)) {
                         close(plane, *key);
                         *closed += 1;
                     }
@@ -82,7 +82,8 @@ impl Inspector {
         }
         match (keys.get(INSPECTED_MAX - 1), scan.purpose) {
             (Some(last), purpose) => {
-                let (next, filter) = (last.index() + 1, scan.filter);
+                let next = last.index() + 1;
+                let filter = scan.filter;
                 self.scan = Some(ConnectionScan {
                     filter,
                     next,

@@ -61,10 +61,13 @@ pub(super) struct Worker<D> {
 
 impl<D: Driver> Worker<D> {
     pub(super) fn new(setup: WorkerSetup, driver: D) -> Worker<D> {
-        let (worker, seed, stats) = (setup.worker, setup.seed, setup.stats);
+        let worker = setup.worker;
+        let seed = setup.seed;
+        let stats = setup.stats;
         let thread = rustix::thread::gettid().as_raw_pid();
         stats.thread.set(thread.unsigned_abs());
-        let (log, traces) = (setup.access_log, setup.traces);
+        let log = setup.access_log;
+        let traces = setup.traces;
         let waker = Waker::from(Arc::new(setup.link.kicked.clone()));
         let calls = Calls::new(waker.clone());
         let authentications = Authentications::new(setup.authenticator, waker.clone(), seed);
@@ -115,7 +118,9 @@ impl<D: Driver> Worker<D> {
         }
         let before = self.link.current().map(|table| &***table);
         upstreams::apply_table(&mut parts.upstreams, before, &table, &mut parts.conns);
-        let (udp, sockets) = sockets.into_iter().partition(|it| it.quic.is_some());
+        let (udp, sockets) = sockets
+            .into_iter()
+            .partition(|socket| socket.quic.is_some());
         let driver = &mut parts.conns.driver;
         for slot in parts.listeners.apply_table(&table, sockets, driver) {
             self.data_plane.stop_accepting(Some(slot));
@@ -237,7 +242,8 @@ impl<D: Driver> Worker<D> {
         parts.listeners.drop_removed();
         http3::clean_up(parts);
         if let Some(table) = self.link.current().filter(|_| self.link.has_old_tables()) {
-            let (http, relays) = (&mut self.data_plane.http, &mut self.data_plane.relays);
+            let http = &mut self.data_plane.http;
+            let relays = &mut self.data_plane.relays;
             self.old_tables.leave(table, parts, http, relays);
         }
         self.report_failures();

@@ -175,12 +175,15 @@ impl<'t> Present<'t> {
     /// Returns the present position of a group that was at `former`.
     fn position(&mut self, slot: GroupSlot, former: GroupIndex) -> Option<GroupIndex> {
         let groups = &self.table.groups;
-        if groups.get(former.index()).is_some_and(|it| it.slot == slot) {
+        if groups
+            .get(former.index())
+            .is_some_and(|group| group.slot == slot)
+        {
             return Some(former);
         }
         if self.groups.is_empty() {
             let groups = (0..).map(GroupIndex).zip(groups);
-            self.groups = groups.map(|(index, it)| (it.slot, index)).collect();
+            self.groups = groups.map(|(index, group)| (group.slot, index)).collect();
         }
         self.groups.get(&slot).copied()
     }
@@ -190,7 +193,9 @@ impl<'t> Present<'t> {
             let backends = (0..)
                 .map(BackendIndex)
                 .zip(&self.table.group(group).backends);
-            backends.map(|(index, it)| (it.slot, index)).collect()
+            backends
+                .map(|(index, backend)| (backend.slot, index))
+                .collect()
         });
         positions.get(&backend).copied()
     }

@@ -67,10 +67,8 @@ pub(super) fn header_bytes<D: Driver>(
         Err(problem) => {
             let fix =
                 "its address is in proxy_protocol_from, so a valid PROXY header must come first";
-            let (fault, reason) = (
-                Fault::ClientBadRequest,
-                FailureReason::specific(problem, fix),
-            );
+            let fault = Fault::ClientBadRequest;
+            let reason = FailureReason::specific(problem, fix);
             let now = parts.conns.clock.now.micros;
             parts.refuse_connection(key, slot, now, fault, reason, "");
             close(parts, key, Some(fault));

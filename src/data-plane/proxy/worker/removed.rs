@@ -40,7 +40,8 @@ impl RemovedBackends {
         let mut over = Vec::new();
         for id in relays.ids() {
             let placement = relays.find(id).map(|relay| &relay.placement);
-            let Some((placement, backend)) = placement.and_then(|it| Some((it, it.backend()?)))
+            let Some((placement, backend)) =
+                placement.and_then(|placement| Some((placement, placement.backend()?)))
             else {
                 continue;
             };

@@ -276,7 +276,7 @@ impl Dispatcher {
     ) -> Result<(), Fault> {
         let placement = exchange.placement_mut();
         let attempt = placement.attempt.as_mut();
-        let kept = attempt.map(|it| (it.reason, std::mem::take(&mut it.permits)));
+        let kept = attempt.map(|attempt| (attempt.reason, std::mem::take(&mut attempt.permits)));
         if let Some(upstream) = placement.end_attempt(parts.worker) {
             // Closed before the next attempt, because it may hold the last permit for a connection.
             parts.upstreams.close(&mut parts.conns, upstream);
@@ -345,7 +345,8 @@ impl Dispatcher {
         event: Event,
         result: ExchangeResult,
     ) -> bool {
-        let (worker, now) = (parts.worker, parts.conns.clock.now);
+        let worker = parts.worker;
+        let now = parts.conns.clock.now;
         let Some(mut replaced) = exchange.placement_mut().attempt.take() else {
             return false;
         };
@@ -436,7 +437,8 @@ fn assign_connection<D: Driver>(
     connection: AttemptConnection,
 ) -> Option<SentAttempt> {
     let group: &Group = placement.group()?;
-    let (backend, now) = (attempt.backend, parts.conns.clock.now);
+    let backend = attempt.backend;
+    let now = parts.conns.clock.now;
     group.enter(backend, parts.worker);
     let (upstream, connect_micros) = match connection {
         AttemptConnection::Idle(upstream) => {

@@ -62,7 +62,9 @@ fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str
     let found =
         pages.find(|page| page.intercept && page.status.contains(&exchange.outcome().status));
     let (kind, text) = found.filter(|_| page::may_replace(head))?.page();
-    let text = with_variables(exchange, |it| page::render(kind, text, it).into_owned());
+    let text = with_variables(exchange, |variables| {
+        page::render(kind, text, variables).into_owned()
+    });
     Some((kind, text))
 }
 

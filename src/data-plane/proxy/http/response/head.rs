@@ -57,7 +57,8 @@ pub(super) fn interim_response<D: Driver>(
     exchange: &mut Exchange,
     head: &ResponseHead<'_, '_>,
 ) -> ResponseOutcome {
-    let (length, date) = (head.head_len(), parts.conns.clock.date());
+    let length = head.head_len();
+    let date = parts.conns.clock.date();
     if head.status() == 101 {
         if !exchange.info().wants_upgrade || head.upgrade().is_none() {
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
@@ -108,7 +109,9 @@ pub(super) fn begin_response<D: Driver>(
     settle(parts, exchange);
     parts.journal.forwarded.responses += 1;
     parts.journal.capture(&mut exchange.log_mut().record, head);
-    let (worker, now, status) = (parts.worker, parts.conns.clock.now, head.status());
+    let worker = parts.worker;
+    let now = parts.conns.clock.now;
+    let status = head.status();
     let framing = head.framing(exchange.info().method);
     exchange.response_began(head, now.micros);
     // The limit on requests per connection was checked when this request began.

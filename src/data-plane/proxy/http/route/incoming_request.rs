@@ -137,7 +137,7 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
         let named = self.request.source.client;
         named
             .or_else(|| self.conns.address(self.request.client))
-            .map(|it| it.ip())
+            .map(|address| address.ip())
     }
 
     fn client_certificate(&self) -> Option<&ClientCertificate> {

@@ -123,26 +123,24 @@ pub(crate) fn follow_route<D: Driver>(
     view: &HeadView<'_, '_, '_, D>,
     now: LoopTime,
 ) -> FoundRoute {
+    let matched = MatchedBy {
+        route,
+        ..MatchedBy::default()
+    };
     if unlikely(listener.tls.is_some()) && !listener.has_accepted(route, view.handshake()) {
-        let matched = MatchedBy {
-            route,
-            ..MatchedBy::default()
-        };
         return FoundRoute::Decided(RouteDecision::Misdirected, matched);
     }
     let is_ambiguous = route.is_some_and(|at| listener.site(at).refuses_path(view.path()));
+    if unlikely(is_ambiguous) {
+        return FoundRoute::Decided(RouteDecision::Ambiguous, matched);
+    }
     let decision = match route.and_then(|at| listener.route(at).destination) {
-        _ if is_ambiguous => RouteDecision::Ambiguous,
         None => RouteDecision::Nowhere,
         Some(Destination::Group(group)) => RouteDecision::Group(group),
         Some(Destination::Local) => RouteDecision::Local,
         Some(Destination::Shard(rule)) => {
             return follow_rules(table, ShardedRoute { route, rule }, view, now);
         }
-    };
-    let matched = MatchedBy {
-        route,
-        ..MatchedBy::default()
     };
     FoundRoute::Decided(decision, matched)
 }
@@ -229,7 +227,8 @@ pub(crate) fn assign<D: Driver>(
     group: GroupIndex,
     former: Option<FormerOwner>,
 ) {
-    let (table, view) = (request.table, HeadView::new(request, &parts.conns));
+    let table = request.table;
+    let view = HeadView::new(request, &parts.conns);
     exchange.placement_mut().group = Some(group);
     exchange.placement_mut().affinity = affinity(table.group(group), &view);
     if let Some(owner) = unlikely(former)

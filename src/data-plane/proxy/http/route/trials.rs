@@ -28,8 +28,12 @@ pub(crate) fn route_on_trial<D: Driver>(
     if !trial.live.is_open() {
         return None;
     }
-    (parts.journal.trial_requests).remember(request.client, request.head);
-    let (view, now) = (HeadView::new(request, &parts.conns), parts.conns.clock.now);
+    parts
+        .journal
+        .trial_requests
+        .remember(request.client, request.head);
+    let view = HeadView::new(request, &parts.conns);
+    let now = parts.conns.clock.now;
     let route = listener.choose_in(site, &view);
     Some(follow_route(request.table, listener, route, &view, now))
 }

@@ -109,7 +109,8 @@ impl BodyBuffer {
     /// Starts a write to the file if one is due, and returns whether the body may grow.
     pub(crate) fn make_room(&mut self, store: &mut BufferStore, pool: &mut BufPool) -> BodyGrowth {
         self.count_memory(store);
-        let (held, has_memory) = (self.tail.bytes(), store.has_memory(self.client));
+        let held = self.tail.bytes();
+        let has_memory = store.has_memory(self.client);
         let write_above = match (has_memory, &self.file) {
             // A body that is not buffered may take as much.
             (false, _) => HELD_MAX,
@@ -303,7 +304,10 @@ impl BodyBuffer {
     /// Updates the memory that is counted for it.
     pub(crate) fn count_memory(&mut self, store: &BufferStore) {
         let blocks = self.loaded.segment_count() + self.tail.segment_count();
-        let in_jobs = self.file.as_ref().map_or(0, |it| it.reading + it.writing);
+        let in_jobs = self
+            .file
+            .as_ref()
+            .map_or(0, |file| file.reading + file.writing);
         let memory = (blocks * BUFFER_BYTES) as u64 + in_jobs;
         store.resize_memory(self.client, self.memory, memory);
         self.memory = memory;

@@ -161,7 +161,10 @@ impl BufferStore {
 
     pub(crate) fn submit(&mut self, job: FileJob) {
         self.pending_bytes += job.bytes();
-        let _ = (self.space.disk).send(FileRequest::Job(job, self.reply.clone()));
+        let _ = self
+            .space
+            .disk
+            .send(FileRequest::Job(job, self.reply.clone()));
     }
 
     /// Reports whether jobs have not come back yet.
@@ -217,9 +220,11 @@ mod tests {
 
     #[test]
     fn one_client_gets_half_of_the_space_and_each_further_one_an_eighth() {
-        let (budget, gauge) = (SpaceBudget::new(800), Counter::default());
+        let budget = SpaceBudget::new(800);
+        let gauge = Counter::default();
         let taken = [1, 2, 3, 4, 5, 6].map(|number: u64| {
-            let (client, mut own) = (ClientMark::from(number), 0);
+            let client = ClientMark::from(number);
+            let mut own = 0;
             while budget.permits(client, 10) {
                 budget.resize(client, own, own + 10, &gauge);
                 own += 10;

@@ -111,7 +111,9 @@ pub(crate) fn end_handshake<D>(conns: &mut Connections<D>, key: Key, reason: &'s
 /// Returns why the handshake of a client has failed, and the name that it has asked for.
 pub(crate) fn failed_handshake<D>(conns: &Connections<D>, key: Key) -> (&'static str, Box<str>) {
     let failure = failure_of(conns, key);
-    failure.map_or_else(Default::default, |it| (it.reason, it.server_name.clone()))
+    failure.map_or_else(Default::default, |failure| {
+        (failure.reason, failure.server_name.clone())
+    })
 }
 
 /// Returns the error that stands for the reason why TLS has failed.

@@ -70,10 +70,12 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     fn before_exchange(self, client: &Client) -> Self {
-        let phase = match client.state() {
-            _ if client.waits_for_authentication().is_some() => RequestPhase::Auth,
-            ClientState::Head => RequestPhase::Head,
-            ClientState::Exchange | ClientState::Idle | ClientState::Lingering => return self,
+        let phase = if client.waits_for_authentication().is_some() {
+            RequestPhase::Auth
+        } else if client.state() == ClientState::Head {
+            RequestPhase::Head
+        } else {
+            return self;
         };
         self.in_phase(phase, client.began_micros.map_or(u64::MAX, Into::into))
     }
@@ -115,13 +117,15 @@ impl<'p, D: Driver> Activity<'p, D> {
         let is_known = placement
             .attempt
             .as_ref()
-            .is_some_and(|it| it.connect_micros.is_some());
+            .is_some_and(|attempt| attempt.connect_micros.is_some());
         let upstream = placement.upstream();
         !is_known && upstream.is_some_and(|key| !self.parts.conns.is_connected(key))
     }
 
     fn client(&self) -> Option<SocketAddr> {
-        (self.label.client).or_else(|| self.parts.conns.address(self.key))
+        self.label
+            .client
+            .or_else(|| self.parts.conns.address(self.key))
     }
 
     fn id(&self) -> ConnectionId {
@@ -166,13 +170,30 @@ impl<'p, D: Driver> Activity<'p, D> {
         filter.id.is_none_or(|id| id == self.id())
             && filter.phase.is_none_or(|phase| Some(phase) == self.phase)
             && self.age_micros >= filter.age_min_micros
-            && (filter.group.as_deref()).is_none_or(|it| self.has_group(it))
-            && (filter.backend.as_deref()).is_none_or(|it| self.has_backend(it))
-            && (filter.listener.as_deref()).is_none_or(|it| it == self.listener_name())
-            && (filter.host.as_ref()).is_none_or(|it| host.eq_ignore_ascii_case(it.as_bytes()))
-            && (filter.path.as_ref()).is_none_or(|it| target.starts_with(it.as_bytes()))
-            && (filter.client.as_ref())
-                .is_none_or(|clients| self.client().is_some_and(|it| clients.contains(it.ip())))
+            && filter
+                .group
+                .as_deref()
+                .is_none_or(|group| self.has_group(group))
+            && filter
+                .backend
+                .as_deref()
+                .is_none_or(|backend| self.has_backend(backend))
+            && filter
+                .listener
+                .as_deref()
+                .is_none_or(|name| name == self.listener_name())
+            && filter
+                .host
+                .as_ref()
+                .is_none_or(|wanted| host.eq_ignore_ascii_case(wanted.as_bytes()))
+            && filter
+                .path
+                .as_ref()
+                .is_none_or(|path| target.starts_with(path.as_bytes()))
+            && filter.client.as_ref().is_none_or(|clients| {
+                self.client()
+                    .is_some_and(|client| clients.contains(client.ip()))
+            })
     }
 
     /// Tunnels are old by design, and would hide the requests that hang. So they are listed only
@@ -212,7 +233,9 @@ impl<'p, D: Driver> Activity<'p, D> {
             target: masked_target(target),
             group: self.group().map(ToString::to_string),
             backend: self.backend().map(ToString::to_string),
-            retries: self.placement.map_or(0, |it| it.attempts.retries()),
+            retries: self
+                .placement
+                .map_or(0, |placement| placement.attempts.retries()),
         })
     }
 }
