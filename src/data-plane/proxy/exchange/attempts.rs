@@ -148,7 +148,7 @@ impl ExchangeAttempts {
     }
 
     /// Returns how many ticks the selected attempt may still take to respond.
-    pub(crate) fn time_left(&self, now_micros: u64) -> u64 {
+    pub(super) fn time_left(&self, now_micros: u64) -> u64 {
         let timeout = self
             .placement
             .answer_timeout()

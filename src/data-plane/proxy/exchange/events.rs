@@ -391,7 +391,7 @@ impl Exchange {
 
     /// Whether the request may be sent a second time: the client has got nothing of a response, it
     /// is idempotent, and the whole of it is buffered.
-    pub(crate) fn is_replayable(&self) -> bool {
+    pub(super) fn is_replayable(&self) -> bool {
         self.is_awaiting() && !self.response.has_interims() && self.may_repeat()
     }
 

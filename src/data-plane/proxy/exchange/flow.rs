@@ -7,8 +7,8 @@
 //! shows that its other end has left.
 //!
 //! **One timeout runs at a time**, as the deadline of the client's connection. It starts again only
-//! with the [`Progress`] that it waits for. So pipelined requests or a trickle of bytes that are
-//! dropped cannot keep an exchange alive.
+//! with the [`Progress`] that it waits for. So neither pipelined requests nor a head that arrives
+//! byte by byte can keep an exchange alive.
 
 use weir_balance::backends::restart::PROBE_INTERVAL;
 use weir_base::cold::unlikely;

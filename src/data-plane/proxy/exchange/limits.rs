@@ -12,7 +12,7 @@ use super::Exchange;
 const TRAILER_BYTES_MAX: usize = 8 * 1024;
 
 /// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
-pub(crate) const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
+pub(super) const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
 
 /// Longest wait for the result of an authentication. The `timeout` of `forward_auth` is
 /// usually shorter.
@@ -34,7 +34,7 @@ pub(crate) fn request_limits(body_bytes: u64) -> BodyLimits {
 }
 
 /// Limits of a response body; its length is unlimited, because it is streamed.
-pub(crate) fn response_limits() -> BodyLimits {
+pub(super) fn response_limits() -> BodyLimits {
     BodyLimits {
         body_bytes: u64::MAX,
         trailer_bytes: TRAILER_BYTES_MAX,

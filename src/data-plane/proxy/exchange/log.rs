@@ -64,7 +64,7 @@ impl RequestLabel {
     };
 
     #[inline(always)]
-    pub(crate) fn copy_from(&mut self, head: &RequestHead<'_, '_>) {
+    pub(super) fn copy_from(&mut self, head: &RequestHead<'_, '_>) {
         let method = self.put(0, head.method_text(), METHOD_BYTES_MAX);
         let host = self.put(method, head.host(), HOST_BYTES_MAX);
         let target = self.put(host, head.target(), TEXT_BYTES_MAX - host);

@@ -11,28 +11,26 @@
 //! The phase does not tell whether the request is complete, because a response may overtake it;
 //! `has_request` does.
 
-pub(crate) mod body_key;
-
 mod attempts;
+pub(super) mod body_key;
 mod buffered_request;
 mod compressed_body;
-pub(crate) mod detached;
-pub(crate) mod encoders;
+pub(super) mod detached;
+pub(super) mod encoders;
 mod events;
 mod exchanges;
 mod facts;
 pub(super) mod flow;
-pub(crate) mod grpc;
+pub(super) mod grpc;
 mod info;
 mod limits;
 mod log;
+mod original;
 mod outcome;
+mod persistence;
 mod replay;
 mod request_body;
 mod response_body;
-
-mod original;
-mod persistence;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,6 +51,7 @@ use weir_tls::ClientCertificate;
 use self::body_key::CONTINUE;
 use self::detached::Detached;
 use self::grpc::GrpcCall;
+use self::limits::response_limits;
 use self::replay::Replay;
 use self::request_body::BodyTarget;
 use crate::transport::read_buffer::{Input, ReadBuffer};
@@ -68,9 +67,7 @@ pub(super) use events::{
 pub(super) use exchanges::Exchanges;
 pub(super) use facts::RequestFacts;
 pub(super) use info::RequestInfo;
-pub(super) use limits::{
-    AUTHENTICATION_WAIT, head_limits, request_limits, response_head_limits, response_limits,
-};
+pub(super) use limits::{AUTHENTICATION_WAIT, head_limits, request_limits, response_head_limits};
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
 pub(super) use outcome::{Outcome, RefusalCause};

@@ -88,7 +88,7 @@ impl RequestBody {
     }
 
     /// Whether the remaining body is long, and weir needs none of its bytes.
-    pub(crate) fn permits_splice(&self) -> bool {
+    pub(super) fn permits_splice(&self) -> bool {
         let is_needed = self.copies.is_some() || self.is_buffered();
         self.body.is_verbatim()
             && !self.is_discarded

@@ -103,7 +103,7 @@ impl ResponseBody {
 
     /// Whether the remaining body is long, and weir needs none of its bytes.
     #[inline]
-    pub(crate) fn permits_splice(&self) -> bool {
+    pub(super) fn permits_splice(&self) -> bool {
         let left = self.body.remaining().unwrap_or(u64::MAX);
         self.is_verbatim() && is_worth_splicing(self.body.bytes(), left)
     }

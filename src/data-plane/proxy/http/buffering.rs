@@ -32,7 +32,7 @@ use crate::transport::spool::BodyGrowth;
 /// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
 /// at once. `received` bytes have arrived, including the head.
 #[cold]
-pub(crate) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
+pub(super) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
     let group = exchange.placement().group()?;
     let of_route = exchange
         .matched_route()

@@ -29,7 +29,7 @@ use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{ExchangeId, LINGER, Role, Roles, tls};
 
 /// The first line of a client that speaks HTTP/2 without having negotiated it.
-pub(crate) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";
+pub(super) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";
 
 /// Time for the request of a client that will get 503 because of overload.
 const REFUSED_WAIT: Duration = Duration::from_secs(1);
@@ -118,7 +118,7 @@ impl Client {
     /// Whether unread input may follow `exchange`, the last exchange on its connection. The client
     /// may have sent another request before it received `Connection: close`. And if the request was
     /// rejected, its end is unknown.
-    pub(crate) fn has_unread_input(&self, exchange: &Exchange) -> bool {
+    pub(super) fn has_unread_input(&self, exchange: &Exchange) -> bool {
         let is_refused = matches!(
             exchange.outcome().fault,
             Some(Fault::ClientBadRequest | Fault::ClientTimeout)
@@ -137,26 +137,26 @@ impl Client {
     }
 
     /// Reports whether its current request has been routed before, and has waited since.
-    pub(crate) fn has_routed_request(&self) -> bool {
+    pub(super) fn has_routed_request(&self) -> bool {
         self.exchange.is_some() || self.scan.is_some() || self.authentication.is_some()
     }
 
     /// Discards the authentication of the current request, so that it cannot count for the next.
     #[inline]
-    pub(crate) fn forget_authentication(&mut self) {
+    pub(super) fn forget_authentication(&mut self) {
         if unlikely(self.authentication.is_some()) {
             self.authentication = None;
         }
     }
 
     /// Ends HTTP on its connection; returns the bytes behind the last request.
-    pub(crate) fn end_http(&mut self) -> ReadBuffer {
+    pub(super) fn end_http(&mut self) -> ReadBuffer {
         self.exchange = None;
         self.stash.take()
     }
 
     /// Returns the time at which the head that is complete now began to arrive, and forgets it.
-    pub(crate) fn take_head_start(&mut self, now_micros: u64) -> u64 {
+    pub(super) fn take_head_start(&mut self, now_micros: u64) -> u64 {
         let began = self.began_micros.take();
         began.map_or(now_micros, NonZeroU64::get)
     }
@@ -175,7 +175,7 @@ pub(crate) fn await_request<D: Driver>(parts: &mut Parts<D>, key: Key) {
 
 /// Keeps an incomplete head, or an incomplete body that is needed for routing.
 #[cold]
-pub(crate) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input) {
+pub(super) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input) {
     keep_rest(parts, key, input, 0);
     let now = parts.conns.clock.now.micros;
     let Some(client) = parts.conns.client(key) else {
@@ -197,14 +197,14 @@ pub(crate) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Inp
 }
 
 /// Buffers `input` after its first `used` bytes; what was buffered before is kept without a copy.
-pub(crate) fn keep_rest<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input, used: usize) {
+pub(super) fn keep_rest<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input, used: usize) {
     let rest = input.into_rest(used, &mut parts.conns);
     keep_pipelined(parts, key, rest);
 }
 
 /// Buffers the bytes that follow a request.
 #[inline]
-pub(crate) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: ReadBuffer) {
+pub(super) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: ReadBuffer) {
     if unlikely(!rest.is_empty())
         && let Some(client) = parts.conns.client(key)
     {
@@ -216,7 +216,7 @@ pub(crate) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: Re
 /// client to start no further streams, and counts a keep-alive that overload ends. Returns whether
 /// the connection ends soon.
 #[inline(always)]
-pub(crate) fn announce_end_if_due<D: Driver>(
+pub(super) fn announce_end_if_due<D: Driver>(
     parts: &mut Parts<D>,
     listener: ListenerSlot,
     key: Key,
@@ -252,7 +252,7 @@ pub(crate) fn verify_client<D: Driver>(
 /// Records the certificate of the client that sends a request. The connection ends with this
 /// request if the client needs a new handshake, because the TLS settings have changed.
 #[inline(never)]
-pub(crate) fn note_handshake<D: Driver>(
+pub(super) fn note_handshake<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
     listener: &Listener,
@@ -270,7 +270,7 @@ pub(crate) fn note_handshake<D: Driver>(
 }
 
 /// Whether the present request is the last one of a client's connection.
-pub(crate) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
+pub(super) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
     let Some(client) = parts.conns.client(key) else {
         return true;
     };
@@ -284,7 +284,7 @@ pub(crate) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool
 /// Whether an exchange can end before its response has been sent. It can if the kernel gets the
 /// whole response in this iteration and the connection then only waits for the next request.
 #[inline]
-pub(crate) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
+pub(super) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
     let key = exchange.client();
     let has_queue = parts.conns.has_queue(key);
     let Some(client) = parts.conns.client(key) else {
@@ -299,7 +299,7 @@ pub(crate) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Excha
 
 /// Resumes reading from a client that is between its requests, unless the next one waits for its
 /// authentication.
-pub(crate) fn resume_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
+pub(super) fn resume_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
     if let Some(client) = parts.conns.client(key)
         && client.exchange.is_none()
         && client.waits_for_authentication().is_none()
@@ -320,7 +320,7 @@ pub(crate) fn close_idle_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
 }
 
 /// Stops sending and keeps reading for a moment, so that the data sent arrives.
-pub(crate) fn linger<D: Driver>(parts: &mut Parts<D>, key: Key) {
+pub(super) fn linger<D: Driver>(parts: &mut Parts<D>, key: Key) {
     parts.conns.finish(key);
     if let Some(client) = parts.conns.client(key) {
         client.lingering = true;
@@ -335,7 +335,7 @@ pub(crate) fn linger<D: Driver>(parts: &mut Parts<D>, key: Key) {
 /// Turns the connection of a client that speaks HTTP/2 into one that carries streams, if its
 /// listener permits that. `bytes` is all that the client has sent.
 #[cold]
-pub(crate) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8]) -> bool {
+pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8]) -> bool {
     let Some(client) = parts.conns.client(key) else {
         return false;
     };

@@ -104,7 +104,7 @@ impl Compressor {
 /// Sends the head of a response that has broken off before its first turn. A client that gets no
 /// byte at all may send its request again.
 #[cold]
-pub(crate) fn send_waiting_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+pub(super) fn send_waiting_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
     let body = exchange.response_mut().compressed_mut();
     if let Some(head) = body.and_then(CompressedBody::take_head) {
         exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&head));

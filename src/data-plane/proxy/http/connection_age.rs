@@ -17,7 +17,7 @@ const JITTER_DIVISOR: u64 = 10;
 /// Returns whether the connection of a client that begins a request is too old. If so, an HTTP/2
 /// client is asked to start no further streams.
 #[cold]
-pub(crate) fn retire_if_old<D: Driver>(
+pub(super) fn retire_if_old<D: Driver>(
     conns: &mut Connections<D>,
     client: Key,
     age_max: Duration,

@@ -13,7 +13,7 @@ use crate::upstreams::failures::is_of_backend;
 
 /// Records the result of a call whose response ends with these chunks.
 #[cold]
-pub(crate) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
+pub(super) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
     if exchange.response().body().is_done() && exchange.outcome().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
         exchange.set_call_status(Some(status));
@@ -25,7 +25,7 @@ pub(crate) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchang
 /// not retry a call whose stream was merely reset. Returns false if the exchange is no call, or if
 /// its backend is not to blame.
 #[cold]
-pub(crate) fn end_call<D: Driver>(
+pub(super) fn end_call<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
     fault: Fault,

@@ -10,15 +10,15 @@
 //! in each iteration of the worker's loop, however many it has pipelined.
 
 mod buffering;
-pub(crate) mod client;
+pub(super) mod client;
 mod compressor;
 mod connection_age;
-pub(crate) mod dispatch;
+pub(super) mod dispatch;
 mod grpc;
 mod reply;
 mod request;
 mod response;
-pub(crate) mod route;
+pub(super) mod route;
 mod rules;
 mod step;
 mod tasks;

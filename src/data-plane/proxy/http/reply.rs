@@ -74,7 +74,7 @@ impl From<Fault> for Reply {
 impl Reply {
     /// Returns the response to a request whose head was refused.
     #[cold]
-    pub(crate) fn to_unreadable(refusal: Refusal, head: &[u8]) -> Reply {
+    pub(super) fn to_unreadable(refusal: Refusal, head: &[u8]) -> Reply {
         let unexpected = if begins_proxy_header(head) {
             UNEXPECTED_PROXY_HEADER
         } else if head.starts_with(HTTP2_START) {
@@ -91,7 +91,7 @@ impl Reply {
 
     /// Returns the response to a request that goes to no group.
     #[cold]
-    pub(crate) fn to_unrouted(decision: RouteDecision, table: &Table) -> Reply {
+    pub(super) fn to_unrouted(decision: RouteDecision, table: &Table) -> Reply {
         match decision {
             RouteDecision::Shed => Reply {
                 close: true,
@@ -141,7 +141,7 @@ impl Reply {
 }
 
 /// The response to a request whose declared body is longer than its listener permits.
-pub(crate) const TOO_LARGE: Reply = Reply {
+pub(super) const TOO_LARGE: Reply = Reply {
     status: 413,
     detail: Cow::Borrowed("request body too large"),
     fault: Fault::ClientBadRequest,
@@ -152,7 +152,7 @@ pub(crate) const TOO_LARGE: Reply = Reply {
 
 /// The response to a request that cannot be redirected, because it has no host (HTTP/1.0) or no
 /// path (`OPTIONS *`).
-pub(crate) const NO_URL: Reply = Reply {
+pub(super) const NO_URL: Reply = Reply {
     status: 400,
     detail: Cow::Borrowed("no host or path to redirect to"),
     fault: Fault::ClientBadRequest,
@@ -174,7 +174,7 @@ const MISDIRECTED: Reply = Reply {
 };
 
 /// The response to a request that no backend has got, after its listener or its site has left.
-pub(crate) const NO_LONGER_SERVED: Reply = Reply {
+pub(super) const NO_LONGER_SERVED: Reply = Reply {
     status: 503,
     detail: Cow::Borrowed("this site is no longer served here"),
     fault: Fault::NoRoute,
@@ -338,7 +338,7 @@ impl ConfiguredReply<'_> {
 
 /// Returns the response to a request that failed, which ends `exchange`.
 #[cold]
-pub(crate) fn write_reply(
+pub(super) fn write_reply(
     exchange: &Exchange,
     reply: &Reply,
     unix_micros: u64,

@@ -48,7 +48,7 @@ const ADDED_BYTES: usize = 256;
 
 /// Parses the head of a request over HTTP/1.1, or over a `stream` of this version.
 #[inline(always)]
-pub(crate) fn parse_head<'s, 'b>(
+pub(super) fn parse_head<'s, 'b>(
     bytes: &'b [u8],
     limits: &ListenerLimits,
     stream: Option<http::Version>,
@@ -65,7 +65,7 @@ pub(crate) fn parse_head<'s, 'b>(
 
 /// Begins the exchange of a request, and stores what the exchange needs to know of the request.
 #[inline(always)]
-pub(crate) fn begin_exchange<'e, D: Driver>(
+pub(super) fn begin_exchange<'e, D: Driver>(
     exchanges: &'e mut Exchanges,
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
@@ -95,7 +95,7 @@ pub(crate) fn begin_exchange<'e, D: Driver>(
 /// Stores all that follows from the route of a request in its exchange, which has the table of the
 /// request. Returns its trace.
 #[inline(always)]
-pub(crate) fn apply_route<D: Driver>(
+pub(super) fn apply_route<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
@@ -191,7 +191,7 @@ pub(super) fn start<D: Driver>(
 }
 
 /// Returns the head of a request as its backend gets it.
-pub(crate) fn write_head(
+pub(super) fn write_head(
     request: &IncomingRequest<'_, '_, '_>,
     exchange: &Exchange,
     trace: Option<Trace>,
@@ -270,7 +270,7 @@ fn default_host(exchange: &Exchange) -> String {
 }
 
 /// Writes the address of a client to `bytes` and returns it as text for forwarding headers.
-pub(crate) fn address_text(address: Option<SocketAddr>, bytes: &mut [u8; IP_BYTES_MAX]) -> &str {
+pub(super) fn address_text(address: Option<SocketAddr>, bytes: &mut [u8; IP_BYTES_MAX]) -> &str {
     let Some(address) = address else {
         return "";
     };
@@ -294,7 +294,7 @@ fn forwarding_of(headers: ForwardedHeaders) -> Forwarding {
 
 /// Returns the head of a request, preceded by a PROXY header if its group wants one.
 #[inline(always)]
-pub(crate) fn with_proxy_header<D: Driver>(
+pub(super) fn with_proxy_header<D: Driver>(
     parts: &Parts<D>,
     exchange: &Exchange,
     head: Vec<u8>,

@@ -26,7 +26,7 @@ const ID_BYTES_MAX: usize = 100;
 
 /// Collects what is known of a request; takes the result of its authentication.
 #[cold]
-pub(crate) fn collect_facts<D: Driver>(
+pub(super) fn collect_facts<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
     exchange: &Exchange,
@@ -64,7 +64,7 @@ pub(crate) fn collect_facts<D: Driver>(
 
 /// Reports whether the exchange of a request keeps its properties.
 #[inline]
-pub(crate) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exchange) -> bool {
+pub(super) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exchange) -> bool {
     let IncomingRequest {
         source,
         listener,
@@ -132,7 +132,7 @@ pub(crate) fn edit_request(
 }
 
 /// Changes the addresses in the head of a backend's response; returns the new head.
-pub(crate) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
+pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
     let levels = levels_of(exchange).into_iter().flatten();
     if !levels.clone().any(|rules| rules.needs_request) || !AddressChanges::concern(&head) {
         return head;
@@ -149,7 +149,7 @@ pub(crate) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
 
 /// Applies CORS and the response rules to a head; returns the new head.
 #[cold]
-pub(crate) fn edit_response(
+pub(super) fn edit_response(
     exchange: &Exchange,
     facts: &RequestFacts,
     mut head: Vec<u8>,
@@ -198,7 +198,7 @@ fn route_of(exchange: &Exchange) -> Option<&Route> {
 }
 
 /// Returns the head of the request as the client sent it; it is empty unless something needs it.
-pub(crate) fn request_of(exchange: &Exchange) -> HeadText<'_> {
+pub(super) fn request_of(exchange: &Exchange) -> HeadText<'_> {
     HeadText(exchange.facts().map_or(&[], |facts| &facts.head))
 }
 
@@ -217,7 +217,7 @@ fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
 
 /// Calls `edit` with the values of the variables. Of a request that could not be read, little is
 /// known.
-pub(crate) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variables<'_>) -> T) -> T {
+pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variables<'_>) -> T) -> T {
     let placement = exchange.placement();
     let facts = exchange.facts();
     edit(&Variables {

@@ -31,7 +31,7 @@ impl Step {
     }
 
     /// Returns the step after the search for a backend, which succeeds also if the request waits.
-    pub(crate) fn dispatched(result: Result<(), Fault>) -> Step {
+    pub(super) fn dispatched(result: Result<(), Fault>) -> Step {
         match result {
             Ok(()) => Step::Continue(Progress::Dispatched),
             Err(fault) => Step::respond(fault),
@@ -39,7 +39,7 @@ impl Step {
     }
 
     /// Adds to a step without progress that interim responses have come before it, if they have.
-    pub(crate) fn after_interims(self, has_interims: bool) -> Step {
+    pub(super) fn after_interims(self, has_interims: bool) -> Step {
         match self {
             Step::Continue(Progress::Nothing) if has_interims => Step::Continue(Progress::Response),
             step => step,

@@ -1,8 +1,8 @@
 //! The records of finished requests and connections: counters, log, traces.
 
-pub(crate) mod refusals;
-pub(crate) mod trace;
-pub(crate) mod trials;
+pub(super) mod refusals;
+pub(super) mod trace;
+pub(super) mod trials;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

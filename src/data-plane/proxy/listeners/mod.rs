@@ -12,7 +12,7 @@
 //! at all. A listener of the same name at another address is no successor: it may serve what these
 //! clients must not reach.
 
-pub(crate) mod pressure;
+pub(super) mod pressure;
 mod resource_usage;
 
 use std::collections::VecDeque;

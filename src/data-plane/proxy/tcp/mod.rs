@@ -8,8 +8,8 @@
 //! taken none of them, a refused connection is retried on another backend.
 
 mod lost;
-pub(crate) mod named_handshake;
-pub(crate) mod record;
+pub(super) mod named_handshake;
+pub(super) mod record;
 mod route;
 mod side;
 mod tunnel;

@@ -164,7 +164,7 @@ impl Relays {
 
     /// Relays the connection of a client undecrypted, although its listener terminates TLS. The
     /// client has sent the first message of its handshake.
-    pub(crate) fn pass_through<D: Driver>(
+    pub(super) fn pass_through<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
         table: &PinnedTable,
@@ -182,7 +182,7 @@ impl Relays {
     }
 
     /// Connects a relay to another backend after one has not accepted its connection.
-    pub(crate) fn connect_again<D: Driver>(
+    pub(super) fn connect_again<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
         id: RelayId,

@@ -16,7 +16,7 @@
 
 pub(super) mod backlog;
 pub(super) mod carrier;
-pub(crate) mod clock;
+pub(super) mod clock;
 pub(super) mod closing;
 mod conn;
 mod deadlines;
@@ -26,10 +26,10 @@ pub(super) mod peer;
 pub(super) mod pooling;
 pub(super) mod quic;
 pub(super) mod quic_sockets;
-pub(crate) mod read_buffer;
+pub(super) mod read_buffer;
 mod role;
 mod send_queue;
-pub(crate) mod spool;
+pub(super) mod spool;
 pub(super) mod streams;
 pub(super) mod tls;
 mod transfer;

@@ -11,10 +11,10 @@
 //! not counted either, because the status has been counted already.
 
 mod connect;
-pub(crate) mod failures;
+pub(super) mod failures;
 mod http2;
 mod new_table;
-pub(crate) mod placement;
+pub(super) mod placement;
 mod pool;
 pub(super) mod private;
 pub mod shared_pool;

@@ -66,7 +66,7 @@ fn checked_permit(
 }
 
 /// Returns the permit that the connection of a client needs, if any.
-pub(crate) fn permit_of(
+pub(super) fn permit_of(
     listener: &Listener,
     client: IpAddr,
 ) -> Result<Option<ClientPermit>, Fault> {

@@ -3,7 +3,7 @@
 mod arrivals;
 mod client_access;
 mod connection_dump;
-pub(crate) mod data_plane;
+pub(super) mod data_plane;
 mod eviction;
 mod http3;
 mod inspection;

@@ -200,7 +200,7 @@ impl Dispatcher {
     ///
     /// # Errors
     /// The fault to answer with if the request can neither be sent nor wait.
-    pub(crate) fn resume<D: Driver>(
+    pub(super) fn resume<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,
         exchange: &mut Exchange,
@@ -228,11 +228,11 @@ impl Dispatcher {
 
     /// Returns the next planned hedge and the time it is due.
     #[inline]
-    pub(crate) fn next_hedge(&self) -> Option<(u64, ExchangeId)> {
+    pub(super) fn next_hedge(&self) -> Option<(u64, ExchangeId)> {
         self.hedges.peek().map(|Reverse(next)| *next)
     }
 
-    pub(crate) fn remove_hedge(&mut self) {
+    pub(super) fn remove_hedge(&mut self) {
         self.hedges.pop();
     }
 
@@ -480,7 +480,7 @@ fn assign_connection<D: Driver>(
 }
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
-pub(crate) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
+pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
     exchange.request_mut().release(&mut parts.conns);
     if let Some(backend) = exchange.placement().backend()
         && exchange.blames_backend()

@@ -33,12 +33,12 @@ fn phase_of(placement: &Placement, now: LoopTime) -> RestartPhase {
 
 /// Returns whether the group has refused connections for so long that new requests do not wait.
 #[cold]
-pub(crate) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
+pub(super) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
     phase_of(placement, now) == RestartPhase::Outage
 }
 
 /// Returns whether the last attempt of a request was refused.
-pub(crate) fn was_refused(placement: &Placement) -> bool {
+pub(super) fn was_refused(placement: &Placement) -> bool {
     let group = placement.group();
     group.is_some_and(|group| placement.attempts.was_refused(group))
 }
@@ -99,7 +99,7 @@ pub(crate) fn watch<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange) -> boo
 }
 
 /// Prepares the next attempt of a waiting request; returns false if it must keep waiting.
-pub(crate) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+pub(super) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
     let is_probe = exchange
         .attempts()
         .pause()
@@ -121,7 +121,7 @@ pub(crate) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) 
 
 /// Returns whether a waiting request keeps waiting after no attempt could be started because of
 /// `fault`.
-pub(crate) fn keeps_waiting<D: Driver>(
+pub(super) fn keeps_waiting<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &mut Exchange,
     fault: Fault,

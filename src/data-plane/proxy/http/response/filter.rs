@@ -16,7 +16,7 @@ use crate::parts::Parts;
 /// Returns the head of a backend's final response after all changes, with the page behind it if
 /// that replaces the body.
 #[inline(never)]
-pub(crate) fn finish_head<D: Driver>(
+pub(super) fn finish_head<D: Driver>(
     parts: &Parts<D>,
     compressor: &Compressor,
     exchange: &mut Exchange,

@@ -12,7 +12,7 @@ use crate::transport::Roles;
 /// Routes a request by shard keys in its body; `received` is the request as far as it has arrived.
 /// Returns `None` if more of the body is needed. The state of the search stays with the client.
 #[cold]
-pub(crate) fn route_by_body<D: Driver>(
+pub(super) fn route_by_body<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
     start: ShardedRoute,

@@ -126,7 +126,7 @@ impl<'v, 's, 'b, D> HeadView<'v, 's, 'b, D> {
     }
 
     /// Adds the keys in the body; `received` is the request as far as it has arrived.
-    pub(crate) fn with_body(self, scan: &'v BodyKeyScan, received: &'v [u8]) -> Self {
+    pub(super) fn with_body(self, scan: &'v BodyKeyScan, received: &'v [u8]) -> Self {
         let scan = Some((scan, received));
         HeadView { scan, ..self }
     }

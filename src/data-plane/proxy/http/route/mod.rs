@@ -116,7 +116,7 @@ fn find_route<D: Driver>(
 
 /// Finds the group to which the route of a request leads.
 #[inline(always)]
-pub(crate) fn follow_route<D: Driver>(
+pub(super) fn follow_route<D: Driver>(
     table: &Table,
     listener: &Listener,
     route: Option<RoutePosition>,
@@ -147,7 +147,7 @@ pub(crate) fn follow_route<D: Driver>(
 
 /// Follows the shard rules to which a route leads.
 #[inline]
-pub(crate) fn follow_rules(
+pub(super) fn follow_rules(
     table: &Table,
     start: ShardedRoute,
     view: &impl RequestView,
@@ -172,7 +172,7 @@ pub(crate) fn follow_rules(
 /// shard key, or for its authentication. It is then routed again from the start, by the table of
 /// that moment. `received` is the request as far as it has arrived.
 #[inline(always)]
-pub(crate) fn route_request<D: Driver>(
+pub(super) fn route_request<D: Driver>(
     parts: &mut Parts<D>,
     authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
@@ -220,7 +220,7 @@ pub(crate) fn route_request<D: Driver>(
 /// Assigns a request to its group, and during a handover to the previous owner of its key as the
 /// second choice.
 #[inline(always)]
-pub(crate) fn assign<D: Driver>(
+pub(super) fn assign<D: Driver>(
     parts: &Parts<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,

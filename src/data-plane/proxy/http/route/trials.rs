@@ -10,7 +10,7 @@ use crate::parts::Parts;
 /// Returns the route that a request has instead of the one that was `found`, if its client is on
 /// trial.
 #[cold]
-pub(crate) fn route_on_trial<D: Driver>(
+pub(super) fn route_on_trial<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
     found: &FoundRoute,
