@@ -2,7 +2,7 @@
 //!
 //! A [`worker`] consists of parts that own their state. [`transport`] moves bytes, [`http`]
 //! serves HTTP, and [`tcp`] relays connections. What happens to a request is decided by its
-//! [`exchange`]. README.md has the parts and the decisions.
+//! [`exchange`]. README.md has the floors and the decisions.
 //!
 //! The code that serves a request is larger than the L1 instruction cache, and fetching it takes
 //! longer than running it. Therefore code that an ordinary request does not run is marked `#[cold]`

@@ -1,4 +1,4 @@
-//! An exchange, which is a request with its response.
+//! An exchange: a request with its response.
 //!
 //! | [`Phase`] | until |
 //! |---|---|
@@ -10,6 +10,14 @@
 //!
 //! The phase does not tell whether the request is complete, because a response may overtake it;
 //! `has_request` does.
+//!
+//! | question | answered in |
+//! |---|---|
+//! | When is a side paused, and which timeout runs? | [`flow`] |
+//! | What follows a failure, and is the request sent again? | [`events`] |
+//! | What is kept of the request for that? | [`replay`] |
+//! | Which attempts are in flight? | [`attempts`] |
+//! | What happens to the bodies? | [`request_body`], [`response_body`] |
 
 mod attempts;
 pub(super) mod body_key;

@@ -1,10 +1,10 @@
 //! Copies of requests for a second group.
 //!
 //! A copy collects the body while the request goes to its own backend, and is sent when it is
-//! complete. From then on it is an exchange of its own, without a client (`detached.rs`). So the
-//! request never waits for its mirror, and the mirror gets no partial request. A copy that cannot
-//! be sent at once is dropped. So is the copy of a request that is routed again, because the new
-//! table may refuse that request, or write another head for it.
+//! complete. From then on it is an exchange of its own, without a client. So the request never
+//! waits for its mirror, and the mirror gets no partial request. A copy that cannot be sent at once
+//! is dropped. So is the copy of a request that is routed again, because the new table may refuse
+//! that request, or write another head for it.
 
 use std::sync::Arc;
 
