@@ -5,13 +5,20 @@
 //! out, and what the client gets if there is no response. The steps that every request takes are
 //! not events but separate methods.
 //!
-//! **A request is sent twice only if that is safe.** Either the kernel took no byte of it; or it is
-//! idempotent and fully buffered as it was sent, no byte of a response has arrived (RFC 9110
-//! section 9.2.2), and its group retries such failures. If there is no other backend, the client
-//! gets the response of the first backend, or the reason why there was none. A dead pooled
-//! connection shows nothing about its backend, so its request goes to the same backend over a new
-//! connection. A backend with HTTP/2 can announce that it did not process a request, which is then
-//! sent again whatever its method. A group can choose to treat all methods as idempotent.
+//! **A request is sent again only if that is safe:**
+//!
+//! | what happened | sent again |
+//! |---|---|
+//! | the kernel took no byte of it | always |
+//! | a backend with HTTP/2 announced that it did not process it | if it is kept whole |
+//! | anything else before the first byte of a response | if it is kept whole and idempotent |
+//! | a response has begun to reach the client | never |
+//!
+//! "Kept whole" means that `Replay` has all that was sent. A group can treat all methods as
+//! idempotent (RFC 9110 section 9.2.2), and its `retry` says which failures and statuses count. If
+//! there is no other backend, the client gets the response of the first, or the reason why there
+//! was none. A dead pooled connection shows nothing about its backend, so its request goes to the
+//! same backend over a new connection.
 
 use std::time::Duration;
 
@@ -191,7 +198,7 @@ impl Exchange {
             // A client that closes while a backend works for it counts as gone, as in nginx and
             // Envoy. A client that only half-closes and still waits looks the same, but is rare.
             Event::ClientEnded { pipelined }
-                if self.has_both_messages() || outlives_client(self) =>
+                if self.has_whole_response() || outlives_client(self) =>
             {
                 if !pipelined {
                     self.persistence.end();
@@ -231,9 +238,10 @@ impl Exchange {
         }
     }
 
-    /// Whether request and response have arrived completely, so that no backend is needed any more.
-    fn has_both_messages(&self) -> bool {
-        self.has_request() && !self.is_awaiting() && self.upstream().is_none()
+    /// Whether the response has arrived completely, so that no backend is needed any more. The
+    /// client may have stopped its upload because of it (RFC 9112 section 9.5).
+    fn has_whole_response(&self) -> bool {
+        matches!(self.phase, Phase::Relaying | Phase::Done) && self.upstream().is_none()
     }
 
     fn on_timeout(&mut self, silence: Silence) -> Action {

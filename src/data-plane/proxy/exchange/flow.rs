@@ -8,7 +8,8 @@
 //!
 //! **One timeout runs at a time**, as the deadline of the client's connection. It starts again only
 //! with the [`Progress`] that it waits for. So neither pipelined requests nor a head that arrives
-//! byte by byte can keep an exchange alive.
+//! byte by byte can keep an exchange alive. Only the connect timeout of an attempt and the deadline
+//! of a gRPC call run beside it.
 
 use weir_balance::backends::restart::PROBE_INTERVAL;
 use weir_base::cold::unlikely;

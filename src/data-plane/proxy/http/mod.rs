@@ -116,7 +116,8 @@ impl Http {
         }
     }
 
-    /// Makes the connections of an exchange do what its [`flow`] says.
+    /// Makes the connections of an exchange do what its [`flow`] says, after sending as much of a
+    /// buffered request as the backend takes.
     #[inline(never)]
     fn regulate<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, progress: Progress) {
         let Some(exchange) = self.exchanges.at(id) else {

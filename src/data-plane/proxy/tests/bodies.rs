@@ -120,6 +120,32 @@ fn response_before_the_end_of_its_request_ends_the_connection() {
 }
 
 #[test]
+fn client_that_stops_its_upload_because_of_an_early_response_gets_all_of_that() {
+    let mut world = World::site(1, "", "response_buffering = '4MiB'");
+    let page = "x".repeat(1_000_000);
+    let early = Box::new(move |_: &mut _, _: &_, _| vec![respond(413, &page)]);
+    world.serve("10.0.0.1:80", Service::Early, early);
+    let client = world.connect();
+    let head = "PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 1000000\r\n\r\nbegin";
+    let acts = vec![
+        Act::Read(false),
+        send(head),
+        Act::Wait(500_000),
+        Act::Finish,
+        Act::Wait(100_000),
+        Act::Read(true),
+    ];
+    client
+        .borrow_mut()
+        .talk
+        .reader
+        .asked
+        .push_back("PUT".into());
+    world.go_on(&client, acts);
+    assert_eq!(world.wait_for(&client, 0).unwrap().body.len(), 1_000_000);
+}
+
+#[test]
 fn body_over_the_limit_gets_413() {
     let mut world = World::site(1, "limits.body_bytes = 10", "");
     assert_eq!(world.fetch(&request_with("PUT", "/", "0123456789")).0, 200);

@@ -610,7 +610,7 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierSte
 }
 
 /// Handles the end of the input, which also ends the input of all streams. Responses to a client
-/// that have begun are still sent.
+/// that have arrived completely are still sent.
 pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
     match carrier_of(conns, key) {
         Some(carrier) if carrier.listener().is_none() => {
