@@ -118,16 +118,20 @@ impl Drop for ExchangePermit {
 
 /// Returns whether a request goes on if its client leaves now.
 pub(crate) fn outlives_client(exchange: &Exchange) -> bool {
+    exchange.has_request() && ignores_abort(exchange)
+}
+
+fn ignores_abort(exchange: &Exchange) -> bool {
     let route = exchange.matched_route();
-    exchange.has_request()
-        && !exchange.info.wants_upgrade
-        && route.is_some_and(|route| route.ignores_client_abort)
+    !exchange.info.wants_upgrade && route.is_some_and(|route| route.ignores_client_abort)
 }
 
 /// Asks the kernel whether the client of a request has left, which a connection that is not read
 /// does not show. Returns false if the request goes on without it.
 pub(crate) fn is_given_up<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> bool {
-    conns.has_left(exchange.client) && !outlives_client(exchange)
+    // The rest of a waiting request may still be in the kernel, in front of the client's FIN.
+    let may_be_complete = exchange.has_request() || !conns.has_ended(exchange.client);
+    !(may_be_complete && ignores_abort(exchange)) && conns.has_left(exchange.client)
 }
 
 /// Returns whether an exchange is a copy for a mirror.

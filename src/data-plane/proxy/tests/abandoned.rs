@@ -145,3 +145,25 @@ fn client_that_abandons_many_requests_does_not_abort_that_of_another() {
     assert!(newest.is_none());
     assert_nothing_is_left(&mut world);
 }
+
+#[test]
+fn queued_request_is_delivered_although_its_body_was_unread_when_its_client_closed() {
+    for (body, delivered) in [("event", 2), ("eve", 1)] {
+        let full = "backend = [{ address = '10.0.0.1:80', requests_max = 1 }]";
+        let mut world = World::site(0, IGNORE, full);
+        let backend = world.backend(1, |_, _| vec![Act::Wait(1_000_000), reply("done")]);
+        world.client(WEB, vec![send(&hook()), Act::Close]);
+        world.run_for(millis(10));
+        let head = hook().replace("event", "");
+        let acts = vec![send(&head), Act::Wait(10_000), send(body), Act::Close];
+        world.client(WEB, acts);
+        world.run_for(millis(3000));
+        let whole = backend
+            .borrow()
+            .requests()
+            .filter(|request| request.is_whole)
+            .count();
+        assert_eq!(whole, delivered, "{body}");
+        assert_nothing_is_left(&mut world);
+    }
+}
