@@ -147,8 +147,9 @@ fn request_is_not_retried_once_a_response_has_begun() {
 #[test]
 fn silent_backend_is_abandoned_after_per_try_timeout() {
     let (hole, good) = (black_hole(), Upstream::named("good"));
+    // The timeout applies to the good backend, too.
     let proxy = Settings::http_to(&[&hole, &good])
-        .group_with("retry", "{ per_try_timeout = \"200ms\" }")
+        .group_with("retry", "{ per_try_timeout = \"1s\" }")
         .start();
     let mut client = proxy.client();
     let started = Instant::now();
@@ -161,7 +162,7 @@ fn silent_backend_is_abandoned_after_per_try_timeout() {
         "then it is ejected: {failures}"
     );
     let took = started.elapsed();
-    assert!(took > Duration::from_millis(5 * 200), "{took:?}");
+    assert!(took > Duration::from_secs(5), "{took:?}");
     proxy.wait_for_metric("weir_backend_ejections_total", &[], 1.0);
     proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);
 }

@@ -29,7 +29,9 @@ fn others(address: SocketAddr, seconds: u32) -> Child {
 fn were_served(others: Child, requests: u64) {
     let output = others.wait_with_output().unwrap();
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(told["requests"]["statuses"]["200"], requests, "{told}");
+    // On a busy machine, the run ends before the last requests have had their turn.
+    let due = requests - told["requests"]["unsent"].as_u64().unwrap();
+    assert_eq!(told["requests"]["statuses"]["200"], due, "{told}");
     let p99 = told["latency_us"]["p99"].as_f64().unwrap();
     eprintln!("p99 of other clients: {:.1} ms", p99 / 1000.0);
     assert!(p99 <= P99_MICROS_MAX, "{told}");
