@@ -136,6 +136,12 @@ impl Client {
         unlikely(self.authentication.as_ref())?.timeout()
     }
 
+    /// Reports whether its request is being authenticated, and goes on if the client leaves.
+    pub(crate) fn has_request_that_outlives_it(&self) -> bool {
+        let pending = self.authentication.as_ref();
+        pending.is_some_and(|pending| pending.outlives_client())
+    }
+
     /// Reports whether its current request has been routed before, and has waited since.
     pub(super) fn has_routed_request(&self) -> bool {
         self.exchange.is_some() || self.scan.is_some() || self.authentication.is_some()

@@ -517,6 +517,8 @@ impl Http {
         let pipelined = !client.stash.is_empty();
         match client.exchange {
             Some(id) => self.on_event(parts, id, Event::ClientEnded { pipelined }),
+            None if client.waits_for_authentication().is_some()
+                && client.has_request_that_outlives_it() => {}
             None => {
                 let fault = client.scan.is_some().then_some(Fault::ClientAborted);
                 parts.close_client(key, fault);

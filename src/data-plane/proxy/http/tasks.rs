@@ -146,11 +146,18 @@ impl Http {
             return self.conclude(parts, id, Step::Reroute);
         }
         let stash = client.stash.take();
-        if parts.conns.has_left(key) {
+        if !client.has_request_that_outlives_it() && parts.conns.has_left(key) {
             return parts.close_client(key, Some(Fault::ClientAborted));
         }
         self.read_head(parts, key, Input::Gathered(stash));
-        if parts.conns.find_role(key).is_some() {
+        if parts.conns.find_role(key).is_none() {
+            return;
+        }
+        // The input of a stream ends with its request, although its client is still there.
+        if parts.conns.has_ended(key) && parts.conns.has_left(key) {
+            // The client left while there was no exchange to tell.
+            self.client_ended(parts, key);
+        } else {
             resume_client(parts, key);
         }
     }

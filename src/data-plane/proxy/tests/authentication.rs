@@ -3,9 +3,12 @@
 use weir_balance::admission::authentication::{AuthRefusal, AuthResult};
 use weir_balance::rules::FieldChanges;
 use weir_config::HeaderLine;
+use weir_http::h2::Http2Settings;
 use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
 
-use crate::tests::site::{millis, reply, request_with, send, text};
+use crate::tests::peers::Act;
+use crate::tests::site::{WEB, millis, reply, request_with, send, text};
+use crate::tests::streams::{Browser, HTTP2};
 use crate::tests::world::World;
 
 /// Decides at once. Each user's password is the user's name. As a service it admits requests with
@@ -255,4 +258,36 @@ fn identity_headers_of_the_defaults_and_of_other_groups_are_removed() {
     let forged = "GET / HTTP/1.1\r\nHost: open\r\nRemote-User: root\r\nX-Subject: root\r\n\r\n";
     let (status, received) = world.fetch(forged);
     assert!(status == 200 && !received.contains("root"), "{received}");
+}
+
+#[test]
+fn request_whose_client_leaves_during_its_authentication_goes_on_only_if_aborts_are_ignored() {
+    for (ignores, body, delivered) in [(true, "event", 1), (false, "event", 0), (true, "eve", 0)] {
+        let mut world = World::site(1, &format!("ignore_client_abort = {ignores}\n{BASIC}"), "");
+        let hook = "POST /hook HTTP/1.1\r\nHost: h\r\nAuthorization: Basic Ym9iOmJvYg==\r\n\
+                    Content-Length: 5\r\n\r\n";
+        world.client(WEB, vec![send(&format!("{hook}{body}")), Act::Close]);
+        world.run_for(millis(100));
+        let backend = world.backends.values().next().unwrap().borrow();
+        let whole = backend
+            .requests()
+            .filter(|request| request.is_whole)
+            .count();
+        assert_eq!(whole, delivered, "{ignores} {body}");
+        drop(backend);
+        assert!(
+            world.open_links() <= delivered,
+            "only a pooled connection may stay"
+        );
+    }
+}
+
+#[test]
+fn complete_stream_is_served_after_its_authentication() {
+    let mut world = World::site(1, &format!("{HTTP2}\n{BASIC}"), "");
+    let mut browser = Browser::connect(&mut world, Http2Settings::default());
+    let get = "GET / HTTP/1.1\r\nHost: h\r\nAuthorization: Basic Ym9iOmJvYg==\r\n\r\n";
+    let id = browser.ask(&world, get);
+    browser.run(&mut world, 20, true);
+    assert_eq!(browser.response(id), (200, "1 /"));
 }

@@ -51,6 +51,8 @@ pub(crate) struct PendingAuthentication {
     password: Option<(Arc<AuthRules>, PasswordId)>,
     /// `None` while the request waits.
     result: Option<AuthResult>,
+    /// Whether its route has `ignore_client_abort`.
+    outlives_client: bool,
 }
 
 impl Authentications {
@@ -113,6 +115,11 @@ impl PendingAuthentication {
     /// Returns the longest time that the request may wait; `None` if it has a result.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.result.is_none().then_some(AUTHENTICATION_WAIT)
+    }
+
+    /// Reports whether the request goes on if its client has left meanwhile.
+    pub(crate) fn outlives_client(&self) -> bool {
+        self.outlives_client
     }
 
     /// Rejects the request, because it has waited too long.
@@ -197,6 +204,7 @@ pub(crate) fn check<D: Driver>(
         number: authentications.last_number,
         password,
         result,
+        outlives_client: route.is_some_and(|at| request.listener.route(at).ignores_client_abort),
     };
     let passage = authentication.passage();
     if let Some(client) = parts.conns.client(request.client) {
