@@ -24,6 +24,8 @@ pub(crate) struct Exchanges {
     spare: Vec<Box<Exchange>>,
     /// An empty table for the spare exchanges, which must not hold on to a real one.
     no_table: PinnedTable,
+    /// The position at which [`Exchanges::next_round`] goes on.
+    next: u32,
 }
 
 impl Exchanges {
@@ -32,6 +34,7 @@ impl Exchanges {
             active: Slab::default(),
             spare: Vec::new(),
             no_table: PinnedTable::default(),
+            next: 0,
         }
     }
 
@@ -77,6 +80,15 @@ impl Exchanges {
     /// Does the same as [`Exchanges::find`], only for reading.
     pub(crate) fn peek(&self, id: ExchangeId) -> Option<&Exchange> {
         self.active.find(id.0).map(|exchange| &**exchange)
+    }
+
+    /// Returns up to `count` exchanges, from where the previous round has stopped.
+    pub(crate) fn next_round(&mut self, count: usize) -> Vec<ExchangeId> {
+        let keys = self.active.keys_from(self.next).take(count);
+        let round: Vec<ExchangeId> = keys.map(ExchangeId).collect();
+        let last = round.get(count - 1);
+        self.next = last.map_or(0, |id| id.0.index() + 1);
+        round
     }
 
     /// Removes an exchange; [`Exchanges::recycle`] takes it back.

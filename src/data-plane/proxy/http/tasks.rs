@@ -28,6 +28,10 @@ use crate::parts::Parts;
 use crate::transport::read_buffer::Input;
 use crate::transport::{ExchangeId, Next, Role, Roles, backlog};
 
+/// Maximum number of exchanges that are checked for a client that has left, each second. A check
+/// may take a system call.
+const DEPARTURE_CHECKS_MAX: usize = 4096;
+
 impl Http {
     /// Returns an exchange, or `None` if it has ended.
     pub(crate) fn exchange(&self, id: ExchangeId) -> Option<&Exchange> {
@@ -41,6 +45,21 @@ impl Http {
     /// Whether requests go on whose clients have left.
     pub(crate) fn has_abandoned(&self) -> bool {
         self.detached.has_abandoned()
+    }
+
+    /// Aborts exchanges that hold a backend for a client that has left. If its connection is
+    /// paused, no event shows that.
+    pub(crate) fn notice_departures<D: Driver>(&mut self, parts: &mut Parts<D>) {
+        for id in self.exchanges.next_round(DEPARTURE_CHECKS_MAX) {
+            if let Some(exchange) = self.exchanges.peek(id)
+                && exchange.upstream().is_some()
+                && !exchange.is_detached()
+                && parts.conns.is_paused(exchange.client())
+                && is_given_up(&parts.conns, exchange)
+            {
+                self.conclude(parts, id, Step::Abort(Fault::ClientAborted));
+            }
+        }
     }
 
     /// Returns the time until the next task is due, at most `most`.

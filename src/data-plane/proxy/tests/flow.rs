@@ -2,7 +2,7 @@
 
 use crate::tests::peers::{Act, Service};
 use crate::tests::rule::Fate;
-use crate::tests::site::{WEB, millis, request, send, text};
+use crate::tests::site::{WEB, millis, request, request_with, send, text};
 use crate::tests::world::World;
 
 const CHUNKED_POST: &str = "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -69,4 +69,33 @@ fn paused_client_that_leaves_gives_up_its_place_in_the_queue() {
     world.client(WEB, vec![send(CHUNKED_POST), Act::Wait(20_000), Act::Close]);
     world.run_for(millis(400));
     assert_eq!(world.requests_with(499), 1);
+}
+
+#[test]
+fn client_that_is_paused_for_its_pipelined_requests_frees_its_backend_when_it_leaves() {
+    for (departure, links) in [(Act::Wait(0), 2), (Act::Close, 0), (Act::Reset, 0)] {
+        let mut world = World::site(1, "", "");
+        world.backend(1, |_, _| Vec::new());
+        let get = request("GET", "/");
+        let ahead = get.repeat(20_000 / get.len());
+        let acts = vec![
+            send(&get),
+            Act::Wait(5_000),
+            send(&ahead),
+            Act::Wait(20_000),
+            departure,
+        ];
+        world.client(WEB, acts);
+        world.run_for(millis(1_100));
+        assert_eq!(world.open_links(), links);
+    }
+}
+
+#[test]
+fn backend_that_does_not_read_a_spliced_upload_is_to_blame() {
+    let mut world = World::site(1, "timeouts.body = '2s'", "");
+    let deaf = Box::new(|_: &mut _, _: &_, _| vec![Act::Read(false)]);
+    world.serve("10.0.0.1:80", Service::Early, deaf);
+    let upload = request_with("PUT", "/", &"x".repeat(3_000_000));
+    assert_eq!(world.fetch(&upload).0, 504);
 }

@@ -241,6 +241,7 @@ impl<D: Driver> Worker<D> {
         let parts = &mut self.data_plane.parts;
         parts.listeners.drop_removed();
         http3::clean_up(parts);
+        self.data_plane.http.notice_departures(parts);
         if let Some(table) = self.link.current().filter(|_| self.link.has_old_tables()) {
             let http = &mut self.data_plane.http;
             let relays = &mut self.data_plane.relays;

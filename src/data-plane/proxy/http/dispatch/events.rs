@@ -112,7 +112,8 @@ impl Dispatcher {
             ..Silence::default()
         };
         if let Some(key) = upstream {
-            silence.upstream_busy = !conns.is_flushed(key);
+            // Bytes in a pipe are not in the queue.
+            silence.upstream_busy = !conns.is_flushed(key) || conns.is_sending(key);
             silence.connecting = !conns.is_connected(key);
             silence.answering = conns
                 .upstream(key)
