@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::routing::any;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use weir_admin::random_token;
 use weir_cli::{Demo, Exit, output, stderr};
 use weir_control::startup::setup::ReadyNode;
@@ -63,15 +63,10 @@ pub fn run(demo: &Demo) -> Exit {
     }
 }
 
-/// The demonstration's own directory, removed at the end.
+/// The demonstration's own directory and ports, released at the end.
 struct Stage {
     directory: PathBuf,
-}
-
-impl Stage {
-    fn file(&self) -> PathBuf {
-        self.directory.join("weir.toml")
-    }
+    reserved: Vec<TcpSocket>,
 }
 
 impl Drop for Stage {
@@ -81,6 +76,10 @@ impl Drop for Stage {
 }
 
 impl Stage {
+    fn file(&self) -> PathBuf {
+        self.directory.join("weir.toml")
+    }
+
     /// Returns the path of the admin socket of a node.
     fn socket(&self, node: &str) -> PathBuf {
         self.directory.join(format!("{node}.sock"))
@@ -91,7 +90,23 @@ impl Stage {
         let name = format!("weir-demo-{}", std::process::id());
         let directory = std::env::temp_dir().join(name);
         fs::DirBuilder::new().mode(0o700).create(&directory)?;
-        Ok(Stage { directory })
+        Ok(Stage {
+            directory,
+            reserved: Vec::new(),
+        })
+    }
+
+    /// Reserves a free port for the proxy, whose configuration must name it in advance.
+    ///
+    /// The kernel gives no one else the port of a bound socket. Because this socket never listens
+    /// and has `SO_REUSEADDR`, the proxy can still bind the address.
+    fn reserve_port(&mut self) -> io::Result<SocketAddr> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let address = socket.local_addr()?;
+        self.reserved.push(socket);
+        Ok(address)
     }
 }
 
@@ -113,30 +128,16 @@ fn start_backends() -> io::Result<Vec<StartedBackend>> {
 
 fn prepare(demo: &Demo) -> io::Result<Stage> {
     let backends = start_backends()?;
-    let stage = Stage::make()?;
-    let [free, secure, other] = free_addresses()?;
+    let mut stage = Stage::make()?;
     let addresses = NodeAddresses {
-        listen: demo.listen.unwrap_or(free),
-        secure,
-        admin: demo.admin.unwrap_or(other),
+        listen: demo.listen.map_or_else(|| stage.reserve_port(), Ok)?,
+        secure: stage.reserve_port()?,
+        admin: demo.admin.map_or_else(|| stage.reserve_port(), Ok)?,
         socket: stage.socket(NODE),
     };
     let text = configuration(&addresses, 1, &write_certificate(&stage)?, &backends)?;
     fs::write(stage.file(), text)?;
     Ok(stage)
-}
-
-/// Returns unused addresses, which must be known before the proxy opens them. Another process
-/// may take one in between; the proxy then reports that and exits.
-fn free_addresses<const N: usize>() -> io::Result<[SocketAddr; N]> {
-    // All sockets are open until the end, so the addresses differ.
-    let mut sockets = [const { None }; N];
-    let mut addresses = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); N];
-    for (socket, address) in sockets.iter_mut().zip(&mut addresses) {
-        let opened = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        *address = socket.insert(opened).local_addr()?;
-    }
-    Ok(addresses)
 }
 
 /// The addresses of a node. All nodes listen on the same ones for clients.

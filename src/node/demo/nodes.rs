@@ -11,9 +11,7 @@ use weir_admin::random_token;
 use weir_cli::{Demo, Exit, output, stderr};
 use weir_control::startup::setup::ReadyNode;
 
-use super::{
-    NodeAddresses, Stage, configuration, free_addresses, start_backends, write_certificate,
-};
+use super::{NodeAddresses, Stage, configuration, start_backends, write_certificate};
 
 /// Runs the demonstration until Ctrl-C.
 pub(super) fn run(demo: &Demo, count: u8) -> Exit {
@@ -29,30 +27,27 @@ pub(super) fn run(demo: &Demo, count: u8) -> Exit {
 /// Starts the backends and writes a configuration file for each node.
 fn prepare(demo: &Demo, count: u8) -> io::Result<(Stage, Vec<PathBuf>)> {
     let backends = start_backends()?;
-    let stage = Stage::make()?;
+    let mut stage = Stage::make()?;
     let key = stage.directory.join("cluster.key");
     fs::write(&key, random_token()?)?;
-    let [free, secure] = free_addresses()?;
-    let listen = demo.listen.unwrap_or(free);
+    let listen = demo.listen.map_or_else(|| stage.reserve_port(), Ok)?;
+    let secure = stage.reserve_port()?;
     let certificate = write_certificate(&stage)?;
-    let doors: Vec<SocketAddr> = (0..count)
-        .map(|_| free_udp_address())
-        .collect::<io::Result<_>>()?;
+    let peers = cluster_addresses(count)?;
     let mut files = Vec::new();
-    for (number, door) in (1..).zip(&doors) {
-        let [admin] = free_addresses()?;
+    for (number, bind) in (1..).zip(&peers) {
         let addresses = NodeAddresses {
             listen,
             secure,
-            admin,
+            admin: stage.reserve_port()?,
             socket: stage.socket(&format!("n{number}")),
         };
         let mut text = configuration(&addresses, count, &certificate, &backends)?;
         let _ = write!(
             text,
-            "\n[cluster]\nnode = \"n{number}\"\nbind = \"{door}\"\nseeds = [\"{}\"]\n\
+            "\n[cluster]\nnode = \"n{number}\"\nbind = \"{bind}\"\nseeds = [\"{}\"]\n\
              key_file = {key:?}\n",
-            doors[0]
+            peers[0]
         );
         let file = stage.directory.join(format!("weir-{number}.toml"));
         fs::write(&file, text)?;
@@ -61,9 +56,22 @@ fn prepare(demo: &Demo, count: u8) -> io::Result<(Stage, Vec<PathBuf>)> {
     Ok((stage, files))
 }
 
-/// Returns an unused UDP address.
-fn free_udp_address() -> io::Result<SocketAddr> {
-    UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
+/// Returns a free UDP address for each node.
+///
+/// A UDP port cannot be reserved, so these are out of the way instead: the ports lie below those
+/// that the kernel hands out, and the loopback address is derived from the id of this process.
+fn cluster_addresses(count: u8) -> io::Result<Vec<SocketAddr>> {
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let ip = Ipv4Addr::new(127, 128 | high, middle, low);
+    let free: Vec<SocketAddr> = (20_000..21_000)
+        .map(|port| SocketAddr::from((ip, port)))
+        .filter(|address| UdpSocket::bind(address).is_ok())
+        .take(count.into())
+        .collect();
+    if free.len() < count.into() {
+        return Err(io::Error::other(format!("no free UDP ports on {ip}")));
+    }
+    Ok(free)
 }
 
 fn explain(readies: &[ReadyNode], stage: &Stage) {
