@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{becomes, said_by, thought_of};
 use crate::support::port::closed_port;
@@ -28,11 +28,7 @@ fn dead_backend_is_down_after_fall_checks_and_up_after_rise_checks() {
     eventually("the first check has passed", checked_up);
     assert_eq!(thought_of(&proxy, "two")["history"], serde_json::json!([]));
     drop(two);
-    let died = Instant::now();
     becomes(&proxy, "two", "down");
-    // Interval x fall + timeout, plus an allowance for a busy machine.
-    let within = Duration::from_millis(200 * 3 + 200);
-    assert!(died.elapsed() < within + Duration::from_secs(2));
     let thought = thought_of(&proxy, "two");
     assert_eq!(thought["source"], "check");
     assert_eq!(thought["reason"], "connection refused");

@@ -48,7 +48,7 @@ fn healthy_one_of_three_serves_all_requests_when_two_fail_their_checks() {
         })
     };
     let (one, two) = (sick(), sick());
-    let check = "{ kind = \"http\", path = \"/health\", interval = \"100ms\" }";
+    let check = "{ kind = \"http\", path = \"/health\", interval = \"100ms\", timeout = \"10s\" }";
     let proxy = settings(&healthy)
         .member(&one, B1)
         .member(&two, B2)

@@ -9,7 +9,10 @@ use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
 fn in_front_of(inner: &Proxy) -> Proxy {
     Settings::http_to(&[&inner.address()])
         .group_with("protocol", "\"h2\"")
-        .group_with("check", "{ kind = \"http\", interval = \"100ms\" }")
+        .group_with(
+            "check",
+            "{ kind = \"http\", interval = \"100ms\", timeout = \"10s\" }",
+        )
         .start()
 }
 
@@ -63,7 +66,8 @@ fn grpc_health_check_follows_the_status_of_the_service() {
         Answer::new(200, "grpc-status: 0\r\n", &message)
     });
     let inner = Settings::http_to(&[&upstream]).with("http2", "{}").start();
-    let check = "{ service = \"shop\", interval = \"50ms\", rise = 1, fall = 1 }";
+    let check =
+        "{ service = \"shop\", interval = \"50ms\", timeout = \"10s\", rise = 1, fall = 1 }";
     let outer = Settings::http_to(&[&inner.address()])
         .group_with("protocol", "\"h2\"")
         .group_with("check", check)
