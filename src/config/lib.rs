@@ -42,7 +42,7 @@ pub use sections::group::probe::LoadProbe;
 pub use sections::group::queue::Queue;
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};
-pub use sections::group::sticky::{SameSite, StickyConfig};
+pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, StickyConfig};
 pub use sections::group::tls::GroupTls;
 pub use sections::group::{
     GroupConfig, GroupLimits, GroupTimeouts, OnDown, ProxyProtocol, RETRIES_MAX, Reuse,
@@ -74,6 +74,7 @@ pub use sections::node::tls::TlsConfig;
 pub use sections::node::tracing::Tracing;
 pub use sections::node::upgrade::Upgrade;
 pub use sections::rate_limit::RateLimit;
+pub use sections::rules::header_replacement::HeaderReplacement;
 pub use sections::rules::response::{Replacements, ResponseCondition, TextPart, TextReplacement};
 pub use sections::rules::template::Template;
 pub use sections::rules::{

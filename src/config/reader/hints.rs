@@ -85,6 +85,7 @@ site.response_buffering: proxy_buffering
 site.timeouts.body: client_body_timeout
 site.tls.client_auth: ssl_verify_client, verify
 listener.http3: h3, quic
+listener.public_port: advertised_port, external_port, https_port
 listener.timeouts.head: client_header_timeout, timeout http-request
 listener.timeouts.idle: client, timeout
 listener.timeouts.idle: idle_timeout, keepalive_timeout, timeout client, timeout http-keep-alive
@@ -120,6 +121,7 @@ group.outlier.consecutive_5xx: max_fails
 group.policy: algorithm, balance, hash-type, hash_type, lb_policy
 group.protocol: http2_protocol_options, proto, proxy_http_version
 group.proxy_protocol: send-proxy, send-proxy-v2, send_proxy
+group.request.replace_header: replace-header, replace-value
 group.request.replace_path: prefix_rewrite, regex_rewrite, replace-path, rewrite
 group.request.set_header: proxy_set_header, request_headers_to_add, set_header
 group.queue.timeout: timeout queue
@@ -132,7 +134,7 @@ group.sticky: stick
 group.tls: ssl, transport_socket
 group.tls.cert_file: crt, proxy_ssl_certificate
 group.tls.insecure_skip_verify: insecure, proxy_ssl_verify, skip_verify, verify
-group.tls.server_name: sni
+group.tls.server_name: auto_sni, proxy_ssl_name, sni
 group.timeouts.connect: connect_timeout, proxy_connect_timeout, timeout connect
 group.timeouts.response: proxy_read_timeout, server, timeout, timeout server
 group.timeouts.tcp_keepalive: option srvtcpka, proxy_socket_keepalive, srvtcpka

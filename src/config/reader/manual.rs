@@ -14,7 +14,7 @@ const HEAD: &str = "\
 # \"#\" to set it. `weir -t` checks a file and reports all of its errors at once; `weir -T` prints
 # the effective configuration with all defaults.
 #
-# Durations are strings with units: \"500ms\", \"10s\", \"5m\", \"1h\", \"1h30m\".
+# Durations are strings with units: \"500ms\", \"10s\", \"5m\", \"1h\", \"1h30m\", \"30d\".
 # Sizes are strings with units: \"512B\", \"16KiB\" (16384 bytes), \"10MB\" (10000000 bytes), or a
 # plain number of bytes. An unknown key is an error.
 

@@ -11,6 +11,9 @@ pub(crate) type Refusal = (String, String);
 
 const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
+/// Days are accepted, but shown as hours, which all tools understand.
+const DAYS: (&str, u64) = ("d", 86_400_000);
+
 const SIZE_UNITS: [(&str, u64); 7] = [
     ("GiB", 1 << 30),
     ("MiB", 1 << 20),
@@ -22,7 +25,8 @@ const SIZE_UNITS: [(&str, u64); 7] = [
 ];
 
 /// Units, each with the spellings that users write by mistake.
-const DURATION_SLIPS: [(&str, &str); 4] = [
+const DURATION_SLIPS: [(&str, &str); 5] = [
+    ("d", "d day days"),
     ("h", "h hour hours hr"),
     ("m", "m min mins minute minutes"),
     ("s", "s sec second seconds secs"),
@@ -33,7 +37,7 @@ const DURATION_SLIPS: [(&str, &str); 4] = [
 pub(crate) fn duration(text: &str) -> Result<Duration, Refusal> {
     let mut rest = text;
     let mut millis = 0_u64;
-    let mut units = DURATION_UNITS.iter();
+    let mut units = std::iter::once(&DAYS).chain(&DURATION_UNITS);
     while !rest.is_empty() {
         let (number, unit, after) = split(rest);
         let factor = units

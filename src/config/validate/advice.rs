@@ -79,9 +79,8 @@ pub fn advice(config: &Config) -> Vec<String> {
 
 /// Returns what else HTTP/3 needs, unless a listener has stopped announcing it by Alt-Svc.
 fn http3_hint(listener: &ListenerConfig) -> Option<String> {
-    let http3 = listener.http3.filter(|http3| http3.alt_svc == AltSvc::H3)?;
-    let own_port = listener.addresses.first()?.port();
-    let port = http3.advertised_port.unwrap_or(own_port.into());
+    listener.http3.filter(|http3| http3.alt_svc == AltSvc::H3)?;
+    let port = listener.public_port_of(listener.addresses.first()?)?;
     let (name, parameter) = match port {
         443 => ("www".to_owned(), String::new()),
         _ => (format!("_{port}._https.www"), format!(" port={port}")),

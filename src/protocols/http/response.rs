@@ -10,7 +10,7 @@ use httparse::Header;
 
 use super::body::BodyFraming;
 use super::connection::{ConnectionOptions, upgrade_value};
-use super::fields::{Census, FieldKind, FieldSet, find};
+use super::fields::{Census, FieldKind, FieldSet, find, is_same, list, number};
 use super::framing::{self, Declared, Framing};
 use super::head::{
     FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, syntax_refusal,
@@ -106,6 +106,23 @@ impl<'s, 'b> ResponseHead<'s, 'b> {
         self.keeps_alive
     }
 
+    /// Returns the seconds after which the backend closes the idle connection, if it announces them
+    /// in a Keep-Alive field (RFC 2068 19.7.1.1).
+    #[inline]
+    #[must_use]
+    pub fn keep_alive_timeout(&self) -> Option<u64> {
+        if !self.census.has(&[FieldKind::Hop]) {
+            return None;
+        }
+        self.census
+            .of(FieldKind::Hop)
+            .iter()
+            .map(|index| &self.fields[index])
+            .filter(|field| is_same(field.name.as_bytes(), b"keep-alive"))
+            .flat_map(|field| list(field.value))
+            .find_map(timeout_of)
+    }
+
     /// Reports whether this is a 1xx other than 101, which the final response follows (RFC 9110
     /// 15.2).
     #[must_use]
@@ -146,6 +163,17 @@ impl<'s, 'b> ResponseHead<'s, 'b> {
 
     fn has_no_body_by_status(&self) -> bool {
         has_no_body(self.status)
+    }
+}
+
+/// Returns the value of a Keep-Alive parameter if it is `timeout`.
+fn timeout_of(parameter: &[u8]) -> Option<u64> {
+    let (name, value) = parameter.split_at_checked("timeout".len())?;
+    if !name.eq_ignore_ascii_case(b"timeout") {
+        return None;
+    }
+    match value.trim_ascii().strip_prefix(b"=")?.trim_ascii() {
+        [b'"', digits @ .., b'"'] | digits => number(digits, 9),
     }
 }
 

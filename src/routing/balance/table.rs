@@ -585,7 +585,9 @@ pub struct Backend {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackendTls {
     pub client: ClientTls,
-    /// The name that the backend's certificate must contain.
+    /// The settings for WebSockets, which use HTTP/1.1; `None` unless `client` asks for HTTP/2.
+    pub http1_client: Option<ClientTls>,
+    /// The name that the backend's certificate must contain, unless a request brings its own.
     pub name: VerifiedName,
 }
 

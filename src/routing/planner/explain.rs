@@ -409,6 +409,7 @@ fn changes_of(
         certificate: sketch.certificate.as_ref(),
         scheme: sketch.scheme(),
         host: without_port(sketch.host.as_bytes()),
+        public_port: listener.config.public_port_of(&listener.address),
         request_id: b"",
         group: group.map_or("", |group| &group.name),
         shard: explanation.rulings.last().map_or("", |last| &last.rule),
@@ -426,6 +427,7 @@ fn changes_of(
     let mut changes = changes::changes(
         identity_headers,
         levels.into_iter().flatten(),
+        &rules,
         sketch,
         &variables,
     );

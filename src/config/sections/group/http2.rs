@@ -10,8 +10,8 @@ choices! {
         /// HTTP/1.1.
         Http1 = "http/1.1",
         /// HTTP/2: many requests share a connection, and gRPC works. With [group.tls] it is
-        /// negotiated (ALPN), otherwise the backends must expect it (prior knowledge). Upgrades
-        /// such as WebSocket are not passed on.
+        /// negotiated (ALPN), otherwise the backends must expect it (prior knowledge). Each
+        /// WebSocket gets a connection of its own with HTTP/1.1; other upgrades are not passed on.
         Http2 = "h2",
     }
 }

@@ -195,7 +195,9 @@ section! {
         connect: Timeout = (5 * SECOND).into();
         /// Longest wait for a response head, and longest pause within the body.
         response: Timeout = (60 * SECOND).into();
-        /// How long to keep an unused connection. Set it below the backend's own idle timeout.
+        /// How long to keep an unused connection. Set it below the backend's own idle timeout. If
+        /// the backend announces that in a Keep-Alive header, weir closes the connection a second
+        /// before it at the latest.
         idle: Timeout = (60 * SECOND).into();
         /// Longest silence on an upgraded connection (WebSocket).
         tunnel: Timeout = HOUR.into();
@@ -246,6 +248,7 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
         let fix = "remove it; the backend can read X-Forwarded-For";
         group.refuse("proxy_protocol", keys, what, fix, reader);
     }
+    tls::check_name_of_checks(group, keys, reader);
     match group.protocol {
         GroupProtocol::Http1 => {
             let fix = "remove it, or write protocol = \"h2\"";

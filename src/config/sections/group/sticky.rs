@@ -7,9 +7,12 @@ use crate::reader::declare::Section as _;
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, refuse};
+use crate::reader::text::{checked, host, refuse};
 use crate::reader::units::Refusal;
 use crate::reader::value::Value;
+
+/// The longest time for which browsers keep a cookie.
+pub const COOKIE_TTL_MAX: Duration = DAY.saturating_mul(400);
 
 section! {
     /// Sticky sessions, by a cookie or by the client's address. A client stays with its first
@@ -17,12 +20,20 @@ section! {
     /// keeps its clients for a while.
     pub struct StickyConfig {
         /// Name of the cookie. Its value is a signed hash of the backend's id: it is valid on every
-        /// node and after a restart, and clients cannot forge it to choose a backend.
+        /// node and after a restart, and clients cannot forge it to choose a backend. If a browser
+        /// already has a cookie with this name and path from another group, this group adds a
+        /// suffix to the name, so that the browser keeps both.
         cookie: Option<Arc<str>>, as cookie_name, like "weir";
         /// Key for the signature: at least 16 characters, the same on all nodes.
         secret: Option<Secret>, as secret, like "at least 16 characters, the same on all nodes";
         /// How long a browser keeps the cookie. Default: until the browser is closed.
-        ttl: Option<Duration>, in SECOND..=DAY;
+        ttl: Option<Duration>, in SECOND..=COOKIE_TTL_MAX, like "30d";
+        /// Browsers send the cookie only for this path and those below it. It is the path that
+        /// clients use, before replace_path. Default: "/".
+        path: Option<Arc<str>>, as cookie_path, like "/shop";
+        /// Browsers send the cookie to this domain and its subdomains. Default: only to the host
+        /// that has set it.
+        domain: Option<Arc<str>>, as cookie_domain, like "example.org";
         /// Send the cookie over HTTPS only.
         secure: bool = false;
         /// Which cross-site requests carry the cookie. "none" needs secure = true.
@@ -63,7 +74,13 @@ fn check(sticky: &mut StickyConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         (None, true) => {
             let what = "applies only to cookies";
             let fix = "remove it, or write cookie = \"NAME\" instead of source";
-            sticky.refuse("secret ttl secure same_site", keys, what, fix, reader);
+            sticky.refuse(
+                "secret ttl path domain secure same_site",
+                keys,
+                what,
+                fix,
+                reader,
+            );
         }
         (Some(_), false) if keys.get("secret").is_none() => {
             let fix = "add secret = \"at least 16 characters, the same on all nodes\"";
@@ -81,6 +98,38 @@ fn check(sticky: &mut StickyConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
             fix,
         );
     }
+    let name = sticky.cookie.as_deref().unwrap_or_default();
+    let is_scoped = sticky.domain.is_some() || sticky.path() != "/";
+    if let Some(written) = keys.get("cookie")
+        && name.starts_with("__Host-")
+        && is_scoped
+    {
+        let what = "is rejected by browsers if it has a path or a domain";
+        reader.error(written.place, what, "remove those, or the prefix __Host-");
+    }
+}
+
+impl StickyConfig {
+    /// Returns the path of the cookie.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        self.path.as_deref().unwrap_or("/")
+    }
+}
+
+fn cookie_path(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = text.starts_with('/')
+        && text.len() <= 1024
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b';');
+    let fix = "write a path without spaces or ';', such as \"/shop\"";
+    checked(text, sound, "is not a valid cookie path", fix)
+}
+
+/// Reads the domain of a cookie. Browsers ignore a leading dot.
+fn cookie_domain(text: &str) -> Result<Arc<str>, Refusal> {
+    host(text.strip_prefix('.').unwrap_or(text))
 }
 
 /// Checks that all browsers and servers accept the name of a cookie.

@@ -4,21 +4,29 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::GroupConfig;
-use super::health_check::CheckTls;
+use super::health_check::{CheckKind, CheckTls};
 use crate::reader::fields::Secret;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
+use crate::reader::text::refuse;
+use crate::reader::units::Refusal;
 use crate::reader::value::Value;
 use crate::sections::tls::{
     TlsVersion, pem_authorities, pem_certificate, refuse_both, server_name,
 };
 
+/// The value of `server_name` with which the name follows the Host of each request.
+const HOST: &str = "{host}";
+
 section! {
     /// TLS with the backends of this group. They must have a valid certificate.
     pub struct GroupTls {
         /// The name that a backend is asked for (SNI) and that its certificate must have. The
-        /// default is its host name or address, and with srv the domain of the service.
-        server_name: Option<Arc<str>>, as server_name, like "app.internal";
+        /// default is its host name or address, and with srv the domain of the service. With
+        /// "{host}" it is the Host that the backend gets, and a connection is reused only for that
+        /// name. Health checks then use check.host. The default still applies if the host is an IP
+        /// address, and to the connections of tcp listeners.
+        server_name: Option<Arc<str>>, as backend_name, like "app.internal";
         /// Host names or URIs, such as SPIFFE IDs, of which the certificate must have one instead.
         subject_alt_names: Vec<Arc<str>>, distinct 16, like ["spiffe://example.org/app"];
         /// PEM file with the authorities that issue the certificates of the backends. The default
@@ -43,6 +51,56 @@ section! {
     then check_group
 }
 
+impl GroupTls {
+    /// Reports whether backends are asked for the Host of each request.
+    #[must_use]
+    pub fn follows_host(&self) -> bool {
+        self.server_name.as_deref() == Some(HOST)
+    }
+
+    /// Returns the name that all backends are asked for, if there is one.
+    #[must_use]
+    pub fn fixed_name(&self) -> Option<&str> {
+        self.server_name.as_deref().filter(|name| *name != HOST)
+    }
+}
+
+fn backend_name(text: &str) -> Result<Arc<str>, Refusal> {
+    if text == HOST {
+        Ok(text.into())
+    } else if text.contains(['{', '$', '(']) {
+        refuse(
+            "is neither a host name nor {host}",
+            "write \"{host}\" or a name",
+        )
+    } else {
+        server_name(text)
+    }
+}
+
+/// Warns if health checks verify a name that the backends probably do not have.
+pub(super) fn check_name_of_checks(group: &GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let (Some(tls), Some(written)) = (&group.tls, keys.get("check")) else {
+        return;
+    };
+    let check = &group.check;
+    let uses_group_tls = match check.tls {
+        None => check.port.is_none(),
+        Some(CheckTls::On) => true,
+        Some(CheckTls::Off | CheckTls::Own(_)) => false,
+    };
+    let verifies_name = !tls.insecure_skip_verify && tls.subject_alt_names.is_empty();
+    if tls.follows_host()
+        && verifies_name
+        && uses_group_tls
+        && matches!(check.kind, CheckKind::Http | CheckKind::Grpc)
+        && check.host.is_none()
+    {
+        let what = "has no host, so the certificate of each backend must have its address";
+        reader.warning(written.place, what, "add host = \"www.example.org\"");
+    }
+}
+
 fn check_group(tls: &mut GroupTls, keys: &Value<'_>, reader: &mut Reader<'_>) {
     refuse_both("ca", "ca_file", keys, reader);
     refuse_both("certificate", "cert_file", keys, reader);
@@ -65,6 +123,21 @@ fn check_group(tls: &mut GroupTls, keys: &Value<'_>, reader: &mut Reader<'_>) {
 }
 
 impl GroupConfig {
+    /// Reports whether the name for TLS with the backends follows the Host of each request.
+    #[must_use]
+    pub fn tls_follows_host(&self) -> bool {
+        self.tls.as_ref().is_some_and(GroupTls::follows_host)
+    }
+
+    /// Reports whether health checks leave out the TLS handshake by default, because they only
+    /// connect and have no name to ask for.
+    #[must_use]
+    pub fn checks_lack_name(&self) -> bool {
+        let check = &self.check;
+        let only_connects = check.kind == CheckKind::Tcp && check.dialogue.is_empty();
+        self.tls_follows_host() && only_connects && check.tls.is_none()
+    }
+
     /// Returns the TLS settings that the group has for requests and for health checks, with their
     /// keys.
     pub fn all_tls(&self) -> impl Iterator<Item = (&'static str, &GroupTls)> + Clone {

@@ -25,9 +25,6 @@ section! {
         /// The Alt-Svc header, from which browsers learn of HTTP/3. A response that has one from
         /// its backend keeps it.
         alt_svc: AltSvc = AltSvc::H3;
-        /// The UDP port that Alt-Svc names, if clients reach the listener by another port than its
-        /// own, as in a container.
-        advertised_port: Option<u32>, in 1..=65_535, like 443;
     }
 }
 
@@ -43,10 +40,9 @@ choices! {
 }
 
 impl Http3 {
-    /// Returns the value of Alt-Svc (RFC 7838) for a listener on this port.
+    /// Returns the value of Alt-Svc (RFC 7838) for a listener with this public port.
     #[must_use]
     pub fn alt_svc_value(&self, port: u16) -> Option<Box<str>> {
-        let port = self.advertised_port.unwrap_or(port.into());
         match self.alt_svc {
             AltSvc::H3 => Some(format!("h3=\":{port}\"; ma=86400").into()),
             AltSvc::Clear => Some("clear".into()),

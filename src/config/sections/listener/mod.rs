@@ -45,6 +45,10 @@ section! {
         /// All clients of a unix socket count as one, written "unix:" in logs and lists of
         /// networks, unless a PROXY protocol header or a trusted proxy names them.
         addresses["address"]: Vec<Address>, distinct 16, like "0.0.0.0:80";
+        /// The port that clients connect to, if a container runtime or NAT maps it to that of
+        /// address. It is used in the automatic redirect to https, in Alt-Svc and in the variable
+        /// {public_port}. Default: the port of address.
+        public_port: Option<u16>, in 1..=65_535, like 443;
         /// Permissions and owner of the file of a unix socket when weir creates it. A reload does
         /// not change them.
         unix_socket: SocketFile;
@@ -220,6 +224,16 @@ section! {
         age_max: Option<Duration>, in SECOND..=365 * 24 * HOUR, like "1h";
     }
     then check_limits
+}
+
+impl ListenerConfig {
+    /// Returns the port by which clients reach one of the listener's addresses. A unix socket has
+    /// none unless it is configured.
+    #[must_use]
+    pub fn public_port_of(&self, address: &Address) -> Option<u16> {
+        self.public_port
+            .or_else(|| Some(address.socket_addr()?.port()))
+    }
 }
 
 impl ListenerLimits {

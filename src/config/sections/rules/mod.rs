@@ -3,6 +3,7 @@
 //! Listeners, routes and groups have the same keys. In which order they apply is documented in
 //! `docs/configuration.md`, and `weir explain` shows it.
 
+pub(crate) mod header_replacement;
 pub(crate) mod response;
 pub(crate) mod template;
 
@@ -17,6 +18,7 @@ use crate::reader::regex_text::RegexText;
 use crate::reader::text::{authority, field_name, field_value, refuse};
 use crate::reader::units::Refusal;
 use crate::reader::value::{Place, Value};
+use header_replacement::HeaderReplacement;
 use response::{Replacements, ResponseCondition, ResponseRule};
 use template::{Template, names_in_braces, refuse_foreign_variables};
 
@@ -26,7 +28,9 @@ section! {
     pub struct RequestRules {
         /// Replaces the beginning of the path, or the whole path. What is not replaced keeps the
         /// client's bytes, including %2F and "//". If the new path would begin with several
-        /// slashes, it gets only one. A request whose path has a ".." segment gets 400.
+        /// slashes, it gets only one. A request whose path has a ".." segment gets 400. The
+        /// addresses in the WebDAV headers Destination and If follow replace_path and host, unless
+        /// response.replace_location is false or a list.
         replace_path: Option<PathReplacement>, like { prefix = "/api/", with = "/v2/" };
         /// The Host that the backends see, with or without a port.
         host: Option<Arc<str>>, as authority, like "app.internal";
@@ -34,8 +38,9 @@ section! {
         /// "x-user" also removes X_User and X.User.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["cookie"];
         /// Headers to set, each replacing those of the same name. A value may contain variables:
-        /// {client_address}, {client_port}, {scheme}, {host}, {request_id}, {group}, {shard} (the
-        /// shard rule), {client_subject} and {client_fingerprint} (of the client's certificate),
+        /// {client_address}, {client_port}, {scheme}, {host}, {public_port} (of the listener),
+        /// {request_id}, {group}, {shard} (the shard rule), {client_subject} and
+        /// {client_fingerprint} (of the client's certificate),
         /// and {http_NAME} for a header as the client sent it, such as {http_user_agent}; {{ stands
         /// for {. A header whose value is empty is not sent. The values of Authorization, Cookie
         /// and headers whose names end with "-key", "-token", "-secret" or "-password" are secrets:
@@ -46,6 +51,11 @@ section! {
         ];
         /// Headers to add to those of the same name.
         add_header: Vec<HeaderLine>, as request_header, distinct 64, like ["X-Via: {shard}"];
+        /// Replacements in the values of headers. Each applies to every line with that name, in the
+        /// order of the list. A header whose value becomes empty is removed.
+        replace_header: Vec<HeaderReplacement>, distinct 64, like [
+            { name = "Destination", prefix = "https://", with = "http://" }
+        ];
     }
     then check_request
 }
@@ -57,11 +67,12 @@ section! {
     /// those for CDNs) are left alone in errors, that is from status 400 on, except by the rules of
     /// a route with `return`, and by those whose `when` has the status.
     pub struct ResponseRules {
-        /// Changes the address in Location and Refresh, like proxy_redirect in nginx. By default
-        /// (true), what request.host and request.replace_path with a prefix have changed is changed
-        /// back. With false nothing is changed, and with a list the first replacement that matches
-        /// is made. Only one level counts: the group, else the route, else the site. The result
-        /// begins with "//" only if `with` does, so that a path cannot turn into another host.
+        /// Changes the address in Location, Content-Location and Refresh, like proxy_redirect in
+        /// nginx. By default (true), what request.host and request.replace_path with a prefix have
+        /// changed is changed back. With false nothing is changed, and with a list the first
+        /// replacement that matches is made. Only one level counts: the group, else the route, else
+        /// the site. The result begins with "//" only if `with` does, so that a path cannot turn
+        /// into another host.
         replace_location: Option<Replacements>, distinct 64, like [
             { prefix = "http://localhost:8000/", with = "/app/" }
         ];
@@ -71,7 +82,7 @@ section! {
         replace_cookie_domain: Option<Replacements>, distinct 64, like [
             { prefix = "app.internal", with = "example.org" }
         ];
-        /// The responses for which the next three keys hold. Default: all.
+        /// The responses for which the next four keys hold. Default: all.
         when: Option<ResponseCondition>, like { status = [200, "3xx"] };
         /// Headers to remove.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["server"];
@@ -82,6 +93,10 @@ section! {
         ];
         /// Headers to add to those of the same name.
         add_header: Vec<HeaderLine>, distinct 64, like ["X-Served-By: {backend}"];
+        /// Replacements in the values of headers, as for requests.
+        replace_header: Vec<HeaderReplacement>, distinct 64, like [
+            { name = "Set-Cookie", regex = "^(session=.*)$", with = "$1; Secure" }
+        ];
         /// Further changes, each with a condition of its own. They are made in their order.
         rules["rule"]: Vec<ResponseRule>, distinct 64, like [
             { when = { status = 503 }, set_header = "Retry-After: 30" }
@@ -128,6 +143,8 @@ choices! {
         Group = "group",
         /// Without its port.
         Host = "host",
+        /// The port by which clients reach the listener.
+        PublicPort = "public_port",
         RequestId = "request_id",
         Scheme = "scheme",
         /// The name of the shard rule.
@@ -242,7 +259,12 @@ pub(super) fn header_line(text: &str) -> Result<HeaderLine, Refusal> {
 
 fn request_header(text: &str) -> Result<HeaderLine, Refusal> {
     let line = header_line(text)?;
-    let has = |variable| line.value.contains(&TemplatePart::Variable(variable));
+    refuse_response_variables(&line.value)?;
+    Ok(line)
+}
+
+fn refuse_response_variables(parts: &[TemplatePart]) -> Result<(), Refusal> {
+    let has = |variable| parts.contains(&TemplatePart::Variable(variable));
     if has(Variable::Status) {
         refuse(
             "has {status}, which is not known yet",
@@ -254,7 +276,7 @@ fn request_header(text: &str) -> Result<HeaderLine, Refusal> {
             "write it into a header of the response",
         )
     } else {
-        Ok(line)
+        Ok(())
     }
 }
 
@@ -392,6 +414,13 @@ fn check_request(rules: &mut RequestRules, keys: &Value<'_>, reader: &mut Reader
     {
         let what = "the path for a backend cannot have variables";
         reader.error(written.place, what, "send the value in a header");
+    }
+    for rule in &rules.replace_header {
+        if let Some(written) = keys.get("replace_header")
+            && let Err((what, fix)) = refuse_response_variables(rule.with.parts().unwrap_or(&[]))
+        {
+            reader.error(written.place, what, fix);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::header_replacement::HeaderReplacement;
 use super::template::Template;
 use super::{HeaderLine, ResponseRules, check_groups, removed_header};
 use crate::reader::declare::{Field, Names, Shown, Table};
@@ -30,6 +31,9 @@ section! {
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["x-debug"];
         set_header: Vec<HeaderLine>, distinct 64, like ["Retry-After: 30"];
         add_header: Vec<HeaderLine>, distinct 64, like ["X-Served-By: {backend}"];
+        replace_header: Vec<HeaderReplacement>, distinct 64, like [
+            { name = "Link", prefix = "</", with = "</app/" }
+        ];
     }
     then check_rule
 }
@@ -55,7 +59,7 @@ section! {
 one_of! {
     /// The part of a text that is replaced.
     pub enum TextPart {
-        /// The beginning of the text, as the backend sends it.
+        /// The beginning of the text, compared byte for byte.
         Prefix(String) = "prefix", as field_value, like "http://localhost:8000/";
         /// A regular expression. If it matches anywhere, the whole text is replaced.
         Regex(RegexText) = "regex", like "^http://[^/]+/(.*)$";
@@ -96,7 +100,7 @@ impl Field for Replacements {
     }
 }
 
-fn replacement(text: &str) -> Result<Template, Refusal> {
+pub(super) fn replacement(text: &str) -> Result<Template, Refusal> {
     Template::strict(&field_value(text)?)
 }
 
@@ -116,8 +120,8 @@ pub(super) fn check(rules: &mut ResponseRules, keys: &Value<'_>, reader: &mut Re
     if let Some(when) = keys.get("when").filter(|_| rules.when.is_some())
         && !changes_headers(keys)
     {
-        let what = "holds only for remove_header, set_header and add_header beside it";
-        reader.warning(when.place, what, "add one of them, or remove when");
+        let what = "holds only for the changes of headers beside it";
+        reader.warning(when.place, what, "add set_header, or remove when");
     }
 }
 
@@ -141,6 +145,7 @@ pub(crate) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &
         ("remove_header", rules.remove_header.len()),
         ("set_header", rules.set_header.len()),
         ("add_header", rules.add_header.len()),
+        ("replace_header", rules.replace_header.len()),
     ];
     let inherited = counts.iter().find(|(key, count)| {
         let written = keys.get(key).map_or(0, |list| list.as_list().len());
@@ -153,7 +158,12 @@ pub(crate) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &
 }
 
 fn changes_headers(keys: &Value<'_>) -> bool {
-    let names = ["remove_header", "set_header", "add_header"];
+    let names = [
+        "remove_header",
+        "set_header",
+        "add_header",
+        "replace_header",
+    ];
     names.iter().any(|name| keys.get(name).is_some())
 }
 

@@ -312,6 +312,11 @@ impl KnownDefaults {
             &inherited.add_header,
             PartialEq::eq,
         );
+        add_up(
+            &mut request.replace_header,
+            &inherited.replace_header,
+            PartialEq::eq,
+        );
 
         let response = &mut site.response;
         let inherited = &defaults.response;
@@ -328,6 +333,11 @@ impl KnownDefaults {
         add_up(
             &mut response.add_header,
             &inherited.add_header,
+            PartialEq::eq,
+        );
+        add_up(
+            &mut response.replace_header,
+            &inherited.replace_header,
             PartialEq::eq,
         );
         // The site's rules come last, so that they can override those of the defaults.

@@ -96,3 +96,29 @@ fn only_policies_that_place_look_at_keys_and_never_at_bodies() {
          shard rule: the group is chosen before the body is read",
     );
 }
+
+#[test]
+fn cookie_has_a_path_a_domain_and_a_long_life() {
+    let group = format!("{LISTENER}{GROUP}[group.sticky]\nsecret = '0123456789abcdef'\n");
+    let config = sound(&format!(
+        "{group}cookie = 'a'\ndomain = '.A.test'\nttl = '30d12h'"
+    ));
+    let sticky = config.groups[0].sticky.as_ref().unwrap();
+    assert_eq!(sticky.domain.as_deref(), Some("a.test"));
+    assert_eq!(sticky.ttl, Some(Duration::from_secs(732 * 3600)));
+    for (keys, expected) in [
+        (
+            "cookie = 'a'\npath = '/a;Domain=b'",
+            "is not a valid cookie path",
+        ),
+        ("cookie = 'a'\ndomain = 'a;b'", "not valid in a host name"),
+        ("cookie = 'a'\nttl = '401d'", "out of range"),
+        (
+            "cookie = '__Host-a'\npath = '/a'",
+            "is rejected by browsers",
+        ),
+    ] {
+        let found = errors(&format!("{group}{keys}"));
+        assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    }
+}

@@ -73,6 +73,11 @@ fn lists_of_a_site_add_to_those_of_the_defaults_unless_they_are_empty() {
         cases.push((format!("{side}.remove_header"), "\"a\"", "\"b\""));
         cases.push((format!("{side}.set_header"), "\"a: 1\"", "\"b: 2\""));
         cases.push((format!("{side}.add_header"), "\"a: 1\"", "\"a: 2\""));
+        cases.push((
+            format!("{side}.replace_header"),
+            "{ name = 'a', prefix = 'b', with = 'c' }",
+            "{ name = 'a', regex = 'd', with = '' }",
+        ));
     }
     for (key, inherited, own) in cases {
         let defaults = format!("{key} = {inherited}");

@@ -221,3 +221,19 @@ fn settings_for_responses_that_probably_do_not_work_are_warnings() {
         assert!(texts.any(|text| text.contains(wanted)), "{lines}");
     }
 }
+
+#[test]
+fn replacement_in_a_header_is_checked_like_other_changes() {
+    for (keys, expected) in [
+        (
+            "name = 'Content-Length', prefix = '1', with = '2'",
+            "cannot be changed",
+        ),
+        ("name = 'a', regex = 'b', with = '$1'", "names no group"),
+        ("name = 'a', prefix = 'b', with = '{backend}'", "may change"),
+        ("name = 'a', prefix = 'b', with = \"c\\r\\nd: e\"", "with"),
+    ] {
+        let found = mistakes(&format!("request.replace_header = {{ {keys} }}"));
+        assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    }
+}

@@ -67,7 +67,10 @@ impl HealthCheck {
             regex: check.body.as_deref().and_then(compile),
             protocol: group.config.protocol,
             dialogue: dialogue.collect(),
-            uses_tls: check.tls.as_ref().map(|tls| *tls != CheckTls::Off),
+            uses_tls: match &check.tls {
+                Some(tls) => Some(*tls != CheckTls::Off),
+                None => group.config.checks_lack_name().then_some(false),
+            },
             tls: with_tls.collect(),
         }
     }

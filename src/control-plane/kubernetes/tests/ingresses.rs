@@ -68,6 +68,10 @@ fn annotations_become_keys_that_the_node_accepts() {
         "limit-rps: '10'",
         "backend-protocol: GRPCS",
         "affinity: cookie",
+        "session-cookie-path: /app",
+        "session-cookie-domain: .a.test",
+        "session-cookie-max-age: '999999999'",
+        "session-cookie-samesite: None",
         "proxy-buffer-size: 8k",
     ];
     cluster.apply(&ingress("i", "/app(/|$)(.*)", &annotations, ""));
@@ -80,6 +84,10 @@ fn annotations_become_keys_that_the_node_accepts() {
     assert_eq!(route["allow"], json!(["10.0.0.0/8", "192.0.2.1"]));
     assert_eq!(route["rate_limit"][0]["burst"], 50);
     assert_eq!(cluster.destination(route)["protocol"], "h2");
+    let sticky = &cluster.destination(route)["sticky"];
+    assert_eq!([&sticky["path"], &sticky["domain"]], ["/app", ".a.test"]);
+    assert_eq!(sticky["ttl"], "34560000s");
+    assert_eq!(sticky["secure"], true);
     let warning = "Ingress a/i: weir ignores its annotations proxy-buffer-size";
     assert_eq!(cluster.warnings, [warning]);
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use weir_config::COOKIE_TTL_MAX;
 use weir_document::Section;
 
 use super::filters;
@@ -37,8 +38,8 @@ pub(super) struct IngressAnnotations {
     pub(super) has_regex: bool,
     /// True if requests without TLS are redirected once their host has a certificate.
     pub(super) redirects_to_https: bool,
-    /// The name of the cookie for sticky sessions.
-    pub(super) cookie: Option<String>,
+    /// The keys of `sticky` in each group, without the secret.
+    pub(super) sticky: Option<Section>,
     /// The names of the annotations that weir does not have.
     pub(super) unknown: Vec<String>,
 }
@@ -52,9 +53,6 @@ impl IngressAnnotations {
         let own = all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())));
         let mut unread = UnreadAnnotations(own.collect());
         let rewrite_target = unread.take("rewrite-target").map(str::to_owned);
-        let cookie = unread
-            .take("session-cookie-name")
-            .unwrap_or("INGRESSCOOKIE");
         let forced = unread.take("force-ssl-redirect");
         let wanted = unread.take("ssl-redirect");
         IngressAnnotations {
@@ -64,7 +62,7 @@ impl IngressAnnotations {
             has_regex: unread.take("use-regex") == Some("true") || rewrite_target.is_some(),
             rewrite_target,
             redirects_to_https: forced == Some("true") || wanted != Some("false"),
-            cookie: (unread.take("affinity") == Some("cookie")).then(|| cookie.to_owned()),
+            sticky: unread.sticky(),
             unknown: unread
                 .0
                 .into_iter()
@@ -130,6 +128,31 @@ impl<'a> UnreadAnnotations<'a> {
             "tls": matches!(&*protocol, "HTTPS" | "GRPCS").then_some(tls),
             "timeouts": connect.map(|connect| json!({"connect": connect})),
         }))
+    }
+
+    fn sticky(&mut self) -> Option<Section> {
+        let name = self.take("session-cookie-name").unwrap_or("INGRESSCOOKIE");
+        let expires = self.take("session-cookie-expires");
+        let seconds = self.take("session-cookie-max-age").or(expires);
+        let ttl = seconds
+            .and_then(|seconds| seconds.parse::<u64>().ok())
+            .filter(|seconds| *seconds > 0)
+            .map(|seconds| format!("{}s", seconds.min(COOKIE_TTL_MAX.as_secs())));
+        let same_site = self
+            .take("session-cookie-samesite")
+            .map(str::to_ascii_lowercase);
+        // Browsers reject SameSite=None without Secure.
+        let is_secure = self.take("session-cookie-secure") == Some("true")
+            || same_site.as_deref() == Some("none");
+        let keys = section(json!({
+            "cookie": name,
+            "ttl": ttl,
+            "path": self.take("session-cookie-path"),
+            "domain": self.take("session-cookie-domain"),
+            "secure": is_secure.then_some(true),
+            "same_site": same_site,
+        }));
+        (self.take("affinity") == Some("cookie")).then_some(keys)
     }
 
     fn cors(&mut self) -> Option<Value> {

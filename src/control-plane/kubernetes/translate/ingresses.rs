@@ -204,10 +204,11 @@ impl PathTranslator<'_> {
         match port {
             Ok(port) if !self.is_closed => {
                 let mut own = self.annotations.group.clone();
-                if let Some(cookie) = &self.annotations.cookie {
+                if let Some(mut sticky) = self.annotations.sticky.clone() {
                     // All replicas know the UID, and clients do not.
                     let secret = &port.service.metadata.uid;
-                    own.insert("sticky".into(), json!({"cookie": cookie, "secret": secret}));
+                    sticky.insert("secret".into(), json!(secret));
+                    own.insert("sticky".into(), sticky.into());
                 }
                 let source = TrafficSource {
                     route: id,

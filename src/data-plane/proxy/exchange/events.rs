@@ -34,7 +34,7 @@ use super::detached::outlives_client;
 use super::outcome::RefusalCause;
 use super::{Exchange, Phase};
 use crate::upstreams::FailedAttempt;
-use crate::upstreams::failures::{NO_RESPONSE, is_of_backend, reason_of};
+use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, is_of_backend, reason_of};
 use crate::upstreams::placement::SentAttempt;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
@@ -290,6 +290,7 @@ impl Exchange {
         let result = match (&self.phase, next) {
             (_, Some(NextAttempt::Reconnect(_))) | (Phase::Done, _) => None,
             (Phase::Relaying, _) => Some(ExchangeResult::BrokeOff),
+            _ if self.may_have_caused(failed) => Some(ExchangeResult::ServerFailed),
             _ => result_before_response(failed),
         };
         if self.attempts.is_hedged() {
@@ -299,6 +300,14 @@ impl Exchange {
             Some(next) => Action::Retry(next, result),
             None => self.give_up(failed.fault, result),
         }
+    }
+
+    /// Reports whether the backend may have rejected the name or the protocol that this request has
+    /// asked for. That counts like a 5xx, because any client can cause it.
+    fn may_have_caused(&self, failed: FailedAttempt) -> bool {
+        let placement = self.placement();
+        let is_in_handshake = !failed.established && placement.needs.is_some();
+        (is_in_handshake || placement.needs_http1()) && !failed.counted && failed.was_reached()
     }
 
     /// Returns where the request of a failed attempt may be sent now.
@@ -458,7 +467,10 @@ pub(crate) fn failure_of(
         Action::Retry(NextAttempt::OtherBackend(_), _) | Action::DropAttempt(_) => event.fault(),
         _ => return None,
     };
+    let needs_http1 = exchange.placement().needs_http1();
     let reason = match event {
+        Event::AttemptFailed(failed) if needs_http1 && failed.may_reject_protocol() => NO_HTTP1,
+        Event::BadResponse if needs_http1 => NO_HTTP1,
         Event::AttemptFailed(failed) if !failed.counted => {
             reason_of(failed.error, failed.established)
         }

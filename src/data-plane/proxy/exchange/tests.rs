@@ -544,6 +544,7 @@ fn previous_owner_is_the_second_choice_once() {
                  map = [{ key = \"a\", group = \"app\" }]\n";
     let mut exchange = sent(lines);
     exchange.attempts.placement.former = Some(Box::new(PreviousOwner {
+        needs: None,
         owner: FormerOwner {
             group: GroupIndex(0),
             rule: ShardIndex(0),

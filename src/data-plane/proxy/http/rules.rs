@@ -9,13 +9,14 @@ use std::sync::Arc;
 use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::head::{HeadText, copy_request};
-use weir_balance::rules::{self, MessageRules, Variables, compression, cors};
+use weir_balance::rules::{self, MessageRules, Variables, compression, cors, webdav};
 use weir_base::cold::unlikely;
 use weir_base::hex;
 use weir_config::original_name;
 use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
+use super::response::head::cookie_of;
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::exchange::{Exchange, RequestFacts};
 use crate::parts::Parts;
@@ -115,6 +116,10 @@ pub(crate) fn edit_request(
         head = compression::restore_etags(head);
     }
     let levels = levels_of(exchange);
+    if levels.iter().flatten().any(|rules| rules.needs_request) {
+        let levels: Vec<_> = levels.into_iter().flatten().collect();
+        head = webdav::edit_request(&head, &levels).unwrap_or(head);
+    }
     let of_authentication = facts.grant().map(|grant| &grant.request);
     let levels: Vec<_> = exchange
         .site()
@@ -142,8 +147,10 @@ pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
         port: backend.address.socket_addr().map(|address| address.port()),
     });
     let levels: Vec<_> = levels.collect();
+    let own_cookie = cookie_of(exchange);
     with_variables(exchange, |variables| {
-        AddressChanges::new(&levels, variables, backend.unwrap_or_default()).apply(&head)
+        AddressChanges::new(&levels, variables, backend.unwrap_or_default())
+            .apply(&head, own_cookie.as_deref())
     })
 }
 
@@ -225,6 +232,9 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
         certificate: exchange.info().certificate.as_deref(),
         scheme: facts.map_or("", |facts| facts.scheme),
         host: facts.map_or(&[], |facts| &facts.host),
+        public_port: exchange
+            .listener()
+            .and_then(|listener| listener.config.public_port_of(&listener.address)),
         request_id: id_of(exchange, &mut [0; 16]),
         group: placement
             .group()

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weir_balance::admission::access::DeniedBy;
+use weir_balance::backends::sticky::Sticky;
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -386,9 +387,7 @@ fn stickiness(exchange: &Exchange) -> Stickiness {
     let backend = placement.attempt.as_ref().map(|attempt| attempt.backend);
     let named = placement.affinity.preferred;
     Stickiness {
-        looked: sticky
-            .zip(backend)
-            .is_some_and(|(sticky, backend)| sticky.set_cookie(backend).is_some()),
+        looked: backend.is_some() && matches!(sticky, Some(Sticky::Cookie(_))),
         named: named.is_some(),
         moved: named != backend,
     }

@@ -644,7 +644,7 @@ impl Relay {
         // the first operation. A receive after that would see an orderly end.
         let side = RelaySide::upstream(id, hold(attempt.connection));
         let tls = backend.tls.as_deref();
-        let upstream = tls::connect(&mut parts.conns, socket, tls, |_| Role::Relay(side));
+        let upstream = tls::connect(&mut parts.conns, socket, tls, None, |_| Role::Relay(side));
         parts
             .conns
             .set_deadline(upstream, group.timeouts.connect.ticks());

@@ -652,6 +652,7 @@ impl Relay {
         {
             table.shard(owner.rule).count_moved(parts.worker);
             self.placement.former = Some(Box::new(PreviousOwner {
+                needs: None,
                 owner,
                 affinity: Affinity::default(),
             }));

@@ -25,6 +25,7 @@ mod client;
 mod connection;
 mod feature;
 mod features;
+mod host_names;
 mod keys;
 mod leftovers;
 mod messages;

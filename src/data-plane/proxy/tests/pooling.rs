@@ -281,3 +281,27 @@ fn connection_on_which_a_client_has_sent_its_ticket_first_serves_only_that_clien
     );
     assert_eq!(world.connections_of(1), 2);
 }
+
+#[test]
+fn connection_is_closed_before_the_timeout_that_its_backend_announces() {
+    for (field, kept_millis) in [
+        ("timeout=5, max=100", 4000),
+        ("max=3, Timeout = \"2\"", 1000),
+        ("timeout=1", 500),
+        ("timeout=0", 0),
+        ("timeout=600", 8000),
+        ("timeout=65537", 8000),
+        ("timeout=-1, timeouts=1, timeout", 8000),
+    ] {
+        let mut world = World::site(1, "", "timeouts.idle = \"8s\"");
+        let response = format!("HTTP/1.1 204 X\r\nKeep-Alive: {field}\r\n\r\n");
+        world.backend(1, move |_, _| vec![send(&response)]);
+        assert_eq!(world.get("/").0, 204);
+        if kept_millis > 0 {
+            world.run_for(millis(kept_millis - 50));
+            assert_eq!(world.open_links(), 1, "{field}");
+        }
+        world.run_for(millis(200));
+        assert_eq!(world.open_links(), 0, "{field}");
+    }
+}

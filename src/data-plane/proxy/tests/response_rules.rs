@@ -1,7 +1,7 @@
 //! CORS, rules for some statuses, headers of requests as variables, and changed addresses.
 
 use crate::tests::message::Message;
-use crate::tests::site::send;
+use crate::tests::site::{reply, send};
 use crate::tests::world::World;
 
 const CORS: &str = "cors = { origins = [\"https://a.test\", \"https://*.b.test\", \
@@ -272,4 +272,37 @@ fn listed_replacement_never_turns_a_path_into_a_host_name() {
         let refreshes = [("0; url=http://b:1//evil.test", "0; url=/evil.test")];
         check_changes(&mut world, "/", "refresh", &refreshes);
     }
+}
+
+#[test]
+fn content_location_follows_the_path_but_the_sticky_cookie_does_not() {
+    let sticky = "sticky = { cookie = \"s\", secret = \"0123456789abcdef\", path = \"/dav/a\" }";
+    let mut world = world("request.replace_path = { prefix = \"/dav/\" }", sticky);
+    let response = ask(
+        &mut world,
+        "GET /dav/a",
+        "X-Reply: Content-Location: /a.txt",
+    );
+    assert_eq!(response.field("content-location"), Some("/dav/a.txt"));
+    let cookie = response.field("set-cookie").unwrap();
+    assert!(cookie.contains("; Path=/dav/a;"), "{cookie}");
+}
+
+#[test]
+fn destination_follows_the_path_before_headers_are_replaced() {
+    let rules = "request.replace_path = { prefix = \"/dav/\" }\n\
+                 request.set_header = \"X-Seen: {public_port}\"\n\
+                 request.replace_header = { name = \"destination\", prefix = \"https://h:8080/b\", \
+                 with = \"http://h/c\" }\npublic_port = 443";
+    let mut world = World::site(1, rules, "");
+    world.backend(1, |request, _| {
+        let seen = ["destination", "x-seen"].map(|name| request.field(name).unwrap());
+        vec![reply(&seen.join(" "))]
+    });
+    let response = ask(
+        &mut world,
+        "MOVE /dav/a",
+        "Destination: https://h:8080/dav/b",
+    );
+    assert_eq!(response.body, b"http://h/c 443");
 }

@@ -3,6 +3,16 @@
 use std::num::NonZeroU16;
 
 use weir_balance::backends::attempt::ConnectionPermits;
+use weir_tls::VerifiedName;
+
+/// The ways in which the connection for a request differs from the usual ones of its group.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionNeeds {
+    /// The name to ask the backend for, if that follows the Host.
+    pub(crate) server_name: Option<VerifiedName>,
+    /// True for a WebSocket to a group with HTTP/2, which gets a connection of its own.
+    pub(crate) is_http1: bool,
+}
 
 /// The permits that a connection holds. `None` for most backends, which have no limit.
 pub(crate) type HeldPermits = Option<Box<ConnectionPermits>>;

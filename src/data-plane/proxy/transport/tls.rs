@@ -18,11 +18,12 @@ use weir_base::ticks::Timeout;
 use weir_base::tls_suite::TlsSuite;
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Completion, Driver};
-use weir_tls::{ClientHandshake, Output, Session};
+use weir_tls::{ClientHandshake, Output, Session, VerifiedName};
 
 use super::closing::free_when_idle;
 use super::conn::Transport;
 use super::handshakes::Handshakes;
+use super::pooling::ConnectionNeeds;
 use super::role::Role;
 use super::send_queue::SendQueue;
 use super::{Connections, quic};
@@ -55,6 +56,8 @@ pub(super) struct TlsSocket {
     closed: bool,
     /// True if it counts as an unfinished handshake.
     is_counted: bool,
+    /// The name that a backend was asked for, if it is the Host of a request.
+    host: Option<Box<VerifiedName>>,
 }
 
 /// How the input of a socket under TLS has ended.
@@ -102,7 +105,7 @@ pub(crate) enum InputEnd {
 }
 
 impl TlsSocket {
-    fn over(socket: OwnedFd, state: State) -> Transport {
+    fn over(socket: OwnedFd, state: State, host: Option<&VerifiedName>) -> Transport {
         Transport::Tls(Box::new(TlsSocket {
             socket,
             state,
@@ -115,6 +118,7 @@ impl TlsSocket {
             aborted: false,
             closed: false,
             is_counted: false,
+            host: host.cloned().map(Box::new),
         }))
     }
 
@@ -183,7 +187,7 @@ pub(crate) fn accept<D: Driver>(
     role: impl FnOnce(Key) -> Role,
 ) -> Key {
     if unlikely(has_tls) {
-        conns.add_over(TlsSocket::over(socket, State::New), role)
+        conns.add_over(TlsSocket::over(socket, State::New, None), role)
     } else {
         conns.add(socket, role)
     }
@@ -194,18 +198,24 @@ pub(crate) fn connect<D: Driver>(
     conns: &mut Connections<D>,
     socket: OwnedFd,
     tls: Option<&BackendTls>,
+    needs: Option<&ConnectionNeeds>,
     role: impl FnOnce(Key) -> Role,
 ) -> Key {
     let Some(tls) = unlikely(tls) else {
         return conns.add(socket, role);
     };
     let now = conns.clock.now.unix_time();
-    let session = tls.client.connect(tls.name.clone(), now);
+    let host = needs.and_then(|needs| needs.server_name.as_ref());
+    let client = match &tls.http1_client {
+        Some(client) if needs.is_some_and(|needs| needs.is_http1) => client,
+        _ => &tls.client,
+    };
+    let session = client.connect(host.unwrap_or(&tls.name).clone(), now);
     let state = match session {
         Ok(session) => State::Open(Box::new(session)),
         Err(error) => State::Failed(TlsFailure::new(&error, None)),
     };
-    let key = conns.add_over(TlsSocket::over(socket, state), role);
+    let key = conns.add_over(TlsSocket::over(socket, state, host), role);
     // Sends the first message of the handshake.
     process(conns, key, &mut []);
     flush(conns, key);
@@ -302,6 +312,14 @@ pub(crate) fn suite<D>(conns: &Connections<D>, key: Key) -> Option<TlsSuite> {
 /// Returns the name that a client asked for in its handshake.
 pub(crate) fn server_name<D>(conns: &Connections<D>, key: Key) -> Option<&str> {
     handshake(conns, key)?.server_name()
+}
+
+/// Returns the name that a backend was asked for, if it is the Host of a request.
+pub(crate) fn asked_host<D>(conns: &Connections<D>, key: Key) -> Option<&VerifiedName> {
+    match &conns.conns.find(key)?.transport {
+        Transport::Tls(tls) => tls.host.as_deref(),
+        _ => None,
+    }
 }
 
 /// Whether a client has negotiated HTTP/2.

@@ -10,14 +10,19 @@ use weir_base::address::{Address, UNIX_CLIENT};
 use weir_base::fault::Fault;
 use weir_base::id::BackendSlot;
 use weir_base::slab::Key;
+use weir_base::ticks::TICK_MILLIS;
 use weir_config::TcpKeepalive;
 use weir_http::proxy_protocol::{Endpoints, ProxyVersion, write_proxy_header};
 use weir_runtime::driver::SystemCalls;
+use weir_tls::PeerMistake;
 
 use crate::transport::ExchangeId;
 use crate::transport::pooling::{HeldPermits, PoolGeneration};
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::streams::REFUSED;
+use crate::transport::tls::mistake_of;
+
+const NOT_ANNOUNCED: u16 = u16::MAX;
 
 /// An HTTP connection to a backend.
 pub(crate) struct Upstream {
@@ -32,6 +37,9 @@ pub(crate) struct Upstream {
     pub(crate) untouched: bool,
     /// True if the backend keeps it open after this response.
     pub(crate) keeps_alive: bool,
+    /// The seconds after which the backend closes it if it is idle, as last announced; else
+    /// [`NOT_ANNOUNCED`].
+    pub(super) announced_timeout: u16,
     /// True if weir has closed it and waits for the backend to do so.
     pub(crate) closing: bool,
     /// The only client that may use this connection, if the backend authenticates connections.
@@ -54,6 +62,7 @@ impl Upstream {
             reused: false,
             untouched: true,
             keeps_alive: false,
+            announced_timeout: NOT_ANNOUNCED,
             closing: false,
             owner: None,
             is_stream: false,
@@ -61,6 +70,25 @@ impl Upstream {
             stash: ReadBuffer::default(),
             permits: None,
         }
+    }
+
+    /// Records that the backend closes the connection after it has been idle for `seconds`.
+    pub(crate) fn announce_timeout(&mut self, seconds: u64) {
+        self.announced_timeout = u16::try_from(seconds).unwrap_or(NOT_ANNOUNCED);
+        self.keeps_alive &= seconds > 0;
+    }
+
+    /// Returns for how many ticks the connection may stay idle, `configured` at most. The backend's
+    /// timer has started earlier than ours, and a request that meets its close cannot always be
+    /// sent again. So weir closes a second earlier, or after half of a timeout of one second.
+    #[inline]
+    pub(super) fn idle_ticks(&self, configured: u64) -> u64 {
+        let millis = match self.announced_timeout {
+            NOT_ANNOUNCED => return configured,
+            0 | 1 => 500,
+            seconds => u64::from(seconds - 1) * 1000,
+        };
+        configured.min(millis / TICK_MILLIS)
     }
 
     pub(crate) fn failure(&self, error: Errno, established: bool) -> FailedAttempt {
@@ -98,6 +126,20 @@ pub(crate) struct FailedAttempt {
     pub(crate) answering: bool,
     /// True if this failure was already counted for another request on the same connection.
     pub(crate) counted: bool,
+}
+
+impl FailedAttempt {
+    /// Reports whether the backend had accepted the TCP connection.
+    pub(crate) fn was_reached(self) -> bool {
+        self.established || self.may_reject_protocol() || mistake_of(self.error).is_some()
+    }
+
+    /// Reports whether the backend has ended the connection in a way in which servers reject a name
+    /// or a protocol: by an alert, or by closing it.
+    pub(crate) fn may_reject_protocol(self) -> bool {
+        matches!(self.error, Errno::PROTO | Errno::PIPE | Errno::CONNRESET)
+            || mistake_of(self.error) == Some(PeerMistake::NothingInCommon)
+    }
 }
 
 /// Maximum number of source addresses tried for one connection. If none of these has a free port,

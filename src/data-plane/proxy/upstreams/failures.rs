@@ -27,6 +27,11 @@ const REQUEST_BYTES_MAX: usize = 100;
 
 pub(crate) const NO_RESPONSE: FailureReason = FailureReason::unresponsive("no response in time");
 
+pub(crate) const NO_HTTP1: FailureReason = FailureReason::specific(
+    "it did not respond to a WebSocket over HTTP/1.1",
+    "enable HTTP/1.1 beside HTTP/2 at the backend",
+);
+
 /// Failed requests since the last report.
 #[derive(Default)]
 pub(crate) struct FailureCounts(Vec<FailedRequests>);

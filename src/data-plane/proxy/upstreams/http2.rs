@@ -16,12 +16,13 @@ use weir_base::id::{BackendIndex, BackendSlot};
 use weir_base::slab::Key;
 use weir_http::h2::Http2Settings;
 use weir_runtime::driver::Driver;
+use weir_tls::VerifiedName;
 
 use super::{AttemptConnection, Upstream, Upstreams};
 use crate::transport::carrier::{
     self, Carrier, CarrierBackend, CarrierOptions, CarrierPeer, carrier_of,
 };
-use crate::transport::pooling::HeldPermits;
+use crate::transport::pooling::{ConnectionNeeds, HeldPermits};
 use crate::transport::{Connections, Role, streams, tls};
 
 /// Number of streams that a backend is assumed to permit before it has sent its limit.
@@ -39,19 +40,20 @@ impl Upstreams {
         conns: &Connections<D>,
         group: &Group,
         attempt: &mut Attempt,
+        host: Option<&VerifiedName>,
     ) -> Result<Option<AttemptConnection>, Fault> {
         let backend = &group.backends[attempt.backend.index()];
         let pool = &mut self.pools[backend.slot.index()];
         let tick = conns.clock.now.tick;
         while pool.is_http2()
-            && let Some(&key) = pool.idle.last()
+            && let Some(key) = pool.take(conns, host)
         {
             let room = match conns.role(key) {
                 Some(Role::Carrier(carrier)) => carrier.room(tick),
                 _ => 0,
             };
-            if room <= 1 {
-                pool.idle.pop();
+            if room > 1 {
+                pool.idle.push(key);
             }
             if room > 0 {
                 attempt.connection = None;
@@ -71,17 +73,16 @@ impl Upstreams {
         group.http2.is_some() && !self.pools[slot.index()].idle.is_empty()
     }
 
-    /// Adds an HTTP/2 connection that is being established, and its first stream.
-    pub(super) fn open_http2<D: Driver>(
-        &mut self,
-        conns: &mut Connections<D>,
+    /// Returns the state of a new HTTP/2 connection to a backend.
+    pub(super) fn new_carrier<D>(
+        &self,
+        conns: &Connections<D>,
         group: &Group,
         backend: &Backend,
         http2: Http2ConnectionSettings,
-        socket: OwnedFd,
         permits: HeldPermits,
-    ) -> Key {
-        let pool = &mut self.pools[backend.slot.index()];
+    ) -> Box<Carrier> {
+        let pool = &self.pools[backend.slot.index()];
         let window = u32::try_from(http2.limits.initial_window.0).unwrap_or(u32::MAX);
         let streams_max = http2.limits.concurrent_streams_max;
         let settings = Http2Settings {
@@ -107,9 +108,20 @@ impl Upstreams {
             None => "http",
             Some(_) => "https",
         };
-        let carrier = Carrier::to_backend(conns, settings, scheme, options);
+        Carrier::to_backend(conns, settings, scheme, options)
+    }
+
+    /// Adds an HTTP/2 connection that is being established, and its first stream.
+    pub(super) fn open_http2<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        backend: &Backend,
+        carrier: Box<Carrier>,
+        socket: OwnedFd,
+        needs: Option<&ConnectionNeeds>,
+    ) -> Key {
         let tls = backend.tls.as_deref();
-        let key = tls::connect(conns, socket, tls, |_| Role::Carrier(carrier));
+        let key = tls::connect(conns, socket, tls, needs, |_| Role::Carrier(carrier));
         let stream = self.open_stream(conns, backend.slot, key);
         self.offer_place(conns, key);
         carrier::start(conns, key);
@@ -159,13 +171,17 @@ impl Upstreams {
         if room > 0 && !has_place {
             pool.idle.push(key);
         }
-        let is_surplus = is_unused
-            && (pool.idle.len() > backend.idle_max as usize || pool.is_needed_by_others());
+        let slot = backend.slot;
+        let is_overfull = is_unused && pool.idle.len() > backend.idle_max as usize;
+        let evicts = is_overfull && pool.follows_host();
+        let is_surplus = is_overfull && !evicts || is_unused && pool.is_needed_by_others();
         let queue = pool.queue.clone();
         let is_new = room > 1 && !has_place;
         if !is_current || is_surplus {
             pool.idle.retain(|pooled| *pooled != key);
             carrier::leave(conns, key);
+        } else if evicts {
+            self.close_oldest(conns, slot);
         }
         match queue {
             None => {}

@@ -39,13 +39,14 @@ use weir_base::slab::Key;
 use weir_base::ticks::ticks;
 use weir_runtime::driver::Driver;
 use weir_telemetry::stats::BackendStats;
+use weir_tls::VerifiedName;
 
 use self::failures::{FailureCounts, reason_of};
 use self::placement::Placement;
 use self::shared_pool::{SharedConnection, SharedPool};
 use crate::transport::clock::LoopTime;
 use crate::transport::closing::take_socket;
-use crate::transport::pooling::hold;
+use crate::transport::pooling::{ConnectionNeeds, hold};
 use crate::transport::{
     Connections, Next, Role, Roles, carrier, is_local_resource_error, is_refusal, tls,
 };
@@ -145,8 +146,9 @@ impl Upstreams {
             .table
             .group(placement.group.ok_or(Fault::NoRoute)?);
         // A connection with a PROXY header serves one client.
-        let pooled = pooled && group.proxy_protocol.is_none();
+        let pooled = pooled && group.proxy_protocol.is_none() && !placement.needs_http1();
         let retries_max = placement.retries_max(group);
+        let host = unlikely(placement.needs.as_ref()).and_then(|needs| needs.server_name.as_ref());
         let attempts = &mut placement.attempts;
         loop {
             let pools = &self.pools;
@@ -157,7 +159,7 @@ impl Upstreams {
                 now_micros: conns.clock.now.unix_micros(),
                 retries_max,
                 has_idle: &|slot| {
-                    pooled && (!pools[slot.index()].idle.is_empty() || shared.has(slot))
+                    pooled && (pools[slot.index()].find(conns, host).is_some() || shared.has(slot))
                 },
             };
             let local = &mut self.groups[group.slot.index()];
@@ -166,9 +168,9 @@ impl Upstreams {
                 None => attempts.next(&request, local)?,
             };
             let idle = if unlikely(group.http2.is_some() && pooled) {
-                self.take_place(conns, group, &mut attempt)?
+                self.take_place(conns, group, &mut attempt, host)?
             } else {
-                self.take_idle(conns, group, &mut attempt)?
+                self.take_idle(conns, group, &mut attempt, host)?
             };
             match self.start(conns, attempts, group, &attempt, idle) {
                 Ok(connection) => return Ok((attempt, connection)),
@@ -196,20 +198,24 @@ impl Upstreams {
             return None;
         }
         let pooled = pooled && group.proxy_protocol.is_none();
+        let host = placement
+            .needs
+            .as_ref()
+            .and_then(|needs| needs.server_name.as_ref());
         let pools = &self.pools;
         let request = AttemptRequest {
             group,
             affinity: placement.affinity,
             now_micros: conns.clock.now.unix_micros(),
             retries_max: placement.retries_max(group),
-            has_idle: &|slot| pooled && !pools[slot.index()].idle.is_empty(),
+            has_idle: &|slot| pooled && pools[slot.index()].find(conns, host).is_some(),
         };
         let local = &mut self.groups[group.slot.index()];
         let mut attempt = placement.attempts.hedge(&request, local)?;
         let idle = if group.http2.is_some() && pooled {
-            self.take_place(conns, group, &mut attempt).ok()?
+            self.take_place(conns, group, &mut attempt, host).ok()?
         } else {
-            self.take_idle(conns, group, &mut attempt).ok()?
+            self.take_idle(conns, group, &mut attempt, host).ok()?
         };
         match self.start(conns, &mut placement.attempts, group, &attempt, idle) {
             Ok(connection) => Some((attempt, connection)),
@@ -230,6 +236,7 @@ impl Upstreams {
         conns: &Connections<D>,
         group: &Group,
         attempt: &mut Attempt,
+        host: Option<&VerifiedName>,
     ) -> Result<Option<AttemptConnection>, Fault> {
         if attempt.connection.is_some() {
             return Ok(None);
@@ -241,7 +248,7 @@ impl Upstreams {
         let idle = if unlikely(pool.is_http2()) {
             None
         } else {
-            pool.idle.pop()
+            pool.take(conns, host)
         };
         let Some(upstream) = idle else {
             return self.take_shared(conns, group, attempt);
@@ -362,20 +369,27 @@ impl Upstreams {
         backend: BackendIndex,
         socket: OwnedFd,
         permits: Option<ConnectionPermits>,
+        needs: Option<&ConnectionNeeds>,
     ) -> Key {
         let backend = &group.backends[backend.index()];
         self.opened(backend);
         let permits = hold(permits);
-        if let Some(http2) = unlikely(group.connection.http2) {
-            return self.open_http2(conns, group, backend, http2, socket, permits);
-        }
+        let generation = match unlikely(group.connection.http2) {
+            None => self.pools[backend.slot.index()].generation_for(group, backend),
+            // The pool has only connections with HTTP/2.
+            Some(_) if needs.is_some_and(|needs| needs.is_http1) => None,
+            Some(http2) => {
+                let carrier = self.new_carrier(conns, group, backend, http2, permits);
+                return self.open_http2(conns, backend, carrier, socket, needs);
+            }
+        };
         let upstream = Upstream {
             permits,
-            generation: self.pools[backend.slot.index()].generation_for(group, backend),
+            generation,
             ..Upstream::new(backend.slot)
         };
         let tls = backend.tls.as_deref();
-        let key = tls::connect(conns, socket, tls, |_| Role::Upstream(upstream));
+        let key = tls::connect(conns, socket, tls, needs, |_| Role::Upstream(upstream));
         conns.set_deadline(key, group.timeouts.connect.ticks());
         key
     }
@@ -427,24 +441,58 @@ impl Upstreams {
         let pool = &mut self.pools[upstream.slot.index()];
         // The settings may have changed since the connection was opened.
         let fits = pool.accepts(upstream.generation);
-        let has_room = pool.idle.len() < idle_max as usize || upstream.owner.is_some();
+        let is_full = pool.idle.len() >= idle_max as usize;
+        let evicts = unlikely(is_full) && pool.follows_host() && idle_max > 0;
+        let has_room = !is_full || evicts || upstream.owner.is_some();
         if unlikely(!(reusable && upstream.keeps_alive && is_open && has_room && fits)) {
             return self.close(conns, key);
         }
         upstream.exchange = None;
         upstream.reused = true;
         let is_limited = pool.queue.is_some();
-        let timeout = group.map_or(0, |group| group.timeouts.idle.ticks());
+        let timeout = upstream.idle_ticks(group.map_or(0, |group| group.timeouts.idle.ticks()));
+        let slot = upstream.slot;
         if let Some(owner) = unlikely(upstream.owner) {
             return private::keep(self, conns, owner, key, timeout, is_limited);
         }
         pool.idle.push(key);
         conns.set_deadline(key, timeout);
         conns.resume_reading(key);
+        if unlikely(evicts) {
+            self.close_oldest(conns, slot);
+        }
         if unlikely(is_limited)
             && let (Some(group), Some(backend)) = (group, placement.backend())
         {
             self.offer(conns, group, backend);
+        }
+    }
+
+    /// Closes the unused connection to a backend that was used longest ago. Returns false if there
+    /// is none.
+    #[cold]
+    fn close_oldest<D: Driver>(&mut self, conns: &mut Connections<D>, slot: BackendSlot) -> bool {
+        let idle = &mut self.pools[slot.index()].idle;
+        let oldest = idle.iter().position(|key| match conns.role(*key) {
+            Some(Role::Carrier(carrier)) => carrier.stream_count() == 0,
+            _ => true,
+        });
+        let Some(position) = oldest else {
+            return false;
+        };
+        let key = idle.remove(position);
+        self.close_pooled(conns, key);
+        true
+    }
+
+    /// Closes an unused connection to a backend of `group` whose connections are limited. It holds
+    /// a permit that a request needs for a connection with another name or protocol.
+    #[cold]
+    pub(super) fn make_room<D: Driver>(&mut self, conns: &mut Connections<D>, group: &Group) {
+        for backend in &group.backends {
+            if group.limits_connections(backend) && self.close_oldest(conns, backend.slot) {
+                return;
+            }
         }
     }
 
@@ -607,10 +655,14 @@ impl Upstreams {
 
     fn close_pool<D: Driver>(&mut self, slot: BackendSlot, conns: &mut Connections<D>) {
         while let Some(key) = self.pools[slot.index()].idle.pop() {
-            match conns.role(key) {
-                Some(Role::Carrier(_)) => carrier::leave(conns, key),
-                _ => self.close(conns, key),
-            }
+            self.close_pooled(conns, key);
+        }
+    }
+
+    fn close_pooled<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
+        match conns.role(key) {
+            Some(Role::Carrier(_)) => carrier::leave(conns, key),
+            _ => self.close(conns, key),
         }
     }
 

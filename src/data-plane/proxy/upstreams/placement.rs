@@ -20,6 +20,8 @@ use weir_base::ticks::{Timeout, ticks};
 use weir_http::Method;
 use weir_link::worker_side;
 
+use crate::transport::pooling::ConnectionNeeds;
+
 /// The longest time that a request or a connection in a queue does not notice a new table.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -52,10 +54,11 @@ impl WaitEnd {
 }
 
 /// The previous owner of a shard key, during a handover.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct PreviousOwner {
     pub(crate) owner: FormerOwner,
     pub(crate) affinity: Affinity,
+    pub(crate) needs: Option<Box<ConnectionNeeds>>,
 }
 
 /// One attempt of a request or a relayed connection at a backend.
@@ -102,6 +105,8 @@ pub(crate) struct Placement {
     pub(crate) group: Option<GroupIndex>,
     /// Its preference for a backend of the group.
     pub(crate) affinity: Affinity,
+    /// `None` if it can use every connection of the group.
+    pub(crate) needs: Option<Box<ConnectionNeeds>>,
     /// The previous owner of the shard key, during a handover.
     pub(crate) former: Option<Box<PreviousOwner>>,
     pub(crate) attempts: Attempts,
@@ -118,11 +123,18 @@ impl Placement {
             table,
             group: None,
             affinity: Affinity::default(),
+            needs: None,
             former: None,
             attempts: Attempts::default(),
             attempt: None,
             limits: None,
         }
+    }
+
+    /// Reports whether it needs a connection with HTTP/1.1 although its group speaks HTTP/2.
+    #[inline]
+    pub(crate) fn needs_http1(&self) -> bool {
+        unlikely(self.needs.as_ref()).is_some_and(|needs| needs.is_http1)
     }
 
     /// Returns the response timeout of its route, if that has one of its own.
@@ -213,7 +225,7 @@ impl Placement {
         self.group().is_some_and(|group| {
             let queue = &group.queue.waiting;
             unlikely(!queue.is_empty())
-                && queue.has_line(line_of(group, !pooled, worker))
+                && queue.has_line(line_of(group, !pooled || self.needs_http1(), worker))
                 && !group.breaker.lacks_slots()
         })
     }
@@ -230,7 +242,8 @@ impl Placement {
         calls: &Calls,
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
-        let line = line_of(group, !pooled || self.attempts.has_failed(), worker);
+        let needs_new = !pooled || self.needs_http1() || self.attempts.has_failed();
+        let line = line_of(group, needs_new, worker);
         let queue = &group.queue;
         let waiter = Waiter::Client(client);
         let enter = |max| queue.waiting.enter(line, waiter, calls, max);
@@ -313,6 +326,7 @@ impl Placement {
         self.table.shard(former.owner.rule).count_former(worker);
         self.group = Some(former.owner.group);
         self.affinity = former.affinity;
+        self.needs = former.needs;
         self.attempts = Attempts::default();
         self.attempt = None;
         true

@@ -1,4 +1,8 @@
 //! The pool of connections to one backend.
+//!
+//! If the name for TLS follows the Host, a connection serves only requests for its name. All names
+//! share the pool and its limit, and the connection that was used longest ago gives way. So clients
+//! that invent hosts cannot make the pool grow, or keep other names out of it.
 
 use std::sync::Arc;
 
@@ -6,11 +10,14 @@ use weir_balance::backends::availability::BackendAvailability;
 use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_balance::backends::queue::WaitQueue;
 use weir_balance::table::{Backend, BackendState, BackendTls, Group};
+use weir_base::cold::unlikely;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
 use weir_telemetry::stats::{BackendStats, PerWorker};
+use weir_tls::VerifiedName;
 
 use crate::transport::pooling::PoolGeneration;
+use crate::transport::{Connections, tls};
 
 /// The connections of a worker to one backend.
 #[derive(Default)]
@@ -29,6 +36,7 @@ pub(super) struct Pool {
     tls: Option<Box<BackendTls>>,
     connections_max: Option<u32>,
     is_http2: bool,
+    follows_host: bool,
     generation: PoolGeneration,
     /// The number of HTTP/2 streams that the backend last permitted on a connection.
     pub(super) streams_permitted: Option<u32>,
@@ -46,6 +54,7 @@ impl Pool {
             self.tls.clone_from(&backend.tls);
             self.connections_max = backend.connections_max;
             self.is_http2 = group.http2.is_some();
+            self.follows_host = group.connection.follows_host;
             self.generation = self.generation.next();
         }
         is_same
@@ -81,6 +90,52 @@ impl Pool {
     #[inline]
     pub(super) fn is_http2(&self) -> bool {
         self.is_http2
+    }
+
+    #[inline]
+    pub(super) fn follows_host(&self) -> bool {
+        self.follows_host
+    }
+
+    /// Returns the position in `idle` of the most recently used connection that a request for
+    /// `host` may use. `host` is `None` for the backend's own name.
+    #[inline(always)]
+    pub(super) fn find<D>(
+        &self,
+        conns: &Connections<D>,
+        host: Option<&VerifiedName>,
+    ) -> Option<usize> {
+        if unlikely(self.follows_host || host.is_some()) {
+            self.find_by_name(conns, host)
+        } else {
+            self.idle.len().checked_sub(1)
+        }
+    }
+
+    #[inline(never)]
+    fn find_by_name<D>(
+        &self,
+        conns: &Connections<D>,
+        host: Option<&VerifiedName>,
+    ) -> Option<usize> {
+        self.idle
+            .iter()
+            .rposition(|key| tls::asked_host(conns, *key) == host)
+    }
+
+    /// Removes and returns the connection that [`Pool::find`] finds.
+    #[inline(always)]
+    pub(super) fn take<D>(
+        &mut self,
+        conns: &Connections<D>,
+        host: Option<&VerifiedName>,
+    ) -> Option<Key> {
+        if unlikely(self.follows_host || host.is_some()) {
+            let position = self.find_by_name(conns, host)?;
+            Some(self.idle.remove(position))
+        } else {
+            self.idle.pop()
+        }
     }
 
     pub(super) fn is_in_maintenance(&self) -> bool {

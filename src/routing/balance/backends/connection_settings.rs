@@ -18,6 +18,8 @@ pub struct ConnectionSettings {
     pub keepalive: TcpKeepalive,
     /// `None` if the backends speak HTTP/1.1.
     pub http2: Option<Http2ConnectionSettings>,
+    /// True if the name for TLS is the Host of each request.
+    pub follows_host: bool,
     proxy_protocol: Option<ProxyProtocol>,
     /// A connection is counted against the limit that exists when it is opened.
     connections_max: Option<u32>,
@@ -99,6 +101,7 @@ impl ConnectionSettings {
                 idle_connections_max: *idle_connections_max,
                 idle_timeout: *idle,
             }),
+            follows_host: group.tls_follows_host(),
             proxy_protocol: *proxy_protocol,
             connections_max: breaker.as_ref().and_then(|limits| limits.connections_max),
         }

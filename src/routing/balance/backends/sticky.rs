@@ -6,6 +6,13 @@
 //! the same for every client of a backend, so they are computed with the table and only compared on
 //! the hot path. A cookie that weir did not write, or whose backend is gone, is ignored.
 //!
+//! Several groups may use the same cookie name on one host. So a value begins with a tag that
+//! identifies its path and its group, and a group that finds the name taken by another one adds a
+//! suffix to it. Rejected: a suffix for every group, because CDNs and consent tools list cookies by
+//! name; and a suffix for names that the configuration has twice, because a new site would then
+//! rename the cookies of others. The price is that the first responses of two groups overwrite each
+//! other's cookie once if their requests were sent at the same time.
+//!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
 //! loses. While a backend cannot be used (down, at its limit, tried already), each of its clients
@@ -28,15 +35,19 @@ use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
 use crate::backends::attempt::Affinity;
 use crate::backends::policy::hashed::members_of;
-use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
+use crate::route::shard::key::{RequestView, split_at_equals};
 use crate::table::{Backend, Group};
 
 /// Bytes of a cookie's value before it is encoded: the hash of the id, and the signature.
 const KEY_BYTES: usize = 8;
 const SIGNATURE_BYTES: usize = 16;
 
-/// The length of a cookie's encoded value.
+/// The length of a cookie's encoded value, without its tag.
 const VALUE_LETTERS: usize = (KEY_BYTES + SIGNATURE_BYTES) * 4 / 3;
+
+/// The lengths of the two parts of a tag: hexadecimal hashes of the path, and of group and domain.
+const PATH_LETTERS: usize = 4;
+const OWNER_LETTERS: usize = 8;
 
 /// The seed of the hash that names a backend. It must never change, or existing cookies become
 /// invalid.
@@ -52,11 +63,27 @@ pub enum Sticky {
 
 /// The cookies of one group's backends.
 pub struct CookieTable {
-    source: KeySource,
+    /// The configured name, followed by the suffix that is used if another group has that name.
+    long_name: Box<str>,
+    /// The length of the configured name.
+    name_bytes: usize,
+    /// The beginning of every value.
+    tag: Box<str>,
     /// Value and backend, sorted by value.
     values: Box<[([u8; VALUE_LETTERS], BackendIndex)]>,
-    /// The `Set-Cookie` value of each backend.
+    /// The `Set-Cookie` value of each backend, from the end of the name on.
     fields: Box<[Box<[u8]>]>,
+}
+
+/// The cookies in a request that concern a group.
+#[derive(Default)]
+struct SentCookies<'r> {
+    /// The value of the group's cookie with the configured name.
+    plain: Option<&'r [u8]>,
+    /// The value of the group's cookie with the suffix.
+    suffixed: Option<&'r [u8]>,
+    /// True if another group has a cookie with the configured name and the same path.
+    is_taken: bool,
 }
 
 impl Sticky {
@@ -69,16 +96,22 @@ impl Sticky {
         ids: impl Iterator<Item = &'i str>,
     ) -> Sticky {
         let secret = options.secret.as_ref().map_or("", |secret| &*secret.0);
+        let domain = options.domain.as_deref().unwrap_or_default();
+        let path = hash_key(SEED, options.path().as_bytes()) as u16;
+        let owner = hash_key(SEED, format!("{group} {domain} {path}").as_bytes()) as u32;
+        let tag = format!("{path:0PATH_LETTERS$x}{owner:0OWNER_LETTERS$x}");
         let mut values = Vec::new();
         let mut fields = Vec::new();
         for (index, id) in (0..).map(BackendIndex).zip(ids) {
             let value = value(group, id, secret);
-            fields.push(field(name, options, &value));
+            fields.push(field(&tag, options, &value));
             values.push((value, index));
         }
         values.sort_unstable_by_key(|(value, index)| (*value, index.0));
         Sticky::Cookie(CookieTable {
-            source: KeySource::Cookie(name.into()),
+            long_name: format!("{name}-{}", &tag[PATH_LETTERS..]).into(),
+            name_bytes: name.len(),
+            tag: tag.into(),
             values: values.into(),
             fields: fields.into(),
         })
@@ -90,23 +123,56 @@ impl Sticky {
         Sticky::Source(placements.get(HashAlgorithm::Rendezvous, members_of(backends, false)))
     }
 
-    /// Returns the value of `Set-Cookie` that makes a client stay with `backend`.
+    /// Returns the value of `Set-Cookie` that makes a client stay with `backend`. `sent` are the
+    /// `Cookie` headers of its request.
     #[must_use]
-    pub fn set_cookie(&self, backend: BackendIndex) -> Option<&[u8]> {
-        match self {
-            Sticky::Cookie(cookie) => cookie.fields.get(backend.index()).map(|field| &**field),
-            Sticky::Source(_) => None,
-        }
+    pub fn set_cookie<'r>(
+        &self,
+        backend: BackendIndex,
+        sent: impl Iterator<Item = &'r [u8]>,
+    ) -> Option<Vec<u8>> {
+        let Sticky::Cookie(cookie) = self else {
+            return None;
+        };
+        let sent = cookie.read(sent);
+        let name = if sent.suffixed.is_some() || sent.is_taken && sent.plain.is_none() {
+            cookie.long_name.as_bytes()
+        } else {
+            cookie.name()
+        };
+        Some([name, cookie.fields.get(backend.index())?].concat())
     }
 }
 
 impl CookieTable {
     fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
-        let mut room = KeyRoom::default();
-        match self.source.extract(request, VALUE_LETTERS, &mut room) {
-            Extracted::Key(value) => self.find(value),
-            _ => None,
+        let sent = self.read(request.fields_named("cookie"));
+        self.find(sent.suffixed.or(sent.plain)?)
+    }
+
+    fn name(&self) -> &[u8] {
+        &self.long_name.as_bytes()[..self.name_bytes]
+    }
+
+    /// Reads the `Cookie` headers of a request. They may have the name several times, for different
+    /// paths or domains.
+    fn read<'r>(&self, lines: impl Iterator<Item = &'r [u8]>) -> SentCookies<'r> {
+        let tag = self.tag.as_bytes();
+        let mut sent = SentCookies::default();
+        for pair in lines.flat_map(|line| line.split(|byte| *byte == b';')) {
+            let (name, value) = split_at_equals(pair.trim_ascii());
+            if value.len() != tag.len() + VALUE_LETTERS {
+                continue;
+            }
+            let own = value.strip_prefix(tag);
+            if name == self.name() {
+                sent.plain = sent.plain.or(own);
+                sent.is_taken |= own.is_none() && value.starts_with(&tag[..PATH_LETTERS]);
+            } else if name == self.long_name.as_bytes() {
+                sent.suffixed = sent.suffixed.or(own);
+            }
         }
+        sent
     }
 
     /// Returns the backend of a cookie's value. The first part of the value names the backend and
@@ -181,10 +247,13 @@ fn value(group: &str, id: &str, secret: &str) -> [u8; VALUE_LETTERS] {
     letters
 }
 
-fn field(name: &str, options: &StickyConfig, value: &[u8; VALUE_LETTERS]) -> Box<[u8]> {
-    let mut field = format!("{name}=").into_bytes();
+fn field(tag: &str, options: &StickyConfig, value: &[u8; VALUE_LETTERS]) -> Box<[u8]> {
+    let mut field = format!("={tag}").into_bytes();
     field.extend_from_slice(value);
-    field.extend_from_slice(b"; Path=/; HttpOnly");
+    field.extend_from_slice(format!("; Path={}; HttpOnly", options.path()).as_bytes());
+    if let Some(domain) = &options.domain {
+        field.extend_from_slice(format!("; Domain={domain}").as_bytes());
+    }
     if let Some(ttl) = options.ttl {
         field.extend_from_slice(format!("; Max-Age={}", ttl.as_secs()).as_bytes());
     }
@@ -262,9 +331,58 @@ mod tests {
 
     /// Returns the cookie as a client sends it back.
     fn given(sticky: &Sticky, backend: u32) -> String {
-        let field = sticky.set_cookie(BackendIndex(backend)).expect("a cookie");
-        let text = std::str::from_utf8(field).expect("ASCII");
+        given_beside(sticky, backend, "")
+    }
+
+    /// Does the same for a client that has sent `cookies`.
+    fn given_beside(sticky: &Sticky, backend: u32, cookies: &str) -> String {
+        let field = sticky.set_cookie(BackendIndex(backend), [cookies.as_bytes()].into_iter());
+        let text = String::from_utf8(field.expect("a cookie")).expect("ASCII");
         text.split(';').next().expect("a pair").to_owned()
+    }
+
+    fn chat(options: &StickyConfig) -> Sticky {
+        Sticky::by_cookie("chat", "weir", options, ["a", "b"].into_iter())
+    }
+
+    #[test]
+    fn second_group_with_the_same_name_gets_a_cookie_of_its_own() {
+        let app = sticky("secret", &["a", "b"]);
+        let chat = chat(&options("secret"));
+        let first = given(&app, 0);
+        let second = given_beside(&chat, 1, &first);
+        assert!(first.starts_with("weir=") && second.starts_with("weir-"));
+        let both = format!("{first}; {second}");
+        let request = with_cookie(both.clone());
+        assert_eq!(preferred(&app, &request), Some(BackendIndex(0)));
+        assert_eq!(preferred(&chat, &request), Some(BackendIndex(1)));
+
+        // A client that moves keeps the name, also after the other cookie has expired.
+        assert!(given_beside(&app, 1, &both).starts_with("weir="));
+        assert!(given_beside(&chat, 0, &second).starts_with("weir-"));
+    }
+
+    #[test]
+    fn cookie_of_a_removed_backend_or_another_proxy_is_overwritten() {
+        let app = sticky("secret", &["a"]);
+        for sent in [&given(&sticky("secret", &["gone"]), 0), "weir=s1"] {
+            assert_eq!(given_beside(&app, 0, sent), given(&app, 0));
+        }
+    }
+
+    #[test]
+    fn groups_with_different_paths_share_the_name() {
+        let app = sticky("secret", &["a", "b"]);
+        let chat = chat(&StickyConfig {
+            path: Some("/chat".into()),
+            ..options("secret")
+        });
+        let first = given(&app, 0);
+        let second = given_beside(&chat, 1, &first);
+        assert!(second.starts_with("weir="));
+        let request = with_cookie(format!("{second}; {first}"));
+        assert_eq!(preferred(&app, &request), Some(BackendIndex(0)));
+        assert_eq!(preferred(&chat, &request), Some(BackendIndex(1)));
     }
 
     #[test]
@@ -315,14 +433,17 @@ mod tests {
     fn the_attributes_are_written() {
         let all = StickyConfig {
             ttl: Some(Duration::from_secs(3600)),
+            path: Some("/shop".into()),
+            domain: Some("a.test".into()),
             secure: true,
             same_site: SameSite::None,
             ..options("secret")
         };
         let sticky = Sticky::by_cookie("app", "weir", &all, ["a"].into_iter());
-        let field = sticky.set_cookie(BackendIndex(0)).expect("a cookie");
-        let text = std::str::from_utf8(field).expect("ASCII");
-        let attributes = "; Path=/; HttpOnly; Max-Age=3600; SameSite=None; Secure";
+        let field = sticky.set_cookie(BackendIndex(0), std::iter::empty());
+        let text = String::from_utf8(field.expect("a cookie")).expect("ASCII");
+        let attributes =
+            "; Path=/shop; HttpOnly; Domain=a.test; Max-Age=3600; SameSite=None; Secure";
         assert!(text.ends_with(attributes), "{text}");
     }
 

@@ -1,5 +1,5 @@
-//! Changes the addresses in a backend's response: Location, Refresh, and Path and Domain of
-//! cookies.
+//! Changes the addresses in a backend's response: Location, Content-Location, Refresh, and Path
+//! and Domain of cookies.
 //!
 //! A backend that gets another path or Host than the client has sent names addresses that the
 //! client cannot use. So by default these changes are reversed, but only those that were made to
@@ -7,13 +7,11 @@
 //!
 //! An application that knows its public prefix names public paths. These stay as they are.
 
-use regex::bytes::Regex;
-use weir_config::{
-    Replacements, ResponseRules, Template, TemplatePart, TextPart, TextReplacement, compile_regex,
-};
+use weir_config::{Replacements, ResponseRules};
 
 use super::head::{FieldEdit, HeadText};
-use super::path::{with_single_root, write_encoded};
+use super::path::write_encoded;
+use super::substitution::Substitution;
 use super::{MessageRules, Variables, is_field_value};
 use crate::rules::redirect::without_port;
 
@@ -25,14 +23,6 @@ pub(super) struct AddressRules([Option<AddressRule>; 3]);
 enum AddressRule {
     Automatic,
     Listed(Box<[Substitution]>),
-}
-
-#[derive(Debug)]
-struct Substitution {
-    config: TextReplacement,
-    /// `None` for a prefix, and for an expression that does not compile, which the configuration
-    /// rejects.
-    regex: Option<Regex>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +62,10 @@ impl AddressRules {
             key.as_ref().map(|replacements| match replacements {
                 Replacements::Automatic => AddressRule::Automatic,
                 Replacements::Listed(list) => {
-                    AddressRule::Listed(list.iter().map(Substitution::new).collect())
+                    let list = list
+                        .iter()
+                        .map(|rule| Substitution::new(&rule.from, &rule.with));
+                    AddressRule::Listed(list.collect())
                 }
             })
         }))
@@ -129,20 +122,21 @@ impl<'c> AddressChanges<'c> {
     /// Reports whether the head of a response has an address.
     #[must_use]
     pub fn concern(head: &[u8]) -> bool {
-        let names = ["location", "set-cookie", "refresh"];
+        let names = ["location", "set-cookie", "refresh", "content-location"];
         names
             .iter()
             .any(|name| HeadText(head).value(name).is_some())
     }
 
-    /// Returns the head of a response with the addresses that the client can use.
+    /// Returns the head of a response with the addresses that the client can use. `own_cookie` is
+    /// the sticky cookie that weir has set, whose path and domain are already those of the client.
     #[must_use]
-    pub fn apply(&self, head: &[u8]) -> Vec<u8> {
+    pub fn apply(&self, head: &[u8], own_cookie: Option<&[u8]>) -> Vec<u8> {
         HeadText(head).edit(|name, value| {
             let changed = match name {
-                b"location" => self.change(AddressKind::Location, value),
+                b"location" | b"content-location" => self.change(AddressKind::Location, value),
                 b"refresh" => self.change_refresh(value),
-                b"set-cookie" => Some(self.change_cookie(value)),
+                b"set-cookie" if own_cookie != Some(value) => Some(self.change_cookie(value)),
                 _ => None,
             };
             changed
@@ -168,7 +162,10 @@ impl<'c> AddressChanges<'c> {
             .map(|(prefix, with)| (text(with), text(prefix)));
         let mut lines = Vec::new();
         for (kind, name) in [
-            (AddressKind::Location, "Location and Refresh"),
+            (
+                AddressKind::Location,
+                "Location, Content-Location and Refresh",
+            ),
             (AddressKind::CookiePath, "Path of cookies"),
             (AddressKind::CookieDomain, "Domain of cookies"),
         ] {
@@ -188,9 +185,7 @@ impl<'c> AddressChanges<'c> {
     }
 
     fn rule(&self, kind: AddressKind) -> &AddressRule {
-        let mut levels = self.levels.iter().rev();
-        let written = levels.find_map(|level| level.addresses.0[kind as usize].as_ref());
-        written.unwrap_or(&AddressRule::Automatic)
+        rule_of(self.levels, kind)
     }
 
     fn outer_host(&self) -> &[u8] {
@@ -254,15 +249,11 @@ impl<'c> AddressChanges<'c> {
     }
 
     fn restore_url(&self, url: &[u8]) -> Option<Vec<u8>> {
-        let schemes = ["http://", "https://", "//"];
-        let Some(scheme) = schemes.into_iter().find(|scheme| begins_with(url, scheme)) else {
+        let Some((scheme, authority, path)) = split_url(url) else {
             // Browsers would take "//x" and "/\x" for another host.
             let path = self.restore_path(url)?;
             return (!matches!(path[..], [_, b'/' | b'\\' | b'\t', ..])).then_some(path);
         };
-        let rest = &url[scheme.len()..];
-        let end = rest.iter().position(|byte| b"/?#".contains(byte));
-        let (authority, path) = rest.split_at(end.unwrap_or(rest.len()));
         if authority.contains(&b'@') {
             return None;
         }
@@ -331,92 +322,32 @@ impl<'c> AddressChanges<'c> {
     }
 }
 
-impl Substitution {
-    fn new(config: &TextReplacement) -> Substitution {
-        Substitution {
-            regex: match &config.from {
-                TextPart::Prefix(_) => None,
-                TextPart::Regex(pattern) => compile_regex(pattern).ok(),
-            },
-            config: config.clone(),
-        }
-    }
-
-    fn texts(&self) -> (String, String) {
-        let from = match &self.config.from {
-            TextPart::Prefix(prefix) => prefix.clone(),
-            TextPart::Regex(pattern) => pattern.to_string(),
-        };
-        (from, self.config.with.to_string())
-    }
-
-    /// Replaces a URL. The result begins with `//` only if the configured replacement does;
-    /// otherwise a path such as `//evil.test/` would become a host name.
-    fn apply_to_url(&self, url: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
-        let new = self.apply(url, variables)?;
-        if matches!(new[..], [b'/' | b'\\', ..]) && !self.config.with.starts_with("//") {
-            return Some(with_single_root(&new));
-        }
-        Some(new)
-    }
-
-    fn apply(&self, text: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
-        let with = &self.config.with;
-        if let TextPart::Prefix(prefix) = &self.config.from {
-            let rest = text.strip_prefix(prefix.as_bytes())?;
-            let mut out = expand(with, variables, |text, out| out.extend(text.bytes()));
-            // The rest of a path must not become a part of the host: "/app@evil.test".
-            let continues_path = has_path(prefix.as_bytes()) && !has_path(&out);
-            if continues_path && !matches!(rest, [] | [b'/' | b'?' | b'#', ..]) {
-                out.push(b'/');
-            }
-            out.extend_from_slice(rest);
-            return Some(out);
-        }
-        let groups = self.regex.as_ref()?.captures(text)?;
-        Some(expand(with, variables, |text, out| {
-            let mut pieces = text.split('$').map(str::as_bytes);
-            out.extend_from_slice(pieces.next().unwrap_or_default());
-            for piece in pieces {
-                let (group, rest) = match piece {
-                    [digit @ b'0'..=b'9', rest @ ..] => {
-                        let group = groups.get(usize::from(digit - b'0'));
-                        (group.map_or(&b""[..], |found| found.as_bytes()), rest)
-                    }
-                    rest => (&b"$"[..], rest),
-                };
-                out.extend([group, rest].concat());
-            }
-        }))
-    }
+/// Reports whether the addresses in headers follow the path and the Host that these rules give a
+/// request.
+pub(super) fn follow_request(levels: &[&MessageRules]) -> bool {
+    matches!(
+        rule_of(levels, AddressKind::Location),
+        AddressRule::Automatic
+    )
 }
 
-/// Reports whether the beginning of a URL reaches into the path.
-fn has_path(start: &[u8]) -> bool {
-    match memchr::memmem::find(start, b"//") {
-        Some(slashes) => start[slashes + 2..].contains(&b'/'),
-        None => true,
-    }
+fn rule_of<'r>(levels: &[&'r MessageRules], kind: AddressKind) -> &'r AddressRule {
+    let mut levels = levels.iter().rev();
+    let written = levels.find_map(|level| level.addresses.0[kind as usize].as_ref());
+    written.unwrap_or(&AddressRule::Automatic)
 }
 
-/// Returns a template with the values of its variables; `write_text` writes what is between them.
-fn expand(
-    template: &Template,
-    variables: &Variables<'_>,
-    write_text: impl Fn(&str, &mut Vec<u8>),
-) -> Vec<u8> {
-    let mut out = Vec::new();
-    let Some(parts) = template.parts() else {
-        write_text(template, &mut out);
-        return out;
-    };
-    for part in parts {
-        match part {
-            TemplatePart::Text(text) => write_text(text, &mut out),
-            variable => variables.write(variable, &mut out),
-        }
-    }
-    out
+/// Splits a URL into its scheme with the slashes, its authority, and the rest. Returns `None` if it
+/// has no authority.
+pub(super) fn split_url(url: &[u8]) -> Option<(&'static str, &[u8], &[u8])> {
+    let schemes = ["http://", "https://", "//"];
+    let scheme = schemes
+        .into_iter()
+        .find(|scheme| begins_with(url, scheme))?;
+    let rest = &url[scheme.len()..];
+    let end = rest.iter().position(|byte| b"/?#".contains(byte));
+    let (authority, path) = rest.split_at(end.unwrap_or(rest.len()));
+    Some((scheme, authority, path))
 }
 
 fn begins_with(text: &[u8], start: &str) -> bool {
@@ -430,11 +361,11 @@ fn is_below(path: &[u8], directory: &[u8]) -> bool {
     matches!(rest, Some([] | [b'/' | b'?' | b'#', ..]))
 }
 
-fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+pub(super) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
     without_port(one).eq_ignore_ascii_case(without_port(other))
 }
 
-fn port_of(authority: &[u8]) -> Option<u16> {
+pub(super) fn port_of(authority: &[u8]) -> Option<u16> {
     let digits = authority.get(without_port(authority).len() + 1..)?;
     str::from_utf8(digits).ok()?.parse().ok()
 }

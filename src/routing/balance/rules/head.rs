@@ -23,7 +23,7 @@ impl<'h> HeadText<'h> {
     }
 
     /// Returns the values of all fields with this name, ignoring case.
-    pub(super) fn values(self, name: &str) -> impl Iterator<Item = &'h [u8]> {
+    pub fn values(self, name: &str) -> impl Iterator<Item = &'h [u8]> {
         let fields = self.lines().map(split_field);
         let named = fields.filter(move |(known, _)| known.eq_ignore_ascii_case(name.as_bytes()));
         named.map(|(_, value)| value)
@@ -129,13 +129,13 @@ pub(super) fn add_vary(head: &mut Vec<u8>, name: &str) {
     }
 }
 
-fn write_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(super) fn write_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     for part in [name, b": ", value, b"\r\n"] {
         out.extend_from_slice(part);
     }
 }
 
-fn split_field(line: &[u8]) -> (&[u8], &[u8]) {
+pub(super) fn split_field(line: &[u8]) -> (&[u8], &[u8]) {
     match memchr::memchr(b':', line) {
         Some(colon) => (&line[..colon], line[colon + 1..].trim_ascii()),
         None => (line, b""),

@@ -20,12 +20,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use weir_base::address::ShownClient;
-use weir_config::{CertificateField, HeaderLine, ResponseCondition, TemplatePart, Variable};
+use weir_config::{
+    CertificateField, HeaderLine, HeaderReplacement, ResponseCondition, TemplatePart, Variable,
+};
 use weir_tls::ClientCertificate;
 
 use self::addresses::AddressRules;
-use self::head::HeadText;
+use self::head::{HeadText, split_field, write_field};
 use self::path::PathChange;
+use self::substitution::Substitution;
 
 pub mod addresses;
 pub mod compression;
@@ -34,8 +37,10 @@ pub mod head;
 pub mod page;
 pub mod path;
 pub mod redirect;
+mod substitution;
 #[cfg(test)]
 mod tests;
+pub mod webdav;
 
 /// Number of bytes reserved for the fields that rules add to a head.
 const ADDED_BYTES: usize = 512;
@@ -77,10 +82,15 @@ impl MessageRules {
             &response.remove_header,
             &response.set_header,
             &response.add_header,
+            &response.replace_header,
         );
         let further = response.rules.iter().map(|rule| {
-            let changes =
-                FieldChanges::of_rule(&rule.remove_header, &rule.set_header, &rule.add_header);
+            let changes = FieldChanges::of_rule(
+                &rule.remove_header,
+                &rule.set_header,
+                &rule.add_header,
+                &rule.replace_header,
+            );
             (&rule.when, changes)
         });
         let response: Box<[ResponseChanges]> = std::iter::once((&response.when, first))
@@ -99,6 +109,7 @@ impl MessageRules {
                 &request.remove_header,
                 &request.set_header,
                 &request.add_header,
+                &request.replace_header,
             ),
         };
         if request.is_empty() && response.is_empty() && addresses.is_empty() {
@@ -158,11 +169,19 @@ pub struct FieldChanges {
     /// Names of fields to remove, in lower case and with hyphens.
     dropped: Box<[Box<str>]>,
     added: Box<[HeaderLine]>,
+    /// Replacements in values, each with the name of its field in lower case.
+    replaced: Box<[(Arc<str>, Substitution)]>,
 }
 
 impl RequestChanges {
     pub(crate) fn path(&self) -> Option<&PathChange> {
         self.path.as_ref()
+    }
+
+    /// Returns the Host that the backend gets instead of the client's.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        self.host.as_deref()
     }
 
     /// Creates changes to nothing but fields.
@@ -192,14 +211,32 @@ impl FieldChanges {
                 .map(|name| name.to_ascii_lowercase().replace('_', "-").into())
                 .collect(),
             added: added.into(),
+            replaced: Box::default(),
         }
     }
 
-    /// Creates the changes of a rule's `remove_header`, `set_header` and `add_header`.
-    fn of_rule(removed: &[Arc<str>], set: &[HeaderLine], added: &[HeaderLine]) -> FieldChanges {
+    /// Creates the changes of a rule's `remove_header`, `set_header`, `add_header` and
+    /// `replace_header`.
+    fn of_rule(
+        removed: &[Arc<str>],
+        set: &[HeaderLine],
+        added: &[HeaderLine],
+        replaced: &[HeaderReplacement],
+    ) -> FieldChanges {
         let set_names = set.iter().map(|line| &line.name);
         let dropped: Vec<Arc<str>> = removed.iter().chain(set_names).cloned().collect();
-        FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
+        FieldChanges {
+            replaced: replaced
+                .iter()
+                .map(|rule| {
+                    (
+                        Arc::clone(&rule.name),
+                        Substitution::new(&rule.from, &rule.with),
+                    )
+                })
+                .collect(),
+            ..FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
+        }
     }
 
     /// Returns the changes that do not concern caches.
@@ -210,20 +247,25 @@ impl FieldChanges {
         };
         let dropped = self.dropped.iter().filter(|name| is_other(name));
         let added = self.added.iter().filter(|line| is_other(&line.name));
+        let replaced = self.replaced.iter().filter(|(name, _)| is_other(name));
         FieldChanges {
+            replaced: replaced.cloned().collect(),
             dropped: dropped.cloned().collect(),
             added: added.cloned().collect(),
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.dropped.is_empty() && self.added.is_empty()
+        self.dropped.is_empty() && self.added.is_empty() && self.replaced.is_empty()
     }
 
     /// Reports whether a value contains a header of the request.
     fn has_request_headers(&self) -> bool {
-        let mut parts = self.added.iter().flat_map(|line| &line.value);
-        parts.any(|part| matches!(part, TemplatePart::Header(_)))
+        let of_lines = self.added.iter().flat_map(|line| &line.value);
+        let of_replacements = self.replaced.iter().flat_map(|(_, rule)| rule.variables());
+        of_lines
+            .chain(of_replacements)
+            .any(|part| matches!(part, TemplatePart::Header(_)))
     }
 
     /// Returns the names of the fields that are removed and not replaced.
@@ -235,6 +277,21 @@ impl FieldChanges {
                 .iter()
                 .any(|line| is_same(line.name.as_bytes(), name.as_bytes()))
         })
+    }
+
+    /// Describes the replacements in values, one in each line.
+    pub fn describe_replacements(&self) -> impl Iterator<Item = String> {
+        self.replaced.iter().map(|(name, rule)| {
+            let (from, to) = rule.texts();
+            format!("{name}: {from} becomes {to}")
+        })
+    }
+
+    fn replacements_in(&self, name: &[u8]) -> impl Iterator<Item = &Substitution> {
+        self.replaced
+            .iter()
+            .filter(move |(known, _)| is_same(name, known.as_bytes()))
+            .map(|(_, rule)| rule)
     }
 
     fn drops(&self, name: &[u8]) -> bool {
@@ -263,6 +320,7 @@ pub struct Variables<'v> {
     pub scheme: &'v str,
     /// The client's Host, without port.
     pub host: &'v [u8],
+    pub public_port: Option<u16>,
     pub request_id: &'v [u8],
     pub group: &'v str,
     pub shard: &'v str,
@@ -348,6 +406,7 @@ fn edit_fields<'r>(
     mut levels: impl Iterator<Item = &'r FieldChanges> + Clone,
     variables: &Variables<'_>,
 ) {
+    let replaces = levels.clone().any(|level| !level.replaced.is_empty());
     let mut kept = lines;
     let mut rest = lines;
     while !matches!(rest, [] | [b'\r', ..]) {
@@ -359,6 +418,10 @@ fn edit_fields<'r>(
         {
             out.extend_from_slice(&kept[..kept.len() - rest.len()]);
             kept = after;
+        } else if replaces {
+            out.extend_from_slice(&kept[..kept.len() - after.len()]);
+            kept = after;
+            replace_value(out, out.len() - line.len(), levels.clone(), variables);
         }
         rest = after;
     }
@@ -367,11 +430,40 @@ fn edit_fields<'r>(
         for line in &level.added {
             let name = line.name.as_bytes();
             if !levels.clone().any(|later| later.drops(name)) {
+                let start = out.len();
                 write_line(out, line, variables);
+                if replaces {
+                    let levels = std::iter::once(level).chain(levels.clone());
+                    replace_value(out, start, levels, variables);
+                }
             }
         }
     }
     out.extend_from_slice(rest);
+}
+
+/// Makes the replacements of `levels` in the last line of `out`, which begins at `start`. The line
+/// is removed if its new value cannot be sent.
+fn replace_value<'r>(
+    out: &mut Vec<u8>,
+    start: usize,
+    levels: impl Iterator<Item = &'r FieldChanges>,
+    variables: &Variables<'_>,
+) {
+    let (name, value) = split_field(&out[start..]);
+    let mut replaced: Option<Vec<u8>> = None;
+    for rule in levels.flat_map(|level| level.replacements_in(name)) {
+        let current = replaced.as_deref().unwrap_or(value);
+        replaced = rule.apply(current, variables).or(replaced);
+    }
+    let Some(replaced) = replaced else {
+        return;
+    };
+    let name = name.to_vec();
+    out.truncate(start);
+    if is_field_value(replaced.trim_ascii()) {
+        write_field(out, &name, replaced.trim_ascii());
+    }
 }
 
 fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
@@ -426,6 +518,9 @@ fn write_variable(out: &mut Vec<u8>, variable: Variable, variables: &Variables<'
         (Variable::Backend, _) => out.write_all(variables.backend.as_bytes()),
         (Variable::Group, _) => out.write_all(variables.group.as_bytes()),
         (Variable::Host, _) => out.write_all(variables.host),
+        (Variable::PublicPort, _) => variables
+            .public_port
+            .map_or(Ok(()), |port| write!(out, "{port}")),
         (Variable::RequestId, _) => out.write_all(variables.request_id),
         (Variable::Scheme, _) => out.write_all(variables.scheme.as_bytes()),
         (Variable::Shard, _) => out.write_all(variables.shard.as_bytes()),

@@ -223,3 +223,63 @@ fn rules_that_change_nothing_are_absent() {
     assert!(MessageRules::new(&Default::default(), &Default::default()).is_none());
     assert_eq!(edited(["", "", ""]), HEAD);
 }
+
+#[test]
+fn values_are_replaced_after_the_other_changes_of_their_level() {
+    let site = r#"request.set_header = "X-A: one"
+        request.replace_header = [
+            { name = "x-a", prefix = "o", with = "{scheme} o" },
+            { name = "X-User", regex = "^for(.*)$", with = "$1" },
+            { name = "x-user", prefix = "ged", with = "twice" },
+            { name = "x-b", prefix = "t", with = "too early" },
+            { name = "cookie", regex = "c", with = "" },
+            { name = "accept", prefix = "b", with = "{request_id}" },
+            { name = "x-request-id", prefix = "2", with = "3" },
+        ]"#;
+    let group = r#"request.add_header = "X-B: two"
+        request.replace_header = { name = "x-a", regex = " (.*)", with = "$1 $1" }"#;
+    let wanted = "GET /api/x HTTP/1.1\r\nHost: a\r\nX_User: twice\r\nX-Request-Id: 1\r\n\
+                  X-A: one one\r\nX-B: two\r\n\r\nbody: 1\r\n";
+    assert_eq!(edited([site, "", group]), wanted);
+}
+
+/// Returns a field of a WebDAV request as the backend of a site with these rules gets it.
+fn moved(rules: &str, field: &str) -> String {
+    let text = format!("[[site]]\nname = 's'\nbackends = '[::1]:2'\n{rules}");
+    let config = load(&text, "test").unwrap_or_else(|errors| panic!("{errors}"));
+    let site = &config.sites[0];
+    let rules = MessageRules::new(&site.request, &site.response).unwrap();
+    let head = format!("MOVE /dav/a HTTP/1.1\r\nHost: a\r\n{field}\r\n\r\n").into_bytes();
+    let head = webdav::edit_request(&head, &[&rules]).unwrap_or(head);
+    let text = String::from_utf8(head).unwrap();
+    text.lines().nth(2).unwrap().to_owned()
+}
+
+#[test]
+fn webdav_addresses_of_the_site_follow_path_and_host() {
+    let rules = "request = { replace_path = { prefix = '/dav/', with = '/f/' }, host = 'in:81' }";
+    for (sent, wanted) in [
+        ("https://A:443/dav/b%2Fc?d", "https://in:81/f/b%2Fc?d"),
+        ("/dav/b", "/f/b"),
+        ("http://a/other", "http://in:81/other"),
+        ("http://a:8080/dav/b", "http://a:8080/dav/b"),
+        ("http://a:x@b/dav/b", "http://a:x@b/dav/b"),
+        ("http://b/dav/b", "http://b/dav/b"),
+        ("dav/b", "dav/b"),
+    ] {
+        let field = moved(rules, &format!("Destination: {sent}"));
+        assert_eq!(field, format!("Destination: {wanted}"));
+    }
+    assert_eq!(
+        moved(
+            rules,
+            r#"If: </dav/(> (</dav/t> [")</dav/e>"]) <http://a/dav/b> (<x"#
+        ),
+        r#"If: </f/(> (</dav/t> [")</dav/e>"]) <http://in:81/f/b> (<x"#
+    );
+    let unchanged = format!("{rules}\nresponse.replace_location = false");
+    assert_eq!(
+        moved(&unchanged, "Destination: /dav/b"),
+        "Destination: /dav/b"
+    );
+}

@@ -389,7 +389,7 @@ fn listener_at(
         own_paths: OwnPaths::of(listener, &shared.files.challenges),
         alt_svc: listener
             .http3
-            .and_then(|http3| http3.alt_svc_value(address.port())),
+            .and_then(|http3| http3.alt_svc_value(listener.public_port_of(address)?)),
         proxy_protocol_from: NetworkSet::new(&listener.proxy_protocol_from),
         trusted_proxies: NetworkSet::new(&listener.trusted_proxies),
         stats: state.stats,

@@ -188,9 +188,10 @@ fn https_port(config: &Config) -> Option<u16> {
     let listeners = config.listeners.iter();
     let secure =
         listeners.filter(|listener| listener.protocol == Protocol::Http && listener.tls.is_some());
-    let ports = secure
-        .flat_map(|listener| &listener.addresses)
-        .filter_map(|address| Some(address.socket_addr()?.port()));
+    let ports = secure.flat_map(|listener| {
+        let addresses = listener.addresses.iter();
+        addresses.filter_map(|address| listener.public_port_of(address))
+    });
     ports.min_by_key(|port| *port != 443)
 }
 
@@ -521,6 +522,11 @@ mod tests {
         let other = text + plain + &secure;
         let (_, location) = answer(&other, "http", "www.a.net");
         assert_eq!(location.as_deref(), Some("https://www.a.net:8443/a"));
+        for (port, wanted) in [(443, "https://www.a.net/a"), (9, "https://www.a.net:9/a")] {
+            let mapped = format!("{other}public_port = {port}\n");
+            let (_, location) = answer(&mapped, "http", "www.a.net");
+            assert_eq!(location.as_deref(), Some(wanted));
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use weir_balance::route::handshake::{SiteHandshake, TlsBySite};
 use weir_balance::route::site::Site;
+use weir_balance::rules::redirect::without_port;
 use weir_balance::table::BackendTls;
 use weir_base::address::Address;
 use weir_config::{
@@ -69,6 +70,7 @@ static UNVERIFIED: LazyLock<GroupTls> = LazyLock::new(|| GroupTls {
 /// TLS with the backends of a group.
 pub(super) struct TlsOfGroup<'g> {
     client: ClientTls,
+    http1_client: Option<ClientTls>,
     server_name: Option<&'g str>,
 }
 
@@ -84,6 +86,7 @@ impl<'g> TlsOfGroup<'g> {
         let tls = match &group.check.tls {
             Some(CheckTls::Own(tls)) => &**tls,
             Some(CheckTls::On) if group.tls.is_none() => &*UNVERIFIED,
+            Some(CheckTls::On) | None if group.tls_follows_host() => group.tls.as_ref()?,
             Some(CheckTls::On | CheckTls::Off) | None => return None,
         };
         let protocol = if matches!(group.check.kind, CheckKind::Grpc) {
@@ -93,7 +96,11 @@ impl<'g> TlsOfGroup<'g> {
         } else {
             group.protocol
         };
-        Some(TlsOfGroup::new(tls, protocol, shared))
+        let mut of_checks = TlsOfGroup::new(tls, protocol, shared);
+        if let Some(host) = group.check.host.as_deref().filter(|_| tls.follows_host()) {
+            of_checks.server_name = str::from_utf8(without_port(host.as_bytes())).ok();
+        }
+        Some(of_checks)
     }
 
     fn new(tls: &'g GroupTls, protocol: GroupProtocol, shared: &SharedTls) -> Self {
@@ -104,12 +111,17 @@ impl<'g> TlsOfGroup<'g> {
             .and_then(|file| files.identities.get(file));
         let authorities = files.authorities.get(&tls.ca_file);
         let client = ClientTls::new(tls, authorities, identity.map(AsRef::as_ref));
+        let (client, http1_client) = match protocol {
+            GroupProtocol::Http1 => (client, None),
+            GroupProtocol::Http2 => (
+                client.with_protocol(b"h2"),
+                Some(client.with_protocol(b"http/1.1")),
+            ),
+        };
         TlsOfGroup {
-            client: match protocol {
-                GroupProtocol::Http1 => client,
-                GroupProtocol::Http2 => client.with_protocol(b"h2"),
-            },
-            server_name: tls.server_name.as_deref(),
+            client,
+            http1_client,
+            server_name: tls.fixed_name(),
         }
     }
 
@@ -132,6 +144,7 @@ impl<'g> TlsOfGroup<'g> {
             .and_then(|name| VerifiedName::try_from(name.to_owned()).ok());
         Box::new(BackendTls {
             client: self.client.clone(),
+            http1_client: self.http1_client.clone(),
             name: name.unwrap_or_else(|| address.ip().into()),
         })
     }

@@ -1,7 +1,7 @@
 //! What rules change in a request and in its response.
 
 use weir_balance::rules::{
-    MessageRules, RequestChanges, ResponseChanges, Variables, edit_request, edit_response,
+    MessageRules, RequestChanges, ResponseChanges, Variables, edit_request, edit_response, webdav,
 };
 use weir_config::without_credential;
 
@@ -25,6 +25,7 @@ pub struct RuleChanges {
 pub(super) fn changes<'r>(
     identity_headers: Option<&RequestChanges>,
     levels: impl Iterator<Item = (String, &'r MessageRules)>,
+    all_rules: &[&MessageRules],
     sketch: &HypotheticalRequest,
     variables: &Variables<'_>,
 ) -> Vec<RuleChanges> {
@@ -50,6 +51,15 @@ pub(super) fn changes<'r>(
         });
         head = after;
     }
+    let mut addresses = None;
+    if let Some(after) = webdav::edit_request(&head, all_rules).filter(|after| *after != head) {
+        addresses = Some(RuleChanges {
+            by: "the replacement of addresses".to_owned(),
+            request: difference(&head, &after),
+            response: Vec::new(),
+        });
+        head = after;
+    }
     let changes = levels.map(|(by, rules)| {
         let after = edit_request(&head, &[&rules.request], variables);
         let request = difference(&head, &after);
@@ -63,7 +73,11 @@ pub(super) fn changes<'r>(
                 .collect(),
         }
     });
-    removal.into_iter().chain(changes).collect()
+    removal
+        .into_iter()
+        .chain(addresses)
+        .chain(changes)
+        .collect()
 }
 
 /// Returns the lines that a rule removes from a response and adds to it, with its condition.
@@ -75,7 +89,9 @@ fn lines_of(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec<String>
     };
     let added = edit_response(EMPTY_RESPONSE, &[&changes.fields], &variables);
     let removed = changes.fields.removed().map(|name| format!("- {name}"));
-    let lines = removed.chain(difference(EMPTY_RESPONSE, &added));
+    let lines = removed
+        .chain(difference(EMPTY_RESPONSE, &added))
+        .chain(changes.fields.describe_replacements());
     if ranges.is_empty() {
         return lines.collect();
     }

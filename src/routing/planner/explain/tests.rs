@@ -174,7 +174,7 @@ fn explanation_shows_what_each_rule_changes_and_what_weir_answers() {
     let found: Vec<_> = found.collect();
     assert_eq!(found[..3], wanted);
     let restored = [
-        "Location and Refresh: / becomes /api/",
+        "Location, Content-Location and Refresh: / becomes /api/",
         "Path of cookies: / becomes /api/",
     ];
     assert!(matches!(&found[3..], [(_, _, lines)] if *lines == restored));

@@ -367,6 +367,29 @@ impl<'a, 'f> ActionReader<'a, 'f> {
                 );
                 keys.put("response.replace_location", expression, table, from);
             }
+            ("replace-header", [name, expression, with]) => {
+                let with = groups(&self.acls.text(with), 0);
+                if !has_only(&with, HEADER_VARIABLES) {
+                    return None;
+                }
+                let name = name.to_ascii_lowercase();
+                let table = format!(
+                    "{{ name = {}, regex = {}, with = {} }}",
+                    quoted(&name),
+                    quoted(expression),
+                    quoted(&with)
+                );
+                let key = if is_response {
+                    "response.replace_header"
+                } else {
+                    "request.replace_header"
+                };
+                keys.put(key, &format!("{name}:{table}"), table, from);
+                // Otherwise weir would change the path in it a second time.
+                if name == "destination" {
+                    keys.set("response.replace_location", false, from);
+                }
+            }
             _ => return None,
         }
         Some(keys)

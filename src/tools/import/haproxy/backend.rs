@@ -1,11 +1,13 @@
 //! A backend of HAProxy as a group: its servers, policy, health checks and sticky sessions.
 
+use weir_config::COOKIE_TTL_MAX;
+
 use super::{HaproxyFile, ProxySection, table};
 use crate::directive::{OldDirective, milliseconds};
-use crate::document::{SectionKind, TomlKeys, TomlSection, quoted};
+use crate::document::{SectionKind, TomlKeys, TomlSection, duration, quoted};
 use crate::files;
 use crate::keys;
-use crate::report::is_among;
+use crate::report::{ImportReport, is_among};
 
 const DOWN_INTERVAL: &str = "a backend that is down is checked less and less often; see \
     check.interval_down_max";
@@ -255,7 +257,8 @@ fn server_tls(
     let is_verified = after("verify").or(global) != Some("none");
     keys.set("tls.insecure_skip_verify", !is_verified, from);
     let sni = after("sni").and_then(|it| it.strip_prefix("str(")?.strip_suffix(')'));
-    match after("verifyhost").or(sni) {
+    let of_host = after("sni").filter(|sample| is_host_sample(sample));
+    match of_host.map(|_| "{host}").or(after("verifyhost")).or(sni) {
         Some(name) => keys.set_text("tls.server_name", name, from),
         None if is_verified || after("sni").is_some() => {
             report.different(
@@ -276,6 +279,15 @@ fn server_tls(
         from,
         report,
     );
+}
+
+/// Reports whether a sample expression yields the host of the request.
+fn is_host_sample(expression: &str) -> bool {
+    let expression = expression.to_ascii_lowercase();
+    let fetch = [",lower", ",host_only", ",field(1,:)"]
+        .iter()
+        .fold(expression, |rest, converter| rest.replace(converter, ""));
+    is_among(&fetch, "req.hdr(host) hdr(host) req.fhdr(host) ssl_fc_sni")
 }
 
 fn policy(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
@@ -417,9 +429,7 @@ fn stickiness(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
         };
         keys.set_text("sticky.cookie", name, line.id);
         keys.set_text("sticky.secret", &weir_tls::hex(&random), line.id);
-        if line.has("secure") {
-            keys.set("sticky.secure", true, line.id);
-        }
+        cookie_attributes(line, keys, report);
         report.different(
             line.id,
             "weir sets a signed cookie, so clients change their backend once",
@@ -438,6 +448,42 @@ fn stickiness(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
                 line.id,
                 "weir keeps no table of clients; see [group.sticky] and hash_on",
             );
+        }
+    }
+}
+
+/// Adds the keys for the options of a `cookie` line, and for the attributes in its `attr`.
+fn cookie_attributes(line: &OldDirective, keys: &mut TomlKeys, report: &ImportReport) {
+    let from = line.id;
+    let mut attributes = Vec::new();
+    for pair in line.rest(2).windows(2) {
+        match &*pair[0] {
+            "attr" => attributes.extend(pair[1].split(';').map(|attribute| {
+                let (name, value) = attribute.split_once('=').unwrap_or((attribute, ""));
+                (name.trim().to_ascii_lowercase(), value.trim())
+            })),
+            "domain" | "maxlife" => attributes.push((pair[0].clone(), &*pair[1])),
+            _ => {}
+        }
+    }
+    if line.has("secure") {
+        keys.set("sticky.secure", true, from);
+    }
+    for (name, value) in attributes {
+        match (&*name, milliseconds(value, 1000)) {
+            ("domain", _) if keys.has("sticky.domain") => {
+                report.different(from, "a cookie has only one domain, the first");
+            }
+            ("domain", _) => keys.set_text("sticky.domain", value, from),
+            ("path", _) => keys.set_text("sticky.path", value, from),
+            ("secure", _) => keys.set("sticky.secure", true, from),
+            ("samesite", _) => keys.set_text("sticky.same_site", &value.to_lowercase(), from),
+            ("max-age" | "maxlife", Some(ttl)) => {
+                let ttl = ttl.min(COOKIE_TTL_MAX.as_secs() * 1000);
+                keys.set("sticky.ttl", duration(ttl), from);
+            }
+            ("" | "httponly", _) => {}
+            _ => report.different(from, format!("the cookie has no attribute {name}")),
         }
     }
 }

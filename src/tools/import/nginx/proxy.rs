@@ -464,13 +464,22 @@ fn backend_tls(
     pass: &OldDirective,
     keys: &mut TomlKeys,
 ) {
+    const HOSTS: &str = "$host $http_host $ssl_server_name";
     let (report, prefix) = (scope.report, pass.name().trim_end_matches("_pass"));
     let setting = |name: &str| scope.setting(&format!("{prefix}_{name}"));
     let path = |name| Some(import.directory.find(setting(name)?.word(1)));
     let is_verified = setting("ssl_verify").is_some_and(|it| it.has("on"));
     keys.set("tls.insecure_skip_verify", !is_verified, pass.id);
     if let Some(name) = setting("ssl_name") {
-        match scope.text(name.word(1)).filter(|it| has_only(it, "")) {
+        let passes_host = scope
+            .all(&format!("{prefix}_set_header"))
+            .iter()
+            .any(|header| {
+                header.word(1).eq_ignore_ascii_case("host") && is_among(header.word(2), HOSTS)
+            });
+        let fixed = scope.text(name.word(1)).filter(|it| has_only(it, ""));
+        let follows_host = passes_host && is_among(name.word(1), HOSTS);
+        match fixed.or_else(|| follows_host.then(|| "{host}".to_owned())) {
             Some(text) => keys.set_text(
                 "tls.server_name",
                 text.split(':').next().unwrap_or(&text),

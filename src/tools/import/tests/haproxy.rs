@@ -228,3 +228,29 @@ fn user_and_group_are_carried_over() {
         assert_eq!(case.imported.config.unwrap().user.as_deref(), Some(user));
     }
 }
+
+#[test]
+fn cookie_attributes_names_for_tls_and_replacements_are_carried_over() {
+    let case = Case::of(
+        r#"defaults
+           mode http
+         frontend web
+           bind :80
+           http-request replace-header Destination ^https://(.*) http://\1
+           default_backend a
+         backend a
+           cookie SRV insert domain .a.test maxlife 30d attr "Path=/shop; SameSite=Strict"
+           server s 10.0.0.1:443 ssl verify none sni req.hdr(host),field(1,:)"#,
+    );
+    for line in [
+        r#"sticky.domain = ".a.test""#,
+        r#"sticky.ttl = "720h""#,
+        r#"sticky.path = "/shop""#,
+        r#"sticky.same_site = "strict""#,
+        r#"tls.server_name = "{host}""#,
+        r#"name = "destination", regex = "^https://(.*)", with = "http://$1""#,
+    ] {
+        case.has(line);
+    }
+    assert_eq!(case.listed("Missing"), [0; 0]);
+}

@@ -342,3 +342,12 @@ fn user_is_carried_over() {
         assert_eq!(config.user.as_deref(), Some(user));
     }
 }
+
+#[test]
+fn name_for_tls_follows_the_host() {
+    let case = Case::of(
+        "server { location / { proxy_pass https://10.0.0.1; proxy_set_header Host $host;
+            proxy_ssl_server_name on; proxy_ssl_name $host; } }",
+    );
+    case.has(r#"tls.server_name = "{host}""#);
+}

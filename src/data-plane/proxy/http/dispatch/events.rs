@@ -216,9 +216,12 @@ impl Dispatcher {
         };
         let mut event = Event::AttemptFailed(upstream.failure(error, is_established));
         exchange.attempts_mut().select(key);
+        // Some servers reset a handshake for a name or a protocol that they do not have.
+        let is_rejected = error == Errno::CONNRESET && exchange.placement().needs.is_some();
         if let Some(backend) = exchange.placement().backend()
             && !is_established
             && is_refusal(error)
+            && !is_rejected
         {
             backend.standing.begin_refusing(now.unix_micros());
         }

@@ -143,6 +143,11 @@ impl Dispatcher {
                 &chosen,
             );
         }
+        if unlikely(placement.needs.is_some())
+            && let (Err(Fault::GroupFull), Some(group)) = (&chosen, placement.group())
+        {
+            parts.upstreams.make_room(&mut parts.conns, group);
+        }
         let (attempt, connection) = chosen?;
         placement.attempt = assign_connection(parts, id, placement, attempt, connection);
         if let (Some(call), Some(upstream)) = (unlikely(exchange.info().grpc), exchange.upstream())
@@ -459,7 +464,10 @@ fn assign_connection<D: Driver>(
         AttemptConnection::New(socket) => {
             let permits = attempt.connection;
             let conns = &mut parts.conns;
-            let upstream = parts.upstreams.open(conns, group, backend, socket, permits);
+            let needs = placement.needs.as_deref();
+            let upstream = parts
+                .upstreams
+                .open(conns, group, backend, socket, permits, needs);
             (upstream, None)
         }
     };

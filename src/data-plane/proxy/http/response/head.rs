@@ -7,6 +7,7 @@
 
 use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::backends::policy::response_observer::ResponseSample;
+use weir_balance::rules::head::HeadText;
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
 use weir_http::{
@@ -152,6 +153,9 @@ pub(super) fn begin_response<D: Driver>(
     }
     if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
         upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;
+        if let Some(seconds) = head.keep_alive_timeout() {
+            upstream.announce_timeout(seconds);
+        }
         let asks = unlikely(status == 401) && private::asks_for_login(head);
         if unlikely(asks || exchange.info().authenticates) {
             upstream.owner = Some(exchange.client());
@@ -203,7 +207,7 @@ pub(crate) struct DecisionHeaders<'a> {
     epoch: [u8; TEXT_BYTES_MAX],
     /// Epoch and backend, if they are shown.
     shown: Option<(Epoch, Option<&'a str>)>,
-    cookie: Option<&'a [u8]>,
+    cookie: Option<Vec<u8>>,
     alt_svc: Option<&'a str>,
 }
 
@@ -232,7 +236,10 @@ impl<'a> DecisionHeaders<'a> {
         });
         let cookie = is_final.then(|| cookie_of(exchange)).flatten();
         let alt_svc = listener.and_then(|listener| listener.alt_svc.as_deref());
-        (is_wanted || cookie.is_some() || alt_svc.is_some()).then_some(DecisionHeaders {
+        if !is_wanted && cookie.is_none() && alt_svc.is_none() {
+            return None;
+        }
+        Some(DecisionHeaders {
             epoch: [0; TEXT_BYTES_MAX],
             shown,
             cookie,
@@ -251,7 +258,7 @@ impl<'a> DecisionHeaders<'a> {
             room[count] = field;
             count += 1;
         };
-        if let Some(value) = self.cookie {
+        if let Some(value) = &self.cookie {
             put(OwnField {
                 replaces: false,
                 ..own(SET_COOKIE, value)
@@ -274,11 +281,16 @@ impl<'a> DecisionHeaders<'a> {
 }
 
 /// Returns the stickiness cookie to set, if the client does not have it already.
-fn cookie_of(exchange: &Exchange) -> Option<&[u8]> {
+#[inline]
+pub(crate) fn cookie_of(exchange: &Exchange) -> Option<Vec<u8>> {
     let sticky = exchange.placement().group()?.sticky.as_ref()?;
     let backend = exchange.placement().attempt.as_ref()?.backend;
-    let preferred = exchange.placement().affinity.preferred;
-    sticky.set_cookie(Some(backend).filter(|_| preferred != Some(backend))?)
+    if exchange.placement().affinity.preferred == Some(backend) {
+        return None;
+    }
+    // Empty lines may precede a request.
+    let request = HeadText(exchange.info().original.head().trim_ascii_start());
+    sticky.set_cookie(backend, request.values("cookie"))
 }
 
 fn own<'a>(name: &'a [u8], value: &'a [u8]) -> OwnField<'a> {

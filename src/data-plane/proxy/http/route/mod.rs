@@ -6,6 +6,7 @@
 pub(crate) mod authentication;
 mod body_key;
 mod client_access;
+mod connection_needs;
 pub(crate) mod incoming_request;
 pub(crate) mod reroute;
 mod trials;
@@ -28,6 +29,7 @@ use weir_runtime::driver::Driver;
 use self::authentication::Authentications;
 use self::body_key::route_by_body;
 use self::client_access::{Passage, check_request};
+use self::connection_needs::connection_needs;
 use self::incoming_request::{HeadView, IncomingRequest};
 use self::trials::route_on_trial;
 use super::client::verify_client;
@@ -231,12 +233,15 @@ pub(super) fn assign<D: Driver>(
     let view = HeadView::new(request, &parts.conns);
     exchange.placement_mut().group = Some(group);
     exchange.placement_mut().affinity = affinity(table.group(group), &view);
+    exchange.placement_mut().needs = connection_needs(exchange, request, table.group(group));
     if let Some(owner) = unlikely(former)
         && gets_same_request(table.group(owner.group), table.group(group))
     {
         table.shard(owner.rule).count_moved(parts.worker);
+        let needs = connection_needs(exchange, request, table.group(owner.group));
         exchange.placement_mut().former = Some(Box::new(PreviousOwner {
             owner,
+            needs,
             affinity: affinity(table.group(owner.group), &view),
         }));
     }

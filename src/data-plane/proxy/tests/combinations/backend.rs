@@ -200,7 +200,7 @@ impl Server {
         });
         let mut channel = Channel::new(link, tls);
         if is_http2 {
-            channel.begin_http2_as_server();
+            channel.offer_http2();
         }
         Accepted {
             channel,

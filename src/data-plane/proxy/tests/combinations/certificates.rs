@@ -123,7 +123,7 @@ impl Certificates {
     pub(super) fn backend(&self, is_http2: bool) -> Arc<ServerConfig> {
         let mut config = self.backends.clone();
         if is_http2 {
-            config.alpn_protocols = vec![b"h2".to_vec()];
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         }
         Arc::new(config)
     }

@@ -31,6 +31,8 @@ pub(super) struct Channel {
     link: LinkId,
     tls: Option<rustls::Connection>,
     http2: Option<h2::Connection>,
+    /// True until the first bytes show whether the other end uses HTTP/2.
+    offers_http2: bool,
     /// Plain bytes that the next flush sends.
     out: Vec<u8>,
     /// For each stream, the bytes that wait for a window, and whether it is closed after them.
@@ -44,6 +46,7 @@ impl Channel {
             link,
             tls,
             http2: None,
+            offers_http2: false,
             out: Vec::new(),
             unsent: BTreeMap::new(),
             is_open: true,
@@ -55,9 +58,17 @@ impl Channel {
         self.http2 = Some(h2::Connection::client(settings, "https", &mut self.out));
     }
 
-    pub(super) fn begin_http2_as_server(&mut self) {
-        let settings = Http2Settings::default();
-        self.http2 = Some(h2::Connection::server(settings, &mut self.out));
+    /// Makes this end a server that speaks HTTP/2, and HTTP/1.1 for WebSockets.
+    pub(super) fn offer_http2(&mut self) {
+        self.offers_http2 = true;
+    }
+
+    /// Returns the name that the other end has asked this server for.
+    pub(super) fn server_name(&self) -> Option<&str> {
+        match self.tls.as_ref()? {
+            rustls::Connection::Server(server) => server.server_name(),
+            rustls::Connection::Client(_) => None,
+        }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -192,6 +203,14 @@ impl Channel {
     fn demultiplex(&mut self, plain: Vec<u8>, now: u64) -> Vec<Input> {
         if plain.is_empty() {
             return Vec::new();
+        }
+        let is_http2 = match &self.tls {
+            Some(tls) => tls.alpn_protocol() == Some(b"h2"),
+            None => !plain.starts_with(b"G"),
+        };
+        if std::mem::take(&mut self.offers_http2) && is_http2 {
+            let settings = Http2Settings::default();
+            self.http2 = Some(h2::Connection::server(settings, &mut self.out));
         }
         let Some(http2) = &mut self.http2 else {
             return vec![Input::Bytes(None, plain)];

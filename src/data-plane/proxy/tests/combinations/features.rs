@@ -250,7 +250,9 @@ fn rules() -> Vec<Feature> {
         request.remove_header = 'x-secret'
         request.set_header = 'x-set: {host}'
         request.add_header = 'x-added: {scheme}'
+        request.replace_header = [{ name = 'x-set', regex = '^a', with = '{public_port}' }]
         response.when = { status = '2xx' }
+        response.replace_header = [{ name = 'x-set', regex = '^(.)', with = '$1xx' }]
         response.remove_header = 'server'
         response.set_header = 'x-set: {status}'
         response.add_header = 'x-added: {backend}'
@@ -406,10 +408,7 @@ fn listeners() -> Vec<Feature> {
                 "request_id = false\ndecision_headers = true\nvia = 'weir'",
             )
             .set(Listener, "monitor_path = '/healthz'")
-            .set(
-                Listener,
-                "http3.alt_svc = 'h3'\nhttp3.advertised_port = 443",
-            )
+            .set(Listener, "http3.alt_svc = 'h3'\npublic_port = 443")
             .changes(&["via", "x-weir-epoch", "x-weir-backend"]),
     ]
 }
@@ -505,7 +504,9 @@ fn groups() -> Vec<Feature> {
                 Group,
                 "sticky.cookie = 'weir'
                 sticky.secret = 'sixteen characters'
-                sticky.ttl = '1h'
+                sticky.ttl = '30d'
+                sticky.path = '/app'
+                sticky.domain = 'a.test'
                 sticky.secure = true
                 sticky.same_site = 'strict'
                 sticky.source = false
@@ -538,6 +539,9 @@ fn groups() -> Vec<Feature> {
             .set(Group, "proxy_protocol = 'v1'")
             .only_with(&[Protocol::Http1])
             .with_tcp(),
+        Feature::new("name follows the host")
+            .set(Group, "tls.server_name = '{host}'")
+            .only_with(&[Protocol::Http1Tls, Protocol::Http2Tls]),
         Feature::new("names of backends")
             .set(
                 Group,

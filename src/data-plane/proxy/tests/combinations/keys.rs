@@ -45,7 +45,8 @@ const OUTSIDE: [(&str, &str); 7] = [
          site.tls.client_auth.ca group.tls.ca group.tls.cert_file group.tls.key_file \
          group.tls.certificate group.tls.private_key site.error_page.intercept \
          site.response.replace_location.prefix site.response.rule.remove_header \
-         site.response.rule.add_header",
+         site.response.rule.add_header site.response.rule.replace_header \
+         site.request.replace_header.prefix",
     ),
 ];
 

@@ -107,7 +107,7 @@ impl Kind {
         let is_multiplexed = matches!(transport, Transport::Http2 | Transport::Http3);
         match self {
             Self::Get | Self::Upload | Self::Stream => true,
-            Self::Upgrade => transport == Transport::Tcp || !is_multiplexed && !protocol.is_http2(),
+            Self::Upgrade => !is_multiplexed,
             Self::Grpc => is_multiplexed && protocol.is_http2(),
         }
     }

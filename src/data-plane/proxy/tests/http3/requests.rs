@@ -117,7 +117,10 @@ fn slow_backend_outlasts_the_idle_timeout_of_the_client() {
 fn alt_svc_is_added_as_configured_unless_the_backend_has_one() {
     for (keys, expected) in [
         ("http3 = {}", Some("h3=\":80\"; ma=86400")),
-        ("http3.advertised_port = 443", Some("h3=\":443\"; ma=86400")),
+        (
+            "http3 = {}\npublic_port = 443",
+            Some("h3=\":443\"; ma=86400"),
+        ),
         ("http3.alt_svc = \"clear\"", Some("clear")),
         ("http3.alt_svc = \"off\"", None),
         ("", None),

@@ -373,7 +373,7 @@ fn cookie<'k, R: RequestView>(request: &'k R, name: &str) -> Extracted<'k> {
 }
 
 /// Splits `name=value`; text without `=` is a name with an empty value.
-pub(super) fn split_at_equals(pair: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_at_equals(pair: &[u8]) -> (&[u8], &[u8]) {
     match memchr::memchr(b'=', pair) {
         Some(at) => (&pair[..at], &pair[at + 1..]),
         None => (pair, b""),

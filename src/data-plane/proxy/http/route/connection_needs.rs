@@ -1,0 +1,75 @@
+//! Finds the requests that cannot use every connection of their group: those whose Host is the name
+//! for TLS, and WebSockets to a group that speaks HTTP/2.
+
+use weir_balance::rules::redirect::without_port;
+use weir_balance::table::Group;
+use weir_base::cold::unlikely;
+use weir_tls::VerifiedName;
+
+use super::incoming_request::IncomingRequest;
+use crate::exchange::Exchange;
+use crate::transport::pooling::ConnectionNeeds;
+
+/// Returns what a request needs of its connection to a backend of `group`.
+#[inline(always)]
+pub(super) fn connection_needs(
+    exchange: &Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    group: &Group,
+) -> Option<Box<ConnectionNeeds>> {
+    if unlikely(group.connection.follows_host || exchange.info().wants_upgrade) {
+        find(exchange, request, group)
+    } else {
+        None
+    }
+}
+
+#[cold]
+fn find(
+    exchange: &Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    group: &Group,
+) -> Option<Box<ConnectionNeeds>> {
+    // Some clients offer other upgrades, such as to TLS, with every request. These must still reach
+    // a backend that speaks only HTTP/2.
+    let upgrade = request.head.upgrade().unwrap_or_default();
+    let is_http1 = group.http2.is_some() && upgrade.eq_ignore_ascii_case(b"websocket");
+    if !group.connection.follows_host && !is_http1 {
+        return None;
+    }
+    let server_name = if group.connection.follows_host {
+        server_name(host_for_backend(exchange, request, group))
+    } else {
+        None
+    };
+    Some(Box::new(ConnectionNeeds {
+        server_name,
+        is_http1,
+    }))
+}
+
+/// Returns the Host that the backend gets, without its port.
+fn host_for_backend<'r>(
+    exchange: &Exchange,
+    request: &IncomingRequest<'r, '_, '_>,
+    group: &'r Group,
+) -> &'r [u8] {
+    let listener = request.listener;
+    let route = exchange.info().route;
+    let levels = [
+        group.rules.as_deref(),
+        route.and_then(|at| listener.route(at).rules.as_deref()),
+        route.and_then(|at| listener.site(at).rules.as_deref()),
+    ];
+    match levels.into_iter().find_map(|rules| rules?.request.host()) {
+        Some(host) => without_port(host.as_bytes()),
+        None => request.head.host(),
+    }
+}
+
+/// Returns a host in the form that SNI has (RFC 6066 section 3); `None` if it is not a DNS name.
+fn server_name(host: &[u8]) -> Option<VerifiedName> {
+    let host = str::from_utf8(host.strip_suffix(b".").unwrap_or(host)).ok()?;
+    let name = VerifiedName::try_from(host.to_ascii_lowercase()).ok()?;
+    matches!(name, VerifiedName::DnsName(_)).then_some(name)
+}

@@ -1,0 +1,118 @@
+//! Replacements in a header value or a part of it, by a prefix or a regular expression.
+
+use regex::bytes::Regex;
+use weir_config::{Template, TemplatePart, TextPart, compile_regex};
+
+use super::Variables;
+use super::path::with_single_root;
+
+/// A compiled replacement.
+#[derive(Clone, Debug)]
+pub(super) struct Substitution {
+    from: TextPart,
+    with: Template,
+    /// `None` for a prefix, and for an expression that does not compile, which the configuration
+    /// rejects.
+    regex: Option<Regex>,
+}
+
+impl PartialEq for Substitution {
+    fn eq(&self, other: &Substitution) -> bool {
+        self.from == other.from && self.with == other.with
+    }
+}
+
+impl Substitution {
+    pub(super) fn new(from: &TextPart, with: &Template) -> Substitution {
+        Substitution {
+            regex: match from {
+                TextPart::Prefix(_) => None,
+                TextPart::Regex(pattern) => compile_regex(pattern).ok(),
+            },
+            from: from.clone(),
+            with: with.clone(),
+        }
+    }
+
+    pub(super) fn variables(&self) -> impl Iterator<Item = &TemplatePart> {
+        self.with.variables()
+    }
+
+    /// Returns what is replaced and the replacement, as they are configured.
+    pub(super) fn texts(&self) -> (String, String) {
+        let from = match &self.from {
+            TextPart::Prefix(prefix) => prefix.clone(),
+            TextPart::Regex(pattern) => pattern.to_string(),
+        };
+        (from, self.with.to_string())
+    }
+
+    /// Replaces a URL. The result begins with `//` only if the configured replacement does;
+    /// otherwise a path such as `//evil.test/` would become a host name.
+    pub(super) fn apply_to_url(&self, url: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
+        let new = self.apply(url, variables)?;
+        if matches!(new[..], [b'/' | b'\\', ..]) && !self.with.starts_with("//") {
+            return Some(with_single_root(&new));
+        }
+        Some(new)
+    }
+
+    /// Returns the new text; `None` if the replacement does not match.
+    pub(super) fn apply(&self, text: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
+        let with = &self.with;
+        if let TextPart::Prefix(prefix) = &self.from {
+            let rest = text.strip_prefix(prefix.as_bytes())?;
+            let mut out = expand(with, variables, |text, out| out.extend(text.bytes()));
+            // The rest of a path must not become a part of the host: "/app@evil.test".
+            let continues_path = has_path(prefix.as_bytes()) && !has_path(&out);
+            if continues_path && !matches!(rest, [] | [b'/' | b'?' | b'#', ..]) {
+                out.push(b'/');
+            }
+            out.extend_from_slice(rest);
+            return Some(out);
+        }
+        let groups = self.regex.as_ref()?.captures(text)?;
+        Some(expand(with, variables, |text, out| {
+            let mut pieces = text.split('$').map(str::as_bytes);
+            out.extend_from_slice(pieces.next().unwrap_or_default());
+            for piece in pieces {
+                let (group, rest) = match piece {
+                    [digit @ b'0'..=b'9', rest @ ..] => {
+                        let group = groups.get(usize::from(digit - b'0'));
+                        (group.map_or(&b""[..], |found| found.as_bytes()), rest)
+                    }
+                    rest => (&b"$"[..], rest),
+                };
+                out.extend([group, rest].concat());
+            }
+        }))
+    }
+}
+
+/// Reports whether the beginning of a URL reaches into the path.
+fn has_path(start: &[u8]) -> bool {
+    match memchr::memmem::find(start, b"//") {
+        Some(slashes) => start[slashes + 2..].contains(&b'/'),
+        None => true,
+    }
+}
+
+/// Returns a template with the values of its variables; `write_text` writes what is between them.
+fn expand(
+    template: &Template,
+    variables: &Variables<'_>,
+    write_text: impl Fn(&str, &mut Vec<u8>),
+) -> Vec<u8> {
+    let mut out = Vec::new();
+    let Some(parts) = template.parts() else {
+        write_text(template, &mut out);
+        return out;
+    };
+    for part in parts {
+        match part {
+            TemplatePart::Text(text) => write_text(text, &mut out),
+            variable => variables.write(variable, &mut out),
+        }
+    }
+    out
+}

@@ -1,0 +1,113 @@
+//! Changes the addresses in the headers of a WebDAV request: `Destination`, and the resource tags
+//! in `If` (RFC 4918 sections 10.3 and 10.4).
+//!
+//! They refer to resources as the client knows them, so they get the same path and Host as a
+//! request for them would. Addresses on other hosts stay as they are, and so do paths that no
+//! replacement matches. Bodies, such as that of a 207 response, are not changed.
+
+use super::MessageRules;
+use super::addresses::{follow_request, is_same_name, port_of, split_url};
+use super::head::{FieldEdit, HeadText};
+
+/// Maximum number of addresses that are changed in one request. Each may cost a regular expression
+/// and makes the head longer.
+const ADDRESSES_MAX: usize = 64;
+
+/// Returns the head of a request with the addresses that its backend can use; `None` if it stays as
+/// it is. `levels` have not been applied to it yet.
+#[must_use]
+pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Option<Vec<u8>> {
+    let is_moved = levels
+        .iter()
+        .any(|level| level.request.path.is_some() || level.request.host.is_some());
+    let head = HeadText(head);
+    if !is_moved || head.value("destination").or(head.value("if")).is_none() {
+        return None;
+    }
+    if !follow_request(levels) {
+        return None;
+    }
+    let mut addresses = RequestAddresses {
+        levels,
+        outer_host: head.value("host").unwrap_or_default(),
+        left: ADDRESSES_MAX,
+    };
+    Some(head.edit(|name, value| {
+        match name {
+            b"destination" => addresses
+                .change(value)
+                .map_or(FieldEdit::Keep, FieldEdit::Replace),
+            b"if" => FieldEdit::Replace(addresses.change_tags(value)),
+            _ => FieldEdit::Keep,
+        }
+    }))
+}
+
+struct RequestAddresses<'r> {
+    levels: &'r [&'r MessageRules],
+    outer_host: &'r [u8],
+    /// Number of addresses that may still be changed.
+    left: usize,
+}
+
+impl RequestAddresses<'_> {
+    /// Changes a value such as `</dav/a> (<urn:uuid:1> ["etag"])`. The addresses inside parentheses
+    /// are lock tokens.
+    fn change_tags(&mut self, value: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(value.len());
+        let mut is_in_list = false;
+        let mut rest = value;
+        while let Some((&byte, after)) = rest.split_first() {
+            out.push(byte);
+            rest = after;
+            let closing = match byte {
+                b'<' => b'>',
+                b'"' => b'"',
+                b'(' | b')' => {
+                    is_in_list = byte == b'(';
+                    continue;
+                }
+                _ => continue,
+            };
+            let Some(end) = memchr::memchr(closing, rest) else {
+                break;
+            };
+            let text = &rest[..end];
+            let is_tag = byte == b'<' && !is_in_list;
+            let changed = if is_tag { self.change(text) } else { None };
+            out.extend_from_slice(changed.as_deref().unwrap_or(text));
+            out.push(closing);
+            rest = &rest[end + 1..];
+        }
+        out.extend_from_slice(rest);
+        out
+    }
+
+    /// Returns a URL or an absolute path as the backend gets it; `None` if it is not of this site.
+    fn change(&mut self, url: &[u8]) -> Option<Vec<u8>> {
+        self.left = self.left.checked_sub(1)?;
+        let (mut new, path) = match split_url(url) {
+            None => (Vec::new(), url),
+            Some((scheme, authority, path)) if self.is_outer(authority) => {
+                let mut levels = self.levels.iter().rev();
+                let inner = levels.find_map(|level| level.request.host.as_deref());
+                let authority = inner.map_or(authority, str::as_bytes);
+                ([scheme.as_bytes(), authority].concat(), path)
+            }
+            Some(_) => return None,
+        };
+        let mut path = path.to_vec();
+        for change in self.levels.iter().filter_map(|level| level.request.path()) {
+            path = change.apply(&path).unwrap_or(path);
+        }
+        new.append(&mut path);
+        Some(new)
+    }
+
+    /// Reports whether an authority is that of the request. Either may omit a default port.
+    fn is_outer(&self, authority: &[u8]) -> bool {
+        let [port, outer_port] = [authority, self.outer_host]
+            .map(|authority| port_of(authority).filter(|port| !matches!(port, 80 | 443)));
+        !authority.contains(&b'@') && is_same_name(authority, self.outer_host) && port == outer_port
+    }
+}
