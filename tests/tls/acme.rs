@@ -13,7 +13,9 @@ use weir_fixtures::certificates::{client, clients_of_authority};
 use super::Certificates;
 use crate::support::port::Port;
 use crate::support::settings::default_listeners_at;
-use crate::support::{Client, Dns, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually, tool};
+use crate::support::{
+    Answer, Client, Dns, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually, tool,
+};
 
 /// A name for which weir orders a certificate by itself. It does not exist outside of these tests.
 const PUBLIC: &str = "shop.weir-tests.net";
@@ -202,6 +204,30 @@ fn a_listener_with_tls_alone_can_prove_a_name_as_well() {
         .with("tls", "{}")
         .group("app", &[&upstream]);
     let pebble = Pebble::start(&settings);
+    let proxy = settings
+        .section(&pebble.section())
+        .section("[[certificate]]\nnames = \"a.test\"\n")
+        .start();
+    let trusting = pebble.clients();
+    eventually("the certificate is served", || {
+        served(&trusting, &proxy, "a.test").is_some()
+    });
+}
+
+#[test]
+#[ignore = "needs pebble"]
+fn challenge_that_a_cdn_redirects_to_https_gets_its_response() {
+    let upstream = Upstream::named("a");
+    let settings = Settings::http_to(&[&upstream])
+        .listener("secure", "http")
+        .to("app")
+        .with("tls", "{}");
+    let port = settings.listeners[1].port.address().port();
+    let cdn = Upstream::http(move |request| {
+        let location = format!("Location: https://a.test:{port}{}\r\n", request.target());
+        Answer::new(301, &location, b"")
+    });
+    let pebble = Pebble::reaching(cdn.address().port(), 1);
     let proxy = settings
         .section(&pebble.section())
         .section("[[certificate]]\nnames = \"a.test\"\n")

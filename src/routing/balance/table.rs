@@ -183,17 +183,13 @@ pub struct OwnPaths {
 }
 
 impl OwnPaths {
-    /// Returns the paths of a listener, if there are any. ACME authorities send their challenges to
-    /// listeners without TLS.
+    /// Returns the paths of a listener, if there are any. Listeners with TLS respond to ACME
+    /// challenges too, because CAs follow redirects (RFC 8555, section 8.3).
     #[must_use]
     pub fn of(listener: &ListenerConfig, challenges: &Arc<Challenges>) -> Option<OwnPaths> {
         let own = OwnPaths {
             monitor: listener.monitor_path.clone(),
-            challenges: if listener.answers_http_challenges() {
-                Arc::clone(challenges)
-            } else {
-                Arc::default()
-            },
+            challenges: Arc::clone(challenges),
         };
         (own.monitor.is_some() || !own.challenges.is_empty()).then_some(own)
     }

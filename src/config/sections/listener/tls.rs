@@ -72,7 +72,7 @@ pub(super) fn complete(listener: &mut ListenerConfig) {
 }
 
 impl ListenerConfig {
-    /// Whether this listener can answer the challenges of ACME authorities over HTTP.
+    /// Whether this listener can answer the HTTP challenges of ACME authorities without a redirect.
     #[must_use]
     pub fn answers_http_challenges(&self) -> bool {
         self.protocol == Protocol::Http && self.tls.is_none()

@@ -189,6 +189,10 @@ fn kinds_of(listeners: &[Arc<ListenerConfig>]) -> Vec<ChallengeType> {
             }
         }
     }
+    // A CDN passes no TLS challenge on, but may redirect one over HTTP to a listener with TLS.
+    if kinds == [ChallengeType::TlsAlpn01] {
+        kinds.push(ChallengeType::Http01);
+    }
     kinds
 }
 
