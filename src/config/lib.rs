@@ -59,7 +59,7 @@ pub use sections::node::access_log::{
     AccessLog, AccessLogFormat, Facility, LogDestination, LogReceiver,
 };
 pub use sections::node::acme::AcmeConfig;
-pub use sections::node::admin::{Admin, MetricsDetail, TokenSource};
+pub use sections::node::admin::{Admin, AdminSocket, MetricsDetail, TokenSource};
 pub use sections::node::buffer::{BufferConfig, BufferLimit};
 pub use sections::node::cluster::Cluster;
 pub use sections::node::dns::{Dns, DnsResolver};

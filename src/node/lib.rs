@@ -24,7 +24,9 @@ use weir_authentication::AuthService;
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
-use weir_config::{Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers};
+use weir_config::{
+    AdminSocket, Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers,
+};
 use weir_control::certificates::{CertificateReader, directory_warnings, host_certificates};
 use weir_control::discovery::files;
 use weir_control::interfaces::export;
@@ -114,7 +116,8 @@ pub fn check(file: &Path, print: bool) -> Exit {
     // The default path of the admin socket depends on the user and on systemd, so it is not in the
     // configuration.
     if let Some(admin) = &mut config.admin {
-        admin.unix = Some(admin_paths::socket_of(admin));
+        let path = admin_paths::socket_of(Some(admin));
+        admin.unix = Some(path.map_or(AdminSocket::Off, AdminSocket::Path));
     }
     if print && let Err(error) = output::show(&config.to_toml_without_secrets()) {
         stderr::print_line(format_args!("cannot write: {error}"));

@@ -9,7 +9,7 @@ use weir_host::admin_paths;
 use weir_runtime::user::{self, BindPrivilege, Permission, UserAccount};
 
 /// The directories that the systemd unit creates for weir.
-const OWN_DIRECTORIES: [&str; 3] = ["/run/weir", "/var/lib/weir", "/var/log/weir"];
+const OWN_DIRECTORIES: [&str; 3] = [admin_paths::SYSTEM, "/var/lib/weir", "/var/log/weir"];
 
 /// Returns the account that this process has to switch to, if any. Only root can switch.
 ///
@@ -39,6 +39,12 @@ pub(super) fn switch(
     // The reader keeps what root has read. Errors in the directory are logged later.
     let _ = certificates.mistakes_in_directory(config);
     let written = written_paths(config);
+    if written
+        .iter()
+        .any(|path| path.starts_with(admin_paths::SYSTEM))
+    {
+        admin_paths::remove_abandoned_directory();
+    }
     for directory in OWN_DIRECTORIES {
         if written.iter().any(|path| path.starts_with(directory))
             && let Err(error) = account.create_directory(Path::new(directory))
@@ -78,12 +84,10 @@ fn warn_of_current_user(config: &Config) {
 
 /// Returns the paths at which a node with this configuration creates files.
 fn written_paths(config: &Config) -> Vec<PathBuf> {
-    let mut paths = Vec::new();
-    if let Some(admin) = &config.admin {
-        paths.push(admin_paths::socket_of(admin));
-        if admin.address.is_some() && admin.token.is_none() {
-            paths.push(admin_paths::directory());
-        }
+    let admin = config.admin.as_ref();
+    let mut paths = Vec::from_iter(admin_paths::socket_of(admin));
+    if admin.is_some_and(|admin| admin.address.is_some() && admin.token.is_none()) {
+        paths.push(admin_paths::directory());
     }
     paths.extend(config.upgrade.socket.clone());
     paths.extend(config.store.iter().map(|store| store.path.clone()));

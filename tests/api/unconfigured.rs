@@ -1,5 +1,5 @@
-//! The admin interface of a node with a minimal `[admin]` section, and clients that find it without
-//! configuration.
+//! The admin interface of a node with a minimal `[admin]` section or none, and clients that find it
+//! without configuration.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -85,6 +85,42 @@ fn default_admin_socket_is_private_and_usable_after_a_kill() {
     assert!(socket.exists());
     node.child = Node::run(node.directory.path()).spawn().unwrap();
     node.wait_until_ready();
+}
+
+#[test]
+fn without_an_admin_section_the_first_node_gets_the_socket_and_the_second_runs_without() {
+    let directory = tempfile::tempdir().unwrap();
+    let ports = [Port::fresh(), Port::fresh()];
+    let start = |port: &Port, log: &str| {
+        let text = format!(
+            "workers = 1\n[[listener]]\nname = \"web\"\naddress = \"{}\"\n\
+             [[site]]\nreturn = {{ status = 200 }}\n",
+            port.address()
+        );
+        fs::write(directory.path().join("weir.toml"), text).unwrap();
+        let log = directory.path().join(log);
+        let mut command = Node::run(directory.path());
+        command.stderr(fs::File::create(&log).unwrap());
+        let node = Node {
+            directory: tempfile::tempdir().unwrap(),
+            child: command.spawn().unwrap(),
+        };
+        eventually("the node serves", || {
+            let logged = fs::read_to_string(&log).unwrap();
+            logged.contains("listener web serves")
+        });
+        (node, fs::read_to_string(&log).unwrap())
+    };
+    let (first, _) = start(&ports[0], "first.log");
+    let (_second, logged) = start(&ports[1], "second.log");
+    let owner = format!("weir, pid {}, is listening there", first.child.id());
+    assert!(logged.contains(&owner), "{logged}");
+    let exported = weir(directory.path(), &["export"]).output().unwrap();
+    let text = String::from_utf8_lossy(&exported.stdout);
+    assert!(
+        text.contains(&ports[0].address().to_string()),
+        "{exported:?}"
+    );
 }
 
 #[test]

@@ -62,6 +62,21 @@ fn changed_dns_answer_is_followed_without_a_failed_request() {
 }
 
 #[test]
+fn request_waits_for_a_backend_that_returns_with_a_new_address() {
+    let (port, [_first, old, _new]) = upstreams();
+    drop(old);
+    let dns = Dns::start();
+    dns.hosts("app.test", 600, &["127.0.0.2"]);
+    let proxy = Settings::http_to(&[])
+        .named(&format!("app.test:{port}"))
+        .group_with("queue", "{ timeout = \"1h\" }")
+        .section(&format!("{}\nrefresh = \"1h\"\n", dns.section()))
+        .start();
+    dns.hosts("app.test", 600, &["127.0.0.3"]);
+    assert_eq!(proxy.client().post("/", b"body").text(), "127.0.0.3");
+}
+
+#[test]
 fn silent_dns_server_delays_neither_the_start_nor_changes_without_names() {
     let (one, dns) = (Upstream::named("one"), Dns::start());
     dns.ignore("silent.test");

@@ -91,7 +91,10 @@ impl Config {
         ]
         .into_iter();
         let members = self.store.iter().flat_map(StoreConfig::members);
-        let admin = self.admin.as_ref().and_then(|admin| admin.unix.as_deref());
+        let admin = self
+            .admin
+            .as_ref()
+            .and_then(|admin| admin.unix.as_ref()?.path());
         OwnInterfaces {
             interfaces: all
                 .filter_map(|(name, address)| Some((name, address?.into())))

@@ -18,10 +18,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
-use weir_config::{Admin, MetricsDetail};
+use weir_config::{Admin, Config, MetricsDetail};
 use weir_control::interfaces::admin_interface::{AdminInterface, AdminSockets, ControlState};
 use weir_control::interfaces::private_socket;
 use weir_host::admin_paths;
+use weir_runtime::user::UserAccount;
 use weir_telemetry::exposition::BackendDetail;
 
 use super::access::Access;
@@ -37,17 +38,19 @@ use super::{
 /// # Errors
 /// If an address, the socket or the token is not available; the message names it.
 pub fn open(
-    admin: &Admin,
+    config: &Config,
     node: ControlState,
     handed: AdminSockets,
 ) -> io::Result<Box<dyn AdminInterface>> {
-    Ok(Box::new(Interface::open(admin, node, handed)?))
+    Ok(Box::new(Interface::open(config, node, handed)?))
 }
 
 #[derive(Default)]
 struct Interface {
     address: Option<SocketAddr>,
     sessions: Sessions,
+    /// True if the unix socket rejects the user of this process, unless that is root.
+    is_only_for_root: bool,
     /// Duplicates of the listening sockets, to be passed to another process.
     sockets: AdminSockets,
     waiting: Option<UnservedListeners>,
@@ -86,7 +89,8 @@ struct UnservedListeners {
 }
 
 impl Interface {
-    fn open(admin: &Admin, node: ControlState, handed: AdminSockets) -> io::Result<Interface> {
+    fn open(config: &Config, node: ControlState, handed: AdminSockets) -> io::Result<Interface> {
+        let admin = &config.admin.clone().unwrap_or_default();
         let detail = match admin.metrics_detail {
             MetricsDetail::Backend => BackendDetail::Backend,
             MetricsDetail::Group => BackendDetail::Group,
@@ -96,9 +100,10 @@ impl Interface {
         let is_taken_over = handed.tcp.iter().any(|(at, _)| Some(*at) == admin.address);
         let mut interface = Interface {
             address: admin.address,
+            is_only_for_root: config.admin.is_none() && runs_as_configured_user(config),
             ..Interface::default()
         };
-        let unix = interface.listen_at_socket(admin, handed.unix)?;
+        let unix = interface.listen_at_socket(config.admin.as_ref(), handed.unix)?;
         let mut handed = handed.tcp;
         let tcp = interface.listen(admin.address, &mut handed)?;
         let health = interface.listen(admin.health_address, &mut handed)?;
@@ -160,26 +165,36 @@ impl Interface {
         Ok(Some(listener))
     }
 
-    /// Opens the unix socket. If it is at the default path, which the nodes of a machine share, and
-    /// there is an address as well, an error is only logged.
+    /// Opens the unix socket. An error at the default path, which the nodes of a user share, is
+    /// only logged, unless `[admin]` asks for an interface and has no address.
     fn listen_at_socket(
         &mut self,
-        admin: &Admin,
+        admin: Option<&Admin>,
         handed: Option<(PathBuf, OwnedFd)>,
     ) -> io::Result<Option<UnixListener>> {
-        let path = admin_paths::socket_of(admin);
-        let is_default = admin.unix.is_none();
+        let Some(path) = admin_paths::socket_of(admin) else {
+            return Ok(None);
+        };
+        let is_default = admin.is_none_or(|admin| admin.unix.is_none());
         let opened = if let Some((at, fd)) = handed
             && at == path
         {
             private_socket::adopt(fd)
         } else if is_default {
-            admin_paths::create_directory().and_then(|()| private_socket::open(&path, "admin"))
+            admin_paths::create_directory("set [admin] unix")
+                .and_then(|()| private_socket::open(&path, "admin"))
         } else {
             private_socket::open(&path, "admin")
         };
-        let listener = match (opened, admin.address) {
-            (Err(error), Some(address)) if is_default => {
+        let listener = match (opened, admin.map(|admin| admin.address)) {
+            (Err(error), None) => {
+                tracing::warn!(
+                    "weir ctl and weir top cannot reach this node ([admin] unix = false silences \
+                     this): {error}"
+                );
+                return Ok(None);
+            }
+            (Err(error), Some(Some(address))) if is_default => {
                 tracing::warn!("{error}; weir ctl finds this node with --admin {address}");
                 return Ok(None);
             }
@@ -228,7 +243,7 @@ impl AdminInterface for Interface {
         let (going_on, over) = watch::channel(());
         self.going_on = Some(going_on);
         if let Some((listener, router)) = unix {
-            let listener = listeners::OperatorSocket::from(listener);
+            let listener = listeners::OperatorSocket::new(listener, self.is_only_for_root);
             self.answering.push(serve(listener, router, over.clone()));
         }
         for (listener, router) in tcp {
@@ -253,6 +268,13 @@ impl AdminInterface for Interface {
             }
         })
     }
+}
+
+/// Reports whether the process runs as the `user` of its configuration. That is often `www-data` or
+/// `nobody`, whose applications must not get control of weir by default.
+fn runs_as_configured_user(config: &Config) -> bool {
+    let account = config.user.as_deref().map(UserAccount::look_up);
+    account.is_some_and(|account| account.is_ok_and(UserAccount::is_current))
 }
 
 /// Serves the pages on `listener`, in tasks, until the sender of `open` is dropped.

@@ -1,5 +1,6 @@
 //! TCP and unix sockets on which this process accepts operators and other processes.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -33,15 +34,28 @@ pub(super) fn tcp_from(fd: OwnedFd) -> io::Result<TcpListener> {
 /// The unix socket for operators. It closes connections that come from this process.
 pub(super) struct OperatorSocket {
     listener: UnixListener,
-    /// True once a warning about such a connection was logged.
-    has_warned: bool,
+    /// True if it also closes those of all users but root.
+    is_only_for_root: bool,
+    /// The reasons for closing a connection that were logged.
+    logged: BTreeSet<&'static str>,
 }
 
-impl From<UnixListener> for OperatorSocket {
-    fn from(listener: UnixListener) -> OperatorSocket {
+impl OperatorSocket {
+    pub(super) fn new(listener: UnixListener, is_only_for_root: bool) -> OperatorSocket {
         OperatorSocket {
             listener,
-            has_warned: false,
+            is_only_for_root,
+            logged: BTreeSet::new(),
+        }
+    }
+
+    fn reason_to_reject(&self, stream: &UnixStream) -> Option<&'static str> {
+        if comes_from_here(stream) {
+            Some("the path of a backend leads to it")
+        } else if self.is_only_for_root && !stream.peer_cred().is_ok_and(|peer| peer.uid() == 0) {
+            Some("it is not root; an [admin] section also admits the user that weir runs as")
+        } else {
+            None
         }
     }
 }
@@ -53,13 +67,11 @@ impl Listener for OperatorSocket {
     async fn accept(&mut self) -> (UnixStream, unix::SocketAddr) {
         loop {
             let accepted = Listener::accept(&mut self.listener).await;
-            if !comes_from_here(&accepted.0) {
+            let Some(reason) = self.reason_to_reject(&accepted.0) else {
                 return accepted;
-            }
-            if !std::mem::replace(&mut self.has_warned, true) {
-                tracing::warn!(
-                    "refused a client at the admin socket: the path of a backend leads to it"
-                );
+            };
+            if self.logged.insert(reason) {
+                tracing::warn!("refused a client at the admin socket: {reason}");
             }
         }
     }

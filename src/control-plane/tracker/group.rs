@@ -30,6 +30,8 @@ pub struct TrackedGroup {
     has_default_check: bool,
     /// Hash of the check's definition, if there is a check.
     pub(crate) check_hash: Option<u64>,
+    /// True if backends are checked only after a failed connection. Nodes do not share such checks.
+    pub(crate) checks_on_demand: bool,
     /// Spreads the checks of several nodes over time.
     pub(crate) salt: u64,
     /// The present intervals between checks, and those while a backend of the group is healthy.
@@ -56,6 +58,7 @@ impl TrackedGroup {
     pub(crate) fn new(
         compiled: &Arc<Group>,
         old: Option<&TrackedGroup>,
+        speaks_http: bool,
         salt: u64,
         backends: usize,
         now: Moment,
@@ -63,10 +66,12 @@ impl TrackedGroup {
         let check = &compiled.config.check;
         let outlier = &compiled.outlier;
         let weight_interval = compiled.config.dynamic_weights;
+        let checks_on_demand = check.kind == CheckKind::Auto && !speaks_http;
         let mut group = TrackedGroup {
             compiled: Arc::clone(compiled),
             has_default_check: *check == *DEFAULT_CHECK,
             check_hash: (check.kind != CheckKind::None).then(|| hash_of(check)),
+            checks_on_demand,
             salt,
             pace: pace_of(check),
             usual_pace: pace_of(check),
@@ -139,7 +144,8 @@ impl TrackedGroup {
         let check = self.check();
         let needs_tls = !matches!(check.tls, None | Some(CheckTls::Off));
         let connects_only = check.dialogue.is_empty() && !needs_tls;
-        check.kind == CheckKind::Tcp && check.port.is_none() && connects_only
+        let is_tcp = matches!(check.kind, CheckKind::Auto | CheckKind::Tcp);
+        is_tcp && check.port.is_none() && connects_only
     }
 
     /// Returns the longest time that continuous checks need to detect a change.
@@ -270,8 +276,10 @@ fn hash_of(check: &Check) -> u64 {
         expect,
         body,
         port,
+        user,
         ..
     } = check;
-    let request = format!("{kind:?} {method} {path} {host:?} {expect:?} {body:?} {port:?}");
+    let request =
+        format!("{kind:?} {method} {path} {host:?} {expect:?} {body:?} {port:?} {user:?}");
     xxh3_64(request.as_bytes())
 }

@@ -16,6 +16,7 @@ mod failures;
 pub mod group;
 mod group_breaker;
 pub mod heartbeats;
+mod http_uses;
 pub mod outlier_inputs;
 mod readiness;
 pub mod shared_checks;
@@ -23,14 +24,17 @@ pub mod table;
 mod transition_log;
 mod weights;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::HealthReport;
+use weir_balance::failure::FailurePlace;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::address::Address;
 use weir_base::drain::DrainTerms;
+use weir_base::fault::Fault;
 use weir_base::id::BackendSlot;
 use weir_health::Moment;
 use weir_health::load_report::LoadReport;
@@ -101,6 +105,7 @@ impl HealthTracker {
         pause: &mut dyn FnMut(),
     ) {
         let before = self.table.routing.replace(Arc::clone(routing));
+        self.table.follow_uses(before.as_deref(), routing);
         let changes = self.table.changes(before.as_deref(), routing);
         let former = slots_of(changes.iter().filter_map(|change| change.before));
         let targets = self
@@ -237,6 +242,9 @@ impl HealthTracker {
         result: &Result<Duration, HealthReason>,
         now: Moment,
     ) {
+        if result.is_err() {
+            self.table.failing.insert(slot);
+        }
         self.table.update(slot, now, |backend, context| {
             let is_awaited = backend
                 .check
@@ -302,7 +310,14 @@ impl HealthTracker {
                 self.table
                     .eject(backend, cause.name(), EjectionReason::by(cause), now);
             }
-            HealthReport::Failed(failed) => return self.failures.add(failed, &self.table, now),
+            HealthReport::Failed(failed) => {
+                if let FailurePlace::Group(_, Some(backend)) = failed.place
+                    && matches!(failed.fault, Fault::ConnectFailed | Fault::ConnectTimeout)
+                {
+                    self.table.failing.insert(backend);
+                }
+                return self.failures.add(failed, &self.table, now);
+            }
             HealthReport::Probed { backend, passed } => {
                 self.table.update(backend, now, |tracked, context| {
                     tracked.probed(passed, context)
@@ -310,6 +325,23 @@ impl HealthTracker {
             }
         }
         self.table.judge_groups();
+    }
+
+    /// Reports whether [`HealthTracker::take_failing_addresses`] may return any.
+    #[must_use]
+    pub fn has_failing_addresses(&self) -> bool {
+        !self.table.failing.is_empty()
+    }
+
+    /// Returns the addresses at which a check or a connection has failed since the last call.
+    pub fn take_failing_addresses(&mut self) -> BTreeSet<SocketAddr> {
+        std::mem::take(&mut self.table.failing)
+            .iter()
+            .filter_map(|slot| match self.table.backends.get(slot)?.entry.address {
+                Address::Ip(address) => Some(address),
+                Address::Unix(_) => None,
+            })
+            .collect()
     }
 
     /// Ends the ejection of a backend, because of an external health check or an operator.

@@ -37,7 +37,7 @@ impl EjectionReason {
     }
 
     /// Reports whether health checks that pass again end the ejection. After failed connection
-    /// attempts, any check does. After other failures, only HTTP and gRPC checks do, and only if
+    /// attempts, any check does. After other failures, only checks of a protocol do, and only if
     /// they have failed too (`has_failed`): a check that always passes does not find what makes
     /// requests fail. After a high error percentage no check does, because only traffic can show
     /// that the errors have ended.
@@ -46,8 +46,11 @@ impl EjectionReason {
         match (self, check.kind) {
             (_, CheckKind::None) | (EjectionReason::Errors, _) => false,
             (EjectionReason::Connects, _) => true,
-            (EjectionReason::Traffic, CheckKind::Tcp) => false,
-            (EjectionReason::Traffic, CheckKind::Http | CheckKind::Grpc) => has_failed,
+            (EjectionReason::Traffic, CheckKind::Auto | CheckKind::Tcp) => false,
+            (
+                EjectionReason::Traffic,
+                CheckKind::Http | CheckKind::Grpc | CheckKind::Mysql | CheckKind::Postgresql,
+            ) => has_failed,
         }
     }
 }

@@ -171,6 +171,9 @@ impl CheckSubscriptions {
         let Some((slot, subject)) = self.targets.get(&key).copied() else {
             return;
         };
+        if matches!(subject, Subject::Backend(_)) && shared.verdict.is_down() {
+            table.failing.insert(slot);
+        }
         table.update(slot, now, |backend, context| match subject {
             Subject::Agent => {
                 if backend
@@ -209,7 +212,8 @@ impl CheckSubscriptions {
 fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, Subject, bool)> {
     let entry = &backend.entry;
     let group = context.group;
-    let check = backend.check.as_mut().zip(group.check_hash);
+    let shared_hash = group.check_hash.filter(|_| !group.checks_on_demand);
+    let check = backend.check.as_mut().zip(shared_hash);
     let parts = [
         check.map(|(check, hash)| {
             (

@@ -19,6 +19,7 @@ use crate::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::check_queue::{CheckQueue, NextChecks};
 use crate::group::TrackedGroup;
 use crate::heartbeats::HeartbeatReception;
+use crate::http_uses::HttpUses;
 use crate::outlier_inputs::EjectionReason;
 use crate::unix_millis;
 
@@ -34,8 +35,14 @@ pub struct TrackedTable {
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
     /// Indexes of the groups that have backends in maintenance.
     pub(crate) in_maintenance: BTreeSet<usize>,
-    /// Groups in which the state of a backend was set since the last table.
+    /// Groups to look into even if the next table has them unchanged: the state of a backend was
+    /// set, or HTTP requests begin or cease to reach them.
     pub(crate) restated: BTreeSet<GroupSlot>,
+    pub(crate) http_uses: HttpUses,
+    /// Groups that are not known to speak HTTP.
+    pub(crate) non_http: BTreeSet<GroupSlot>,
+    /// Backends at which a check or a connection has failed, until discovery takes them.
+    pub(crate) failing: BTreeSet<BackendSlot>,
     /// Backends whose state may change without any event, just because time passes.
     pub(crate) changing: BTreeSet<BackendSlot>,
     /// Groups in which a backend has changed since they were last judged.

@@ -82,7 +82,7 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
         } else if let Some(address) = admin_paths::address_with_token() {
             format!("; if a node runs here, try --admin {address}")
         } else {
-            "; does a node with an [admin] section run here? --admin names another one".into()
+            "; does a node of this user run here? --admin names another one".into()
         };
         io::Error::new(error.kind(), format!("{name}: {error}{hint}"))
     })

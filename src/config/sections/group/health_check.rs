@@ -20,12 +20,14 @@ pub(super) const INTERVAL: std::ops::RangeInclusive<Duration> = Duration::from_m
 
 section! {
     /// Health checks. By default weir connects to each backend every two seconds, or less often if
-    /// there are more than a thousand; `check = false` turns that off. The results are combined
-    /// with heartbeats, agents, live traffic and external reports: a backend gets traffic as long
-    /// as none of these sources reports it down, even before its first check.
+    /// there are more than a thousand. Behind tcp listeners it does so only after a failure, and
+    /// `check = false` turns checks off. The results are combined with heartbeats, agents, live
+    /// traffic and external reports: a backend gets traffic as long as none of these sources
+    /// reports it down, even before its first check.
     pub struct Check {
-        /// The kind of check. Keys for http imply "http", and service implies "grpc".
-        kind: CheckKind = CheckKind::Tcp;
+        /// The kind of check. Keys for http imply "http", and service implies "grpc". Otherwise
+        /// dialogue, port, tls, interval and interval_stable imply "tcp".
+        kind: CheckKind = CheckKind::Auto;
         /// For http: the method of the request.
         method: Arc<str> = "GET".into(), as method;
         /// For http: the path of the request.
@@ -41,6 +43,10 @@ section! {
         body: Option<RegexText>, like "ok";
         /// For grpc: the name of the service. Default: the health of the whole server.
         service: Option<Arc<str>>, as service, like "shop.v1.Orders";
+        /// For mysql and postgresql: the user to log in as, without a password. MySQL must accept
+        /// the login; PostgreSQL may also ask for a password. Without this key weir logs in as
+        /// "weir", and the check passes even if the server rejects that user.
+        user: Option<Arc<str>>, as user, like "weir";
         /// For tcp: texts to send and expect in turn, like tcp-check in HAProxy. The check passes
         /// after the last step. "\r\n" ends a line, and "\u0000" is a zero byte.
         dialogue: Vec<CheckStep>, like [{ send = "PING\r\n", expect = "PONG" }];
@@ -125,6 +131,9 @@ impl Field for CheckTls {
 /// The keys of an http check; grpc checks have only the last one of them.
 const HTTP: &str = "method path header expect body host";
 
+/// The keys that ask for regular checks.
+const REGULAR: &str = "dialogue port tls interval interval_stable";
+
 section! {
     /// A step of a dialogue.
     pub struct CheckStep (inline) {
@@ -141,6 +150,10 @@ section! {
 
 choices! {
     pub enum CheckKind {
+        /// Like "tcp" if HTTP requests can reach the group, or if there is no tcp listener.
+        /// Otherwise a backend is checked only after a client's connection to it has failed, until
+        /// it is up again: MySQL and other servers ban hosts that connect without logging in.
+        Auto = "auto",
         /// No checks.
         None = "none",
         /// weir connects to the backend.
@@ -149,6 +162,12 @@ choices! {
         Http = "http",
         /// weir calls grpc.health.v1.Health/Check and expects SERVING.
         Grpc = "grpc",
+        /// weir logs in to MySQL or MariaDB and quits. The server does not count that towards
+        /// max_connect_errors.
+        Mysql = "mysql",
+        /// weir begins a PostgreSQL session and ends it. A server that is starting, shutting down
+        /// or out of connections fails.
+        Postgresql = "postgresql",
     }
 }
 
@@ -238,6 +257,12 @@ fn service(text: &str) -> Result<Arc<str>, Refusal> {
     checked(text, sound, "is not the name of a service", fix)
 }
 
+fn user(text: &str) -> Result<Arc<str>, Refusal> {
+    let sound = (1..=128).contains(&text.len()) && !text.contains(char::is_control);
+    let fix = "write a name such as \"weir\"";
+    checked(text, sound, "is not a user name", fix)
+}
+
 /// Reads a header for the requests of checks, which must not contain variables.
 fn header(text: &str) -> Result<HeaderLine, Refusal> {
     let line = header_line(text)?;
@@ -274,6 +299,8 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
             check.kind = CheckKind::Grpc;
         } else if HTTP.split(' ').any(|key| keys.get(key).is_some()) {
             check.kind = CheckKind::Http;
+        } else if REGULAR.split(' ').any(|key| keys.get(key).is_some()) {
+            check.kind = CheckKind::Tcp;
         }
     }
     if check.kind != CheckKind::Http {
@@ -294,6 +321,11 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
         let what = "is supported only by tcp checks";
         let fix = "remove it, or write kind = \"tcp\"";
         check.refuse("dialogue", keys, what, fix, reader);
+    }
+    if !matches!(check.kind, CheckKind::Mysql | CheckKind::Postgresql) {
+        let what = "is supported only by mysql and postgresql checks";
+        let fix = "remove it, or write kind = \"mysql\" or \"postgresql\"";
+        check.refuse("user", keys, what, fix, reader);
     }
     if let Some(list) = keys.get("expect").filter(|list| list.is_empty_list()) {
         let fix = "write expect = [\"200-399\"]";

@@ -1,24 +1,29 @@
 //! `[admin]`: the admin interface.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::reader::address::listen;
+use crate::reader::declare::{Field, Names, Shown};
 use crate::reader::fields::Secret;
 use crate::reader::macros::{choices, one_of, section};
+use crate::reader::problem::Reader;
 use crate::reader::text::{host, refuse, token};
 use crate::reader::units::Refusal;
+use crate::reader::value::{Data, Value};
 
 section! {
     /// The admin interface: the dashboard at /, /metrics, /ready, and the API under /v1. Without
-    /// this section there is no admin interface.
+    /// this section there is only the default unix socket, and weir starts even if it cannot open
+    /// it. If the configuration has a user, only root may then use the socket, because
+    /// applications may run as that user, too.
     pub struct Admin {
-        /// A unix socket that only the owner of the process (and root) may use. Default:
-        /// /run/weir/admin.sock, or for a user other than root and outside of systemd,
-        /// $XDG_RUNTIME_DIR/weir/admin.sock. Of several nodes on a machine, the first one gets the
-        /// default socket.
-        unix: Option<PathBuf>, like "/run/weir/admin.sock";
+        /// A unix socket that only the owner of the process (and root) may use, or false for none.
+        /// Default: /run/weir/admin.sock. For a user other than root and outside of systemd it is
+        /// in $XDG_RUNTIME_DIR/weir; without that variable and without access to /run/weir, it is
+        /// in /tmp/weir-UID. Of several nodes of a user, the first one gets the default socket.
+        unix: Option<AdminSocket>, like "/run/weir/admin.sock";
         /// A TCP address, which a browser needs. Everything under /v1 requires a token there, even
         /// on loopback.
         address: Option<SocketAddr>, as tcp_address, like "127.0.0.1:9901";
@@ -33,6 +38,47 @@ section! {
         /// Detail of the backend metrics in /metrics. With "backend" and ten thousand backends, the
         /// page has a size of 23 MB.
         metrics_detail: MetricsDetail = MetricsDetail::Backend;
+    }
+}
+
+/// The unix socket of the admin interface, if it is not the default.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdminSocket {
+    Off,
+    Path(PathBuf),
+}
+
+impl AdminSocket {
+    #[must_use]
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            AdminSocket::Off => None,
+            AdminSocket::Path(path) => Some(path),
+        }
+    }
+}
+
+impl Field for AdminSocket {
+    type Rule = ();
+
+    const IS_PATH: bool = true;
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        match value.data {
+            Data::Boolean(false) => Some(AdminSocket::Off),
+            _ => PathBuf::read(value, None, reader).map(AdminSocket::Path),
+        }
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match self {
+            AdminSocket::Off => Some(Shown::Value(false.into())),
+            AdminSocket::Path(path) => path.show(names),
+        }
+    }
+
+    fn placeholder() -> Self {
+        AdminSocket::Off
     }
 }
 

@@ -13,7 +13,8 @@ use crate::reader::value::Value;
 
 section! {
     /// Backends given by host name. Each address of a name becomes one backend. A name is resolved
-    /// again when its TTL expires; while it does not resolve, its last known addresses stay in use.
+    /// again when its TTL expires, and when a check or a connection fails at one of its addresses.
+    /// While it does not resolve, its last known addresses stay in use.
     pub struct Dns {
         /// Who resolves names. SRV records always come from DNS servers.
         resolver: DnsResolver = DnsResolver::Dns;

@@ -144,7 +144,14 @@ fn check_has_a_dialogue_or_a_request() {
         CheckKind::Tcp
     );
     assert_eq!(kind("header = \"X-Check: weir\"\n"), CheckKind::Http);
+    assert_eq!(kind("interval = \"2s\"\n"), CheckKind::Tcp);
+    assert_eq!(kind("slow_start = \"2s\"\n"), CheckKind::Auto);
     for (lines, wanted) in [
+        ("user = \"a\"", "only by mysql and postgresql checks"),
+        (
+            "kind = \"mysql\"\nuser = \"a\\u0000\"",
+            "is not a user name",
+        ),
         (
             "path = \"/\"\ndialogue = [{ send = \"a\" }]",
             "check.dialogue: is supported only by tcp checks; fix: remove it",

@@ -16,7 +16,8 @@ fn admin(keys: &str) -> Result<Admin, Vec<String>> {
 fn an_address_or_a_socket_will_do() {
     let both = admin("address = \"127.0.0.1:1\"\nunix = \"/run/weir.sock\"").unwrap();
     assert!(both.address.is_some());
-    assert_eq!(both.unix.as_deref(), Some(Path::new("/run/weir.sock")));
+    assert_eq!(both.unix.unwrap().path(), Some(Path::new("/run/weir.sock")));
+    assert_eq!(admin("unix = false").unwrap().unix.unwrap().path(), None);
     assert!(
         admin("unix = \"/run/weir.sock\"")
             .unwrap()

@@ -80,7 +80,7 @@ function health(known) {
   const more = [];
   if (known.ramp_percent != null && known.ramp_percent < 100) more.push(["Slow start", `${known.ramp_percent} % of its full share`]);
   if (known.ejection.times > 0) more.push(["Ejections", `${known.ejection.times}${known.ejected_until_ms ? `, until ${clock(known.ejected_until_ms)}` : ""}`]);
-  if (known.check) more.push(["Next check", `in ${span(known.check.next_ms - Date.now())}, ${known.check.against} consecutive results against the current status`]);
+  if (known.check?.next_ms) more.push(["Next check", `in ${span(known.check.next_ms - Date.now())}, ${known.check.against} consecutive results against the current status`]);
   if (known.heartbeat) more.push(["Heartbeat", `${span(Date.now() - known.heartbeat.at_ms)} ago, ${known.heartbeat.active} active of ${known.heartbeat.capacity}`]);
   if (known.group_panics) more.push(["Group", "in panic mode: too few healthy backends, so ejected ones are used as well"]);
   if (more.length > 0) parts.push(facts(more));

@@ -19,6 +19,7 @@ use crate::certificates::{CertificatePlaces, CertificateWatch};
 use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::discovery::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
+use crate::health::HealthHandle;
 
 /// Time for which the listeners wait for the names of their backends at a start.
 const NAMES_WITHIN: Duration = Duration::from_secs(1);
@@ -69,13 +70,14 @@ impl Discovery {
         config: &Config,
         resolved: Resolved,
         certificates: CertificateWatch,
+        health: HealthHandle,
         stats: Arc<ControlStats>,
     ) -> Discovery {
         Discovery {
             resolved,
             members: Members::default(),
             merged: config.clone(),
-            follower: Follower::new(&config.dns),
+            follower: Follower::new(&config.dns, health),
             files: WatchedFiles::new(),
             stamps: BTreeMap::new(),
             new: None,

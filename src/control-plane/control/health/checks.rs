@@ -1,5 +1,5 @@
-//! Performs one active health check: a connection with an optional dialogue, or a request over HTTP
-//! or gRPC whose response is verified.
+//! Performs one active health check: a connection with an optional dialogue, a login to a database,
+//! or a request over HTTP or gRPC whose response is verified.
 //!
 //! Each check opens its own connection, because accepting a new connection is part of what is
 //! tested. A check is bounded by its timeout and by the number of body bytes it reads. If weir
@@ -26,7 +26,7 @@ use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
 use weir_tls::TlsError;
 
 use crate::health::fetch::open;
-use crate::health::grpc_check;
+use crate::health::{database_checks, grpc_check};
 
 /// The configured health check of a group.
 pub(super) struct HealthCheck {
@@ -135,8 +135,13 @@ impl HealthCheck {
             Some(host) => host.to_string(),
             None => address.host(),
         };
+        let user = check.user.as_deref();
         let request = match check.kind {
-            CheckKind::None | CheckKind::Tcp => return converse(stream, &self.dialogue).await,
+            CheckKind::Auto | CheckKind::None | CheckKind::Tcp => {
+                return converse(stream, &self.dialogue).await;
+            }
+            CheckKind::Mysql => return database_checks::mysql(stream, user).await,
+            CheckKind::Postgresql => return database_checks::postgresql(stream, user).await,
             CheckKind::Http => request(check, protocol, scheme, &host),
             CheckKind::Grpc => {
                 let service = check.service.as_deref().unwrap_or_default();

@@ -6,6 +6,7 @@
 
 mod agents;
 mod checks;
+mod database_checks;
 pub(crate) mod external_batch;
 pub(crate) mod fetch;
 mod grpc_check;
@@ -15,8 +16,8 @@ mod pages;
 pub(crate) mod thread;
 mod udp_listener;
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -37,13 +38,13 @@ use weir_health::load_report::LoadReport;
 use weir_health::signature::HeartbeatSecret;
 use weir_health::status::{HealthSource, OperatorState, Opinion};
 use weir_telemetry::stats::ControlStats;
-use weir_tracker::HealthTracker;
 use weir_tracker::backend::DeclaredState;
 use weir_tracker::backend::load_reports::RemoteStats;
 pub(crate) use weir_tracker::backend::snapshot::BackendSnapshot;
 use weir_tracker::check_queue::{CheckRequest, DueCheck};
 pub use weir_tracker::heartbeats::{AcceptedReport, Heartbeat};
 use weir_tracker::shared_checks::CheckExchange;
+use weir_tracker::{HealthTracker, TICK};
 
 use crate::cluster::{CheckSharing, name_of};
 use crate::health::checks::HealthCheck;
@@ -65,6 +66,8 @@ struct Shared {
     checks: Mutex<BTreeMap<GroupSlot, Arc<HealthCheck>>>,
     /// Notified when something is due earlier than before.
     changed: Notify,
+    /// Notified when addresses have failed, at most once a tick.
+    failed: Notify,
     /// Shares checks with other nodes; `None` if this node has no cluster.
     observing: Option<CheckSharing>,
     origin: Instant,
@@ -117,6 +120,7 @@ impl HealthHandle {
             )),
             checks: Mutex::default(),
             changed: Notify::new(),
+            failed: Notify::new(),
             observing,
             origin,
             warned_at: Mutex::default(),
@@ -232,6 +236,12 @@ impl HealthHandle {
         let now = self.now();
         self.tracker().reported(report, now);
         self.0.changed.notify_one();
+    }
+
+    /// Waits for addresses at which a check or a connection has failed. This method is cancel safe.
+    pub(crate) async fn failing_addresses(&self) -> BTreeSet<SocketAddr> {
+        self.0.failed.notified().await;
+        self.tracker().take_failing_addresses()
     }
 
     /// Ends the ejection of a backend, because of an external health check or an operator.
@@ -447,10 +457,15 @@ impl HealthHandle {
     }
 
     async fn live(&self) {
+        let mut next_notice = Moment::ZERO;
         loop {
             let now = self.now();
             let (checks, next) = {
                 let mut tracker = self.tracker();
+                if now >= next_notice && tracker.has_failing_addresses() {
+                    next_notice = now + TICK;
+                    self.0.failed.notify_one();
+                }
                 (tracker.turn(now), tracker.next())
             };
             for check in checks {

@@ -29,6 +29,7 @@ mod agents;
 mod drains;
 mod following;
 mod observed;
+mod on_demand;
 mod paces;
 mod readiness;
 mod returns;

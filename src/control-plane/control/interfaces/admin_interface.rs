@@ -14,7 +14,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::sync::{Mutex, watch};
 use weir_access_log::AccessLogSwitch;
-use weir_config::Admin;
+use weir_config::Config;
 use weir_document::{Document, Vault};
 use weir_link::connection_dump::DumpRequester;
 use weir_store::{Following, Revision, Store, StoreFuture};
@@ -32,7 +32,7 @@ use crate::tables::publisher::PublishProgress;
 /// Opens the sockets of the admin interface, reusing those that were handed over. No request is
 /// answered yet. An error names the address, socket or token that is not available.
 pub type OpenAdmin =
-    Box<dyn FnOnce(&Admin, ControlState, AdminSockets) -> io::Result<Box<dyn AdminInterface>>>;
+    Box<dyn FnOnce(&Config, ControlState, AdminSockets) -> io::Result<Box<dyn AdminInterface>>>;
 
 /// An admin interface whose sockets are open.
 pub trait AdminInterface {

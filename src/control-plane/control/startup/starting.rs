@@ -88,7 +88,13 @@ pub(crate) async fn start(
         revision: initial.revision,
         queue: parts.queue,
         lookups: Default::default(),
-        discovery: Discovery::new(&initial.config, resolved, parts.certificates, stats.clone()),
+        discovery: Discovery::new(
+            &initial.config,
+            resolved,
+            parts.certificates,
+            parts.handle.health().clone(),
+            stats.clone(),
+        ),
         store: store_sync(&initial, parts.following, stats.clone()),
         file: ReloadedFile {
             path: setup.config_path,
@@ -193,10 +199,7 @@ impl StartingParts {
             tcp: std::mem::take(&mut handed.admin),
             unix: handed.admin_unix.take(),
         };
-        let admin = setup.initial.config.admin.as_ref();
-        let admin = admin
-            .map(|admin| open_admin(admin, node, sockets))
-            .transpose()?;
+        let admin = open_admin(&setup.initial.config, node, sockets)?;
         let heartbeats = match &setup.initial.config.heartbeat {
             Some(socket) => Some(HeartbeatSocket::open(socket, handed.heartbeat.take()).await?),
             None => None,

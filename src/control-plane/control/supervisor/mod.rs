@@ -220,11 +220,11 @@ impl Supervisor {
         self.services.start_ordering(&self.handle);
         self.notifier.ready(snapshot.epoch);
         if let Some(on_ready) = self.on_ready.take() {
-            let admin = self.services.admin.as_deref();
+            let admin = &self.services.admin;
             on_ready(ReadyNode {
                 listeners: self.tables.borrow().planner.listening(),
-                admin: admin.and_then(|admin| admin.address()),
-                login_link: admin.and_then(|admin| admin.login_link()),
+                admin: admin.address(),
+                login_link: admin.login_link(),
                 handle: self.handle.clone(),
             });
         }
@@ -330,10 +330,8 @@ impl Supervisor {
 
     /// Finishes the work of the control side after the workers have ended.
     pub(crate) async fn end(mut self, outcome: ExitOutcome) -> ExitOutcome {
-        if self.upgrade.is_over()
-            && let Some(admin) = &self.services.admin
-        {
-            admin.finish(ANSWER_WITHIN).await;
+        if self.upgrade.is_over() {
+            self.services.admin.finish(ANSWER_WITHIN).await;
         }
         self.services.leave_cluster().await;
         let log = self.tables.borrow_mut().log.take();

@@ -21,7 +21,7 @@ const SPANS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The sockets and tasks of the control side.
 pub(crate) struct ControlServices {
-    pub(crate) admin: Option<Box<dyn AdminInterface>>,
+    pub(crate) admin: Box<dyn AdminInterface>,
     pub(crate) heartbeats: Option<HeartbeatSocket>,
     /// The connection to the other nodes of the cluster.
     pub(crate) gossip: Option<ClusterSocket>,
@@ -42,9 +42,7 @@ pub(crate) struct ControlServices {
 impl ControlServices {
     /// Starts to serve the admin interface, heartbeats and the cluster socket.
     pub(crate) fn listen(&mut self, handle: &Handle) {
-        if let Some(admin) = &mut self.admin {
-            admin.answer();
-        }
+        self.admin.answer();
         if let Some(socket) = &mut self.heartbeats {
             socket.listen(handle.health());
         }
@@ -64,9 +62,7 @@ impl ControlServices {
         for task in self.ordering.take().into_iter().chain(self.trials.take()) {
             task.abort();
         }
-        if let Some(admin) = &mut self.admin {
-            admin.close();
-        }
+        self.admin.close();
     }
 
     pub(super) async fn leave_cluster(&mut self) {

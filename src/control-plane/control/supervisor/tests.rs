@@ -68,7 +68,8 @@ impl AdminInterface for SilentAdmin {
 
 /// Opens a `SilentAdmin`, and gives the test the state that a real one would show.
 pub(crate) fn silent_admin(states: channel::Sender<ControlState>) -> OpenAdmin {
-    Box::new(move |admin, state, _| {
+    Box::new(move |config, state, _| {
+        let admin = config.admin.as_ref().unwrap();
         let listener = Blocker::bind(admin.address.unwrap())?;
         let _ = states.send(state);
         Ok(Box::new(SilentAdmin(listener)))

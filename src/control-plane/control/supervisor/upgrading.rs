@@ -345,8 +345,7 @@ impl Supervisor {
     fn handoff(&self) -> io::Result<Handoff> {
         let snapshot = self.handle.snapshot();
         let tables = self.tables.borrow();
-        let admin = self.services.admin.as_ref().map(|admin| admin.duplicates());
-        let admin = admin.transpose()?.unwrap_or_default();
+        let admin = self.services.admin.duplicates()?;
         let socket = self.upgrade.socket.as_ref();
         let heartbeats = self.services.heartbeats.as_ref();
         let gossip = self.services.gossip.as_ref();

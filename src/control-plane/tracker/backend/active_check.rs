@@ -1,7 +1,7 @@
 //! The health check of one backend: when this node runs it, and what follows from the results.
 //!
 //! `weir_health::probe` counts the results. If nodes share the check, their verdict replaces that
-//! of this node.
+//! of this node. A check on demand runs only from a failed connection until the backend is up.
 
 use std::time::Duration;
 
@@ -22,7 +22,10 @@ pub struct ActiveCheck {
     pub(crate) is_in_flight: bool,
     /// The assignment of the check to nodes, if nodes share it.
     pub assignment: Option<CheckAssignment>,
-    /// True if this node checks the backend although other nodes do, because it cannot connect.
+    /// True if the check runs only while this node has doubts.
+    is_on_demand: bool,
+    /// True if this node checks the backend although it otherwise would not, because it cannot
+    /// connect.
     doubts: bool,
     /// Why the last check made by this node failed, if it did.
     failure: Option<HealthReason>,
@@ -40,6 +43,7 @@ impl ActiveCheck {
             seed,
             is_in_flight: false,
             assignment: None,
+            is_on_demand: context.group.checks_on_demand,
             doubts: false,
             failure: None,
             traffic: traffic_of(entry),
@@ -54,8 +58,10 @@ impl ActiveCheck {
         before: &TrackedGroup,
         context: StepContext<'_>,
     ) -> Option<ActiveCheck> {
+        let is_same = before.check_hash == context.group.check_hash
+            && before.checks_on_demand == context.group.checks_on_demand;
         match old {
-            Some(mut check) if before.check_hash == context.group.check_hash => {
+            Some(mut check) if is_same => {
                 if before.pace != context.group.pace {
                     check.probe.change_pace(&context.group.pace, context.now);
                 }
@@ -72,11 +78,15 @@ impl ActiveCheck {
         &self.opinion
     }
 
+    pub(super) fn is_on_demand(&self) -> bool {
+        self.is_on_demand
+    }
+
     /// Reports whether this node checks the backend.
     #[must_use]
     pub fn runs_here(&self) -> bool {
-        self.assignment
-            .is_none_or(|assignment| assignment.mine || self.doubts)
+        let is_mine = self.assignment.is_none_or(|assignment| assignment.mine);
+        self.doubts || is_mine && !self.is_on_demand
     }
 
     /// Reports whether the backend fails the checks of this node, whatever other nodes find.
@@ -116,13 +126,15 @@ impl ActiveCheck {
         true
     }
 
-    /// Publishes whether the backend refuses connections, as far as the last check shows it.
+    /// Publishes whether the backend refuses connections, as far as the last check shows it. One
+    /// that is down because nothing responds at its address may be restarting just as well.
     pub(super) fn publish_refusals(&self, entry: &TableBackend, context: StepContext<'_>) {
         if context.group.check().port.is_some() {
             return;
         }
+        let is_gone = self.fails_here() && context.group.traffic_is_a_check();
         match &self.failure {
-            Some(reason) if reason == CONNECTION_REFUSED => {
+            Some(reason) if is_gone || reason == CONNECTION_REFUSED => {
                 entry.standing.begin_refusing(unix_micros(context.unix));
             }
             // Requests keep waiting until the backend may be used again.
@@ -137,14 +149,22 @@ impl ActiveCheck {
     }
 
     /// Brings the next check forward after failed connects, or postpones it after traffic that
-    /// proves as much.
-    pub(super) fn watch_traffic(&mut self, entry: &TableBackend, context: StepContext<'_>) {
+    /// proves as much. `is_unreachable` is true while the backend is ejected for failed connects.
+    pub(super) fn watch_traffic(
+        &mut self,
+        entry: &TableBackend,
+        is_unreachable: bool,
+        context: StepContext<'_>,
+    ) {
         let StepContext { now, group, .. } = context;
         let (received, failures) = std::mem::replace(&mut self.traffic, traffic_of(entry));
         let is_awaited =
             entry.standing.refusing_since().is_some() && !group.compiled.queue.waiting.is_empty();
-        if self.traffic.1 != failures || is_awaited {
-            if !self.runs_here() && self.opinion == Opinion::Up {
+        let needs_passes = is_unreachable && self.is_on_demand && !self.doubts;
+        if self.traffic.1 != failures || is_awaited || needs_passes {
+            if self.is_on_demand {
+                self.doubts = true;
+            } else if !self.runs_here() && self.opinion == Opinion::Up {
                 self.doubts = true;
                 self.probe = Probe::taken_over(self.seed, CheckState::Up, &group.pace, now);
             }
@@ -199,6 +219,7 @@ impl ActiveCheck {
     pub(super) fn restore(&mut self, reason: HealthReason, context: StepContext<'_>) {
         self.probe = Probe::of_one_down(self.seed, &context.group.pace, context.now);
         self.opinion = Opinion::Down(reason);
+        self.doubts = self.is_on_demand;
     }
 }
 

@@ -418,7 +418,7 @@ impl TrackedBackend {
         }
         self.judge_heartbeats(context);
         if let Some(check) = &mut self.check {
-            check.watch_traffic(&self.entry, context);
+            check.watch_traffic(&self.entry, self.passive.is_unreachable(), context);
         }
         if self.slow_start_since.is_some() || self.reports.is_some() {
             if self.slow_start_percent(context.group, context.now) == RAMP_FULL {
@@ -466,6 +466,9 @@ impl TrackedBackend {
             || self.record.history().next().is_some();
         match (is_known, &self.check) {
             (true, _) => (status.name(), reason.clone()),
+            (false, Some(check)) if check.is_on_demand() => {
+                ("unknown", "checked only after a failed connection".into())
+            }
             (false, Some(_)) => ("unknown", "not checked yet".into()),
             (false, None) => ("unknown", "no health check".into()),
         }

@@ -43,6 +43,11 @@ impl PassiveCheck {
         &self.opinion
     }
 
+    /// Reports whether the backend is ejected because connections to it have failed.
+    pub(super) fn is_unreachable(&self) -> bool {
+        !self.circuit.is_closed() && self.kind == EjectionReason::Connects
+    }
+
     /// Applies a new table. Traffic from before a rule was enabled may be too old for it.
     pub(super) fn carry_over(
         &mut self,

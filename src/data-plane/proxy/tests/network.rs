@@ -570,6 +570,10 @@ impl Network {
                 link.socket.fail(Errno::CONNREFUSED);
                 return self.progress(id);
             }
+            (None, _) if link.fate == Fate::Unreachable => {
+                link.socket.fail(Errno::HOSTUNREACH);
+                return self.progress(id);
+            }
             (None, _) => {}
         }
         self.links[id].connected = true;

@@ -205,7 +205,13 @@ fn full_queue_gives_503_at_once_during_a_restart() {
 }
 
 #[test]
-fn backend_that_cannot_be_reached_causes_no_pause() {
+fn address_that_no_host_has_for_a_while_is_a_pause() {
+    let mut world = stopped(1, 1, "", Fate::Unreachable);
+    assert_pause(&mut world, 1, &[1]);
+}
+
+#[test]
+fn backend_without_a_route_causes_no_pause() {
     let mut world = stopped(1, 1, "", Fate::Impossible(Errno::HOSTUNREACH));
     assert_eq!(world.get("/").0, 502);
     assert!(world.micros() < 50_000);

@@ -102,4 +102,6 @@ pub(super) enum Fate {
     ResetAfter(u64),
     /// The handshake gets no reply.
     Unanswered,
+    /// No host has the address.
+    Unreachable,
 }

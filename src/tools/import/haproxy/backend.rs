@@ -105,7 +105,7 @@ fn group_keys(proxy: &ProxySection<'_>, of_servers: &TomlKeys, is_tcp: bool) -> 
     stickiness(proxy, is_tcp, &mut keys);
     keys.extend(of_servers);
     if !keys.has("check") {
-        check(proxy, &mut keys);
+        check(proxy, is_tcp, &mut keys);
     }
     keys
 }
@@ -488,13 +488,17 @@ fn cookie_attributes(line: &OldDirective, keys: &mut TomlKeys, report: &ImportRe
     }
 }
 
-fn check(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
+fn check(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
     let report = proxy.report;
     if let Some((time, line)) = proxy.timeout("timeout:check") {
         keys::timeout(keys, "check.timeout", time, line.id, report);
     }
     if let Some(line) = proxy.setting("option:httpchk") {
         http_check(proxy, line, keys);
+    } else if let Some(line) = proxy.setting("option:mysql-check") {
+        database_check("mysql", line, keys);
+    } else if let Some(line) = proxy.setting("option:pgsql-check") {
+        database_check("postgresql", line, keys);
     } else if let Some(line) = proxy.setting("option:redis-check") {
         keys.put(
             "check.dialogue",
@@ -536,6 +540,22 @@ fn check(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
                 );
             }
         }
+    }
+    // Behind a tcp listener, the default would check a backend only after a failure.
+    let mut servers = proxy.lines.iter().map(|(_, line)| line);
+    if is_tcp
+        && !keys.has("check.kind")
+        && !keys.has("check.path")
+        && let Some(line) = servers.find(|line| line.has("check"))
+    {
+        keys.set_text("check.kind", "tcp", line.id);
+    }
+}
+
+fn database_check(kind: &str, option: &OldDirective, keys: &mut TomlKeys) {
+    keys.set_text("check.kind", kind, option.id);
+    if let Some(user) = option.after("user") {
+        keys.set_text("check.user", user, option.id);
     }
 }
 

@@ -100,8 +100,7 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
         "monitor_path fails only while the node drains or is cut off from its backends",
     ),
     (
-        "option:mysql-check option:pgsql-check option:smtpchk option:ldap-check \
-         option:ssl-hello-chk",
+        "option:smtpchk option:ldap-check option:ssl-hello-chk",
         Different,
         "the health check only connects; see dialogue and tls in [group.check]",
     ),

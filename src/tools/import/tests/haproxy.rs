@@ -254,3 +254,21 @@ fn cookie_attributes_names_for_tls_and_replacements_are_carried_over() {
     }
     assert_eq!(case.listed("Missing"), [0; 0]);
 }
+
+#[test]
+fn checks_of_tcp_servers_keep_their_kind() {
+    use weir_config::CheckKind::{Http, Mysql, Postgresql, Tcp};
+
+    for (option, kind, user) in [
+        ("", Tcp, None),
+        ("option httpchk /", Http, None),
+        ("option mysql-check", Mysql, None),
+        ("option mysql-check user lb post-41", Mysql, Some("lb")),
+        ("option pgsql-check user lb", Postgresql, Some("lb")),
+    ] {
+        let old = format!("listen db\n bind :3306\n {option}\n server s 10.0.0.1:3306 check\n");
+        let config = Case::of(&old).imported.config.unwrap();
+        let check = &config.groups[0].check;
+        assert_eq!((check.kind, check.user.as_deref()), (kind, user), "{old}");
+    }
+}

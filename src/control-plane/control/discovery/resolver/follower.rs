@@ -1,5 +1,5 @@
 //! Keeps the names of backends resolved while the node runs: looks them up again when a result
-//! expires.
+//! expires, or when one of its addresses fails.
 //!
 //! Lookups run concurrently, up to a limit, so that a slow server delays no other name. Results
 //! that arrive together are returned together, because each return may create an epoch.
@@ -15,6 +15,7 @@ use weir_planner::discovered::Resolved;
 
 use super::schedule::{LookupOutcome, Schedule};
 use super::{Asker, LOOKUPS_MAX, Resolutions, ResolvedQuestion, questions};
+use crate::health::HealthHandle;
 
 /// Time for which the first result waits for others, to be returned together with them.
 const COMPANY: Duration = Duration::from_millis(5);
@@ -30,6 +31,7 @@ pub(crate) struct Follower {
     dns: Dns,
     asker: Asker,
     schedule: Schedule,
+    health: HealthHandle,
     running: JoinSet<ResolvedQuestion>,
     /// Results to return together, and when.
     gathered: Vec<ResolvedQuestion>,
@@ -39,11 +41,12 @@ pub(crate) struct Follower {
 impl Follower {
     /// Creates a follower without names.
     #[must_use]
-    pub(crate) fn new(dns: &Dns) -> Self {
+    pub(crate) fn new(dns: &Dns, health: HealthHandle) -> Self {
         Follower {
             dns: dns.clone(),
             asker: Asker::new(dns),
             schedule: Schedule::new(dns),
+            health,
             running: JoinSet::new(),
             gathered: Vec::new(),
             until: None,
@@ -94,6 +97,9 @@ impl Follower {
                     Err(error) => tracing::error!(%error, "lookup ended early"),
                 },
                 () = at(due.flatten()) => {}
+                failing = self.health.failing_addresses() => {
+                    self.schedule.hasten(|question| question.has_any_of(&failing, known));
+                }
                 () = at(self.until) => {
                     self.until = None;
                     return Resolutions::of(std::mem::take(&mut self.gathered));
@@ -103,15 +109,17 @@ impl Follower {
     }
 
     fn gather(&mut self, (question, answer): ResolvedQuestion, known: &Resolved) {
-        let outcome = match &answer {
+        let (outcome, rest) = match &answer {
             Ok(answer) => {
                 let new = question.count_new(&answer.found, known);
-                let least = REST_PER_ADDRESS * u32::try_from(new).unwrap_or(u32::MAX);
-                LookupOutcome::Answered(answer.ttl.map(|ttl| ttl.max(least)))
+                let rest = REST_PER_ADDRESS * u32::try_from(new).unwrap_or(u32::MAX);
+                let ttl = answer.ttl.map(|ttl| ttl.max(rest));
+                (LookupOutcome::Answered(ttl), rest)
             }
-            Err(_) => LookupOutcome::Failed,
+            Err(_) => (LookupOutcome::Failed, Duration::ZERO),
         };
         if self.schedule.answered(&question, outcome, Instant::now()) {
+            self.schedule.rest(&question, Instant::now() + rest);
             self.gathered.push((question, answer));
             self.until.get_or_insert(Instant::now() + COMPANY);
         }

@@ -6,7 +6,7 @@
 //! names at once, for the start of the node and for changes with new names: a bounded number at a
 //! time, each with a time limit.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +87,19 @@ impl Question {
         match self {
             Question::Host(host, port) => resolved.knows(host, *port),
             Question::Service(name) => resolved.knows_service(name),
+        }
+    }
+
+    /// Reports whether the result in `known` has one of these addresses.
+    fn has_any_of(&self, addresses: &BTreeSet<SocketAddr>, known: &Resolved) -> bool {
+        match self {
+            Question::Host(host, port) => {
+                let mut own = known.addresses(host, *port).iter();
+                own.any(|address| addresses.contains(address))
+            }
+            Question::Service(name) => {
+                addresses_of(known.service(name)).any(|address| addresses.contains(&address))
+            }
         }
     }
 

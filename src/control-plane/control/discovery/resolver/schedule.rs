@@ -2,8 +2,9 @@
 //! bounds of `[dns]`.
 //!
 //! A failed lookup is repeated after the lower bound, then after twice that, and so on up to the
-//! upper bound: a server that recovers is noticed soon, and one that stays away is not flooded. The
-//! schedule reads no clock: the time is an argument.
+//! upper bound: a server that recovers is noticed soon, and one that stays away is not flooded. A
+//! name whose address fails is looked up early, because its backend may have moved. The schedule
+//! reads no clock: the time is an argument.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,6 +30,10 @@ pub(super) enum LookupOutcome {
 struct Entry {
     due: Instant,
     failures: u32,
+    /// The earliest time of an early lookup; `None` while a lookup is in flight.
+    earliest: Option<Instant>,
+    /// When the next lookup was due before it was brought forward.
+    regular: Option<Instant>,
 }
 
 /// The names to look up, and when each is due.
@@ -60,6 +65,8 @@ impl Schedule {
             let fresh = Entry {
                 due: now,
                 failures: 0,
+                earliest: None,
+                regular: None,
             };
             let mut entry = before.remove(question).unwrap_or(fresh);
             entry.due = entry.due.min(latest);
@@ -67,7 +74,8 @@ impl Schedule {
         }
     }
 
-    /// Records the result of a lookup. Returns whether the name is still in the schedule.
+    /// Records the result of a lookup. Returns false if it is of no interest: the name has left the
+    /// schedule, or an early lookup has failed like the last one.
     pub(super) fn answered(
         &mut self,
         question: &Question,
@@ -79,6 +87,15 @@ impl Schedule {
         let Some(entry) = self.entries.get_mut(question) else {
             return false;
         };
+        entry.earliest = Some(now + least);
+        if let Some(regular) = entry.regular.take()
+            && regular > now
+            && entry.failures > 0
+            && matches!(outcome, LookupOutcome::Failed)
+        {
+            entry.due = regular.max(now + least).min(now + most);
+            return false;
+        }
         let pause = match outcome {
             LookupOutcome::Answered(ttl) => {
                 entry.failures = 0;
@@ -94,6 +111,27 @@ impl Schedule {
         true
     }
 
+    /// Permits no early lookup of a name before `until`.
+    pub(super) fn rest(&mut self, question: &Question, until: Instant) {
+        if let Some(entry) = self.entries.get_mut(question) {
+            entry.earliest = entry.earliest.map(|earliest| earliest.max(until));
+        }
+    }
+
+    /// Brings the lookups of the names for which `has_failed` returns true forward, to the lower
+    /// bound after their last result.
+    pub(super) fn hasten(&mut self, has_failed: impl Fn(&Question) -> bool) {
+        for (question, entry) in &mut self.entries {
+            if let Some(earliest) = entry.earliest
+                && earliest < entry.due
+                && has_failed(question)
+            {
+                entry.regular = Some(entry.due);
+                entry.due = earliest;
+            }
+        }
+    }
+
     /// Returns at most `room` names that are due, whose lookups then begin. If no result is
     /// recorded, a name is due again after twice the time limit of a lookup.
     pub(super) fn take_due(&mut self, room: usize, now: Instant) -> Vec<Question> {
@@ -106,6 +144,7 @@ impl Schedule {
         due.sort_by_key(|(_, entry)| entry.due);
         let taken = due.into_iter().take(room).map(|(question, entry)| {
             entry.due = answered_by;
+            entry.earliest = None;
             question.clone()
         });
         taken.collect()

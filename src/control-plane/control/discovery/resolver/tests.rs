@@ -163,6 +163,37 @@ fn lookup_is_repeated_after_its_ttl_and_backs_off_after_failures() {
     assert_eq!(schedule.next_due(), None);
 }
 
+#[test]
+fn name_whose_address_fails_is_looked_up_early_but_not_before_min_ttl() {
+    let dns = dns(DnsResolver::Dns);
+    let start = Instant::now();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let question = host("a");
+    let mut schedule = Schedule::new(&dns);
+    schedule.follow(std::slice::from_ref(&question), &dns, start);
+    schedule.answered(&question, Answered(None), start);
+    schedule.hasten(|_| false);
+    assert_eq!(schedule.next_due(), Some(at(30)));
+    // A container that is being replaced has no name. Its failures are reported as rarely as
+    // without early lookups.
+    let mut reported = Vec::new();
+    for second in 1..=20 {
+        schedule.hasten(|_| true);
+        assert_eq!(schedule.next_due(), Some(at(second)));
+        assert_eq!(schedule.take_due(8, at(second)).len(), 1);
+        schedule.hasten(|_| true);
+        assert!(schedule.take_due(8, at(second)).is_empty(), "in flight");
+        if schedule.answered(&question, Failed, at(second)) {
+            reported.push(second);
+        }
+    }
+    assert_eq!(reported, [1, 2, 4, 8, 16]);
+    assert!(schedule.answered(&question, Answered(None), at(21)));
+    schedule.rest(&question, at(40));
+    schedule.hasten(|_| true);
+    assert_eq!(schedule.next_due(), Some(at(40)));
+}
+
 proptest! {
     #[test]
     fn every_name_is_looked_up_again_within_the_refresh_interval(

@@ -218,9 +218,10 @@ impl Dispatcher {
         exchange.attempts_mut().select(key);
         // Some servers reset a handshake for a name or a protocol that they do not have.
         let is_rejected = error == Errno::CONNRESET && exchange.placement().needs.is_some();
+        // While a container is being replaced, no host has its address.
         if let Some(backend) = exchange.placement().backend()
             && !is_established
-            && is_refusal(error)
+            && (is_refusal(error) || error == Errno::HOSTUNREACH)
             && !is_rejected
         {
             backend.standing.begin_refusing(now.unix_micros());

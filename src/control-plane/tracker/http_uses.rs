@@ -1,0 +1,134 @@
+//! Finds the groups that are not known to speak HTTP.
+//!
+//! A connection that ends without a word is harmless to an HTTP server. Other servers count it:
+//! MySQL blocks a host after 100 in a row. So if a table has a tcp listener, default checks leave
+//! all groups alone that no HTTP request can reach. That includes groups that nothing uses yet,
+//! because a standby database must not have blocked weir by the time it is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::{ShardRule, ShardTarget};
+use weir_balance::route::site::Site;
+use weir_balance::table::{Protocol, Table};
+use weir_base::id::{GroupIndex, GroupSlot, ShardIndex};
+use weir_config::ObjectList;
+
+static NO_SITES: ObjectList<Site> = ObjectList::new();
+
+/// The number of routes on http listeners that refer to each group and shard rule. The counts
+/// follow the sites that change, so that a change does not read all sites.
+#[derive(Default)]
+pub(crate) struct HttpUses {
+    /// By [`GroupIndex`].
+    groups: Vec<u32>,
+    /// By [`ShardIndex`].
+    shards: Vec<u32>,
+    /// The targets of shard rules, which take long to collect from a large map.
+    targets: BTreeMap<ShardIndex, (Arc<ShardRule>, BTreeSet<ShardTarget>)>,
+}
+
+impl HttpUses {
+    /// Updates the counts, which are those of the table `before`.
+    pub(crate) fn follow(&mut self, before: Option<&Table>, table: &Table) {
+        let slots = before.map_or(0, |before| before.listeners.len());
+        for slot in 0..slots.max(table.listeners.len()) {
+            let previous = before.map_or(&NO_SITES, |before| http_sites(before, slot));
+            let current = http_sites(table, slot);
+            for site in current.objects_not_in(previous) {
+                for target in targets_of(site) {
+                    *self.count_of(target) += 1;
+                }
+            }
+            for site in previous.objects_not_in(current) {
+                for target in targets_of(site) {
+                    *self.count_of(target) -= 1;
+                }
+            }
+        }
+        self.targets.retain(|index, (rule, _)| {
+            let current = table.shards.get(index.index());
+            current.is_some_and(|current| Arc::ptr_eq(current, rule))
+        });
+    }
+
+    /// Returns the groups that no HTTP request can reach; none if there is no tcp listener.
+    pub(crate) fn other_groups(&mut self, table: &Table) -> BTreeSet<GroupSlot> {
+        let mut listeners = table.listeners.iter().flatten();
+        if listeners.all(|listener| listener.config.protocol == Protocol::Http) {
+            return BTreeSet::new();
+        }
+        let mut counts = self.groups.clone();
+        counts.resize(table.groups.len(), 0);
+        for index in self.groups_behind_shards(table) {
+            counts[index.index()] += 1;
+        }
+        // Subsets come last, and have the name of their group.
+        let used_in_part: BTreeSet<&str> = (0..counts.len())
+            .rev()
+            .take_while(|at| !table.groups[*at].required.is_empty())
+            .filter(|at| counts[*at] > 0)
+            .map(|at| &*table.groups[at].name)
+            .collect();
+        (0..counts.len())
+            .filter(|at| counts[*at] == 0)
+            .map(|at| &table.groups[at])
+            .filter(|group| group.required.is_empty() && !used_in_part.contains(&*group.name))
+            .map(|group| group.slot)
+            .collect()
+    }
+
+    fn groups_behind_shards(&mut self, table: &Table) -> Vec<GroupIndex> {
+        let counts = (0..).map(ShardIndex).zip(&self.shards);
+        let used = counts.filter(|(_, count)| **count > 0);
+        let mut pending: Vec<ShardIndex> = used.map(|(index, _)| index).collect();
+        let mut seen = BTreeSet::new();
+        let mut groups = Vec::new();
+        while let Some(index) = pending.pop() {
+            if !seen.insert(index) {
+                continue;
+            }
+            let rule = &table.shards[index.index()];
+            let entry = self.targets.entry(index);
+            let (_, targets) = entry.or_insert_with(|| (Arc::clone(rule), rule.targets()));
+            for target in targets.iter() {
+                match *target {
+                    ShardTarget::Group(group) => groups.push(group),
+                    ShardTarget::Rule(next) => pending.push(next),
+                }
+            }
+        }
+        groups
+    }
+
+    fn count_of(&mut self, target: ShardTarget) -> &mut u32 {
+        let (counts, index) = match target {
+            ShardTarget::Group(group) => (&mut self.groups, group.index()),
+            ShardTarget::Rule(rule) => (&mut self.shards, rule.index()),
+        };
+        counts.resize(counts.len().max(index + 1), 0);
+        &mut counts[index]
+    }
+}
+
+fn http_sites(table: &Table, slot: usize) -> &ObjectList<Site> {
+    match table.listeners.get(slot) {
+        Some(Some(listener)) if listener.config.protocol == Protocol::Http => &listener.sites,
+        _ => &NO_SITES,
+    }
+}
+
+fn targets_of(site: &Site) -> impl Iterator<Item = ShardTarget> {
+    site.routes.iter().flat_map(|route| {
+        let destination = match route.destination {
+            Some(Destination::Group(group)) => Some(ShardTarget::Group(group)),
+            Some(Destination::Shard(rule)) => Some(ShardTarget::Rule(rule)),
+            Some(Destination::Local) | None => None,
+        };
+        let mirrors = route.mirrors.iter();
+        mirrors
+            .map(|mirror| ShardTarget::Group(mirror.group))
+            .chain(destination)
+    })
+}
