@@ -21,11 +21,7 @@ const BACKENDS_STEP: usize = 250;
 impl TrackedTable {
     /// Notes which groups of the next table HTTP requests can reach.
     pub(crate) fn follow_uses(&mut self, before: Option<&Table>, table: &Table) {
-        self.http_uses.follow(before, table);
-        let non_http = self.http_uses.other_groups(table);
-        self.restated
-            .extend(non_http.symmetric_difference(&self.non_http));
-        self.non_http = non_http;
+        self.restated.extend(self.http_uses.follow(before, table));
     }
 
     /// Returns the groups to look into. A table does not contain the reason for maintenance, so
@@ -103,7 +99,7 @@ impl TrackedTable {
             let old = former
                 .get(&compiled.slot)
                 .filter(|old| old.compiled.name == compiled.name);
-            let speaks_http = !self.non_http.contains(&compiled.slot);
+            let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_rules_of(old));
             self.groups.insert(compiled.slot, group);

@@ -27,11 +27,17 @@ pub(crate) struct HttpUses {
     shards: Vec<u32>,
     /// The targets of shard rules, which take long to collect from a large map.
     targets: BTreeMap<ShardIndex, (Arc<ShardRule>, BTreeSet<ShardTarget>)>,
+    /// The groups that are not known to speak HTTP.
+    others: BTreeSet<GroupSlot>,
 }
 
 impl HttpUses {
-    /// Updates the counts, which are those of the table `before`.
-    pub(crate) fn follow(&mut self, before: Option<&Table>, table: &Table) {
+    pub(crate) fn speaks_http(&self, group: GroupSlot) -> bool {
+        !self.others.contains(&group)
+    }
+
+    /// Moves on from the table `before`. Returns the groups for which `speaks_http` has changed.
+    pub(crate) fn follow(&mut self, before: Option<&Table>, table: &Table) -> BTreeSet<GroupSlot> {
         let slots = before.map_or(0, |before| before.listeners.len());
         for slot in 0..slots.max(table.listeners.len()) {
             let previous = before.map_or(&NO_SITES, |before| http_sites(before, slot));
@@ -51,10 +57,14 @@ impl HttpUses {
             let current = table.shards.get(index.index());
             current.is_some_and(|current| Arc::ptr_eq(current, rule))
         });
+        let others = self.other_groups(table);
+        let changed = &others ^ &self.others;
+        self.others = others;
+        changed
     }
 
     /// Returns the groups that no HTTP request can reach; none if there is no tcp listener.
-    pub(crate) fn other_groups(&mut self, table: &Table) -> BTreeSet<GroupSlot> {
+    fn other_groups(&mut self, table: &Table) -> BTreeSet<GroupSlot> {
         let mut listeners = table.listeners.iter().flatten();
         if listeners.all(|listener| listener.config.protocol == Protocol::Http) {
             return BTreeSet::new();

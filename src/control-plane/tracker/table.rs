@@ -39,8 +39,6 @@ pub struct TrackedTable {
     /// set, or HTTP requests begin or cease to reach them.
     pub(crate) restated: BTreeSet<GroupSlot>,
     pub(crate) http_uses: HttpUses,
-    /// Groups that are not known to speak HTTP.
-    pub(crate) non_http: BTreeSet<GroupSlot>,
     /// Backends at which a check or a connection has failed, until discovery takes them.
     pub(crate) failing: BTreeSet<BackendSlot>,
     /// Backends whose state may change without any event, just because time passes.

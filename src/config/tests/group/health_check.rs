@@ -16,7 +16,7 @@ fn check_error(lines: &str, expected: &str) {
 #[test]
 fn backends_are_checked_by_connecting_unless_that_is_turned_off() {
     let check = sound(&format!("{LISTENER}{GROUP}")).groups[0].check.clone();
-    assert_eq!((check.kind, check.port), (CheckKind::Tcp, None));
+    assert_eq!((check.kind, check.port), (CheckKind::Auto, None));
     assert_eq!((check.rise, check.fall, check.jitter_percent), (2, 3, 10));
     assert!(!check.heartbeat_required);
     let off = sound(&format!("{LISTENER}{GROUP}check = false\n"));
