@@ -13,7 +13,7 @@ mod validate;
 use std::time::Duration;
 
 pub use change::trial::{TrialConfig, is_trial_name, original_name, trial_name};
-pub use change::{BackendChanges, ObjectChanges};
+pub use change::{BackendChanges, ObjectChanges, ShardChanges};
 pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
 pub use load::{load, load_backend, load_objects, load_source, to_json};
 pub use reader::address::{BackendAddress, HostAddress, HttpUrl, Network};
@@ -81,6 +81,7 @@ pub use sections::rules::{
     HeaderLine, PathPart, PathReplacement, RequestRules, ResponseRules, TemplatePart, Variable,
     credential, without_credential,
 };
+pub use sections::shard::map::{MapChanges, ShardMap};
 pub use sections::shard::ranges::{Bound, KeyRange};
 pub use sections::shard::{
     HandoverConfig, HashAlgorithm, HashGroup, KEY_SEPARATOR, MapEntry, PrefixEntry, ShardConfig,
@@ -103,7 +104,7 @@ pub use sections::site::{SiteConfig, SiteLimits, SiteTimeouts};
 pub use sections::tls::{CertificateField, ClientAuth, ClientAuthMode, TlsVersion};
 pub use sections::{Config, Derived, is_secret};
 pub use validate::advice::advice;
-pub use validate::labels::LabelIndex;
+pub use validate::labels::{LabelIndex, RequiredLabels};
 pub use validate::own_interfaces::{AddressRefusal, ClusterAddresses, OwnInterfaces};
 pub use validate::table_space::{Capacity, Shortage, TableSpace};
 

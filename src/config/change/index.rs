@@ -1,6 +1,5 @@
 //! What a change to a few objects must know of all others, so that it can be checked without them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{HashMap, OrdSet};
@@ -15,6 +14,7 @@ use crate::sections::listener::DestinationRef;
 use crate::sections::site::SiteConfig;
 use crate::sections::site::defaults::KnownDefaults;
 use crate::sections::site::route::{HostPattern, RouteAction};
+use crate::validate::labels::RequiredLabels;
 use crate::validate::rate_zones::RateZones;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
@@ -26,19 +26,23 @@ pub struct ObjectIndex {
     pub(crate) positions: Positions,
     pub(crate) chains: Arc<Chains>,
     pub(crate) site_defaults: Option<KnownDefaults>,
-    pub(crate) sites: HashMap<Arc<str>, Arc<SiteConfig>>,
-    /// The names of the sites with each host, which may be on different listeners; `None` is every
-    /// other host.
-    pub(crate) hosts: HashMap<Option<HostPattern>, Vec<Arc<str>>>,
+    /// The position of each site.
+    pub(crate) sites: HashMap<Arc<str>, usize>,
+    /// The positions of the sites with each host, which may be on different listeners; `None` is
+    /// every other host.
+    pub(crate) hosts: HashMap<Option<HostPattern>, Vec<usize>>,
     /// Number of sites on each listener.
     pub(crate) served: Vec<usize>,
     /// Number of times that each group and shard rule is named.
     pub(super) uses: HashMap<DestinationRef, usize>,
-    /// The groups of which a shard rule or a route requires labels.
-    pub(super) labelled: Arc<BTreeSet<GroupRef>>,
-    /// The positions of the groups that have a backends file, or backends with names or unix
-    /// sockets. Each table needs a look at these.
-    pub(crate) external: OrdSet<usize>,
+    /// Each group with the position of each site that names it.
+    users: OrdSet<(GroupRef, usize)>,
+    pub(super) required: RequiredLabels,
+    /// The positions of the groups that have a backends file, or backends with DNS names.
+    pub(crate) with_names: OrdSet<usize>,
+    /// The positions of the groups that have a backends file, or backends with unix sockets. Each
+    /// table needs a look at these.
+    pub(crate) with_paths: OrdSet<usize>,
     pub(crate) rate_zones: RateZones,
     pub(crate) room: TableSpace,
     /// As in [`Reader`], but including objects that were removed since everything was read.
@@ -62,7 +66,6 @@ impl ObjectIndex {
         {
             return None;
         }
-        let labelled = config.required_labels().map(|(group, ..)| group);
         let mut index = ObjectIndex {
             positions: reader.references.positions(),
             chains: Arc::new(chains),
@@ -74,8 +77,10 @@ impl ObjectIndex {
             hosts: HashMap::new(),
             served: vec![0; config.listeners.len()],
             uses: HashMap::new(),
-            labelled: Arc::new(labelled.collect()),
-            external: OrdSet::new(),
+            users: OrdSet::new(),
+            required: RequiredLabels::default(),
+            with_names: OrdSet::new(),
+            with_paths: OrdSet::new(),
             rate_zones: RateZones::beside_sites(config),
             room,
             regex_bytes: reader.regex_bytes,
@@ -85,11 +90,18 @@ impl ObjectIndex {
             let name = certificate.name.clone().unwrap_or_default();
             index.positions.certificates.insert(name, at);
         }
-        for (at, group) in config.groups.iter().enumerate() {
+        for (at, group) in config.groups.positioned() {
             index.set_group(at, group);
         }
-        for site in &config.sites {
-            index.add_site(site, config);
+        for (at, site) in config.sites.positioned() {
+            index.add_site(at, site, config);
+        }
+        for (group, labels) in config
+            .shards
+            .iter()
+            .flat_map(|shard| shard.required_labels())
+        {
+            index.required.add(group, labels);
         }
         let of_listeners = config
             .listeners
@@ -107,38 +119,50 @@ impl ObjectIndex {
     }
 
     pub(super) fn set_group(&mut self, position: usize, group: &GroupConfig) {
-        let has_only_ip_addresses = group.backends.iter().all(|backend| {
-            matches!(
-                backend.address,
-                BackendAddress::Host(HostAddress::Socket(Address::Ip(_)))
-            )
-        });
-        if has_only_ip_addresses && group.backends_file.is_none() {
-            self.external.remove(&position);
-        } else {
-            self.external.insert(position);
+        self.forget_group(position);
+        let mut has_names = group.backends_file.is_some();
+        let mut has_paths = has_names;
+        for backend in group.backends.iter() {
+            match backend.address {
+                BackendAddress::Host(HostAddress::Socket(Address::Ip(_))) => {}
+                BackendAddress::Host(HostAddress::Socket(Address::Unix(_))) => has_paths = true,
+                BackendAddress::Host(HostAddress::Name { .. }) | BackendAddress::Service(_) => {
+                    has_names = true;
+                }
+            }
         }
+        self.with_names.extend(has_names.then_some(position));
+        self.with_paths.extend(has_paths.then_some(position));
     }
 
-    pub(crate) fn add_site(&mut self, site: &Arc<SiteConfig>, config: &Config) {
-        self.sites.insert(Arc::clone(&site.name), Arc::clone(site));
+    pub(super) fn forget_group(&mut self, position: usize) {
+        self.with_names.remove(&position);
+        self.with_paths.remove(&position);
+    }
+
+    pub(super) fn add_site(&mut self, position: usize, site: &SiteConfig, config: &Config) {
+        self.sites.insert(Arc::clone(&site.name), position);
         for host in site.host_keys() {
-            let sites = self.hosts.entry(host.cloned()).or_default();
-            sites.push(Arc::clone(&site.name));
+            self.hosts.entry(host.cloned()).or_default().push(position);
         }
         for (listener, _) in config.listeners_of(site) {
             self.served[listener] += 1;
         }
         self.rate_zones.add_site(site);
         destinations_of(site).for_each(|destination| self.add_use(destination));
+        self.users
+            .extend(groups_of(site).map(|group| (group, position)));
+        for (group, labels, _) in site.required_labels() {
+            self.required.add(group, labels);
+        }
     }
 
-    pub(crate) fn remove_site(&mut self, site: &SiteConfig, config: &Config) {
+    pub(super) fn remove_site(&mut self, position: usize, site: &SiteConfig, config: &Config) {
         self.sites.remove(&site.name);
         for host in site.host_keys() {
             let host = host.cloned();
             if let Some(sites) = self.hosts.get_mut(&host) {
-                sites.retain(|other| *other != site.name);
+                sites.retain(|other| *other != position);
                 if sites.is_empty() {
                     self.hosts.remove(&host);
                 }
@@ -149,6 +173,18 @@ impl ObjectIndex {
         }
         self.rate_zones.remove_site(site);
         destinations_of(site).for_each(|destination| self.remove_use(destination));
+        for group in groups_of(site) {
+            self.users.remove(&(group, position));
+        }
+        for (group, labels, _) in site.required_labels() {
+            self.required.remove(group, labels);
+        }
+    }
+
+    /// Returns the positions of the sites that name a group.
+    pub(super) fn sites_with(&self, group: GroupRef) -> impl Iterator<Item = usize> {
+        let users = self.users.range((group, 0)..=(group, usize::MAX));
+        users.map(|(_, site)| *site)
     }
 
     pub(super) fn add_use(&mut self, destination: DestinationRef) {
@@ -156,13 +192,14 @@ impl ObjectIndex {
     }
 
     pub(super) fn remove_use(&mut self, destination: DestinationRef) {
-        if let Some(uses) = self.uses.get_mut(&destination) {
-            *uses -= 1;
+        match self.uses.get_mut(&destination) {
+            Some(uses) if *uses > 1 => *uses -= 1,
+            _ => drop(self.uses.remove(&destination)),
         }
     }
 
     pub(super) fn is_used(&self, destination: DestinationRef) -> bool {
-        self.uses.get(&destination).is_some_and(|uses| *uses > 0)
+        self.uses.contains_key(&destination)
     }
 }
 
@@ -172,4 +209,12 @@ pub(super) fn destinations_of(site: &SiteConfig) -> impl Iterator<Item = Destina
     let all = site.action.iter().chain(of_routes);
     let mirrors = site.mirror_groups().map(DestinationRef::Group);
     all.filter_map(RouteAction::destination).chain(mirrors)
+}
+
+/// Returns every group that a site names, once for each time.
+pub(super) fn groups_of(site: &SiteConfig) -> impl Iterator<Item = GroupRef> {
+    destinations_of(site).filter_map(|destination| match destination {
+        DestinationRef::Group(group) => Some(group),
+        DestinationRef::Shard(_) => None,
+    })
 }

@@ -16,22 +16,29 @@ use crate::Config;
 use crate::reader::address::{BackendAddress, HostAddress};
 use crate::reader::declare::Field as _;
 use crate::reader::problem::{ConfigOrigin, KEPT_MAX, Problem, ProblemKind, Reader};
-use crate::reader::references::{GroupRef, REMOVE_GROUP, ShardRef, unused_group};
+use crate::reader::references::{
+    GroupRef, REMOVE_GROUP, REMOVE_SHARD, ShardRef, unused_group, unused_shard,
+};
 use crate::reader::value::{Data, Object, Place, Value};
 use crate::sections::Derived;
 use crate::sections::certificate::CertificateConfig;
 use crate::sections::group::backend::{BACKENDS_MAX, BackendConfig};
 use crate::sections::group::{self, GroupConfig};
 use crate::sections::listener::{DestinationRef, ListenerConfig};
-use crate::sections::shard::ShardConfig;
+use crate::sections::shard::map::MapChanges;
+use crate::sections::shard::{ShardConfig, ShardFunction};
 use crate::sections::site::SiteConfig;
 use crate::sections::site::certificate::SiteCertificate;
 use crate::validate::own_interfaces::OwnInterfaces;
 use crate::validate::shard_chains::Chains;
-use crate::validate::table_space::algorithms_of;
+use crate::validate::table_space::TableSpace;
 use crate::validate::unreachable_routes::LOOKUPS_MAX;
-use crate::validate::{CERTIFICATES_MAX, GROUPS_MAX, SITES_MAX, certificates, sites};
+use crate::validate::{CERTIFICATES_MAX, GROUPS_MAX, SHARDS_MAX, SITES_MAX, certificates, sites};
 use index::{ObjectIndex, destinations_of};
+
+/// Maximum number of positions that removed sites, or removed groups, leave vacant. Beyond it
+/// everything is read, which closes the gaps.
+const VACANT_MAX: usize = 32_768;
 
 /// The objects that a change touches. New ones come after all others of their kind.
 pub struct ObjectChanges<'o> {
@@ -41,14 +48,28 @@ pub struct ObjectChanges<'o> {
     pub groups: Vec<Object<'o>>,
     /// Groups of which only backends differ.
     pub backends: Vec<BackendChanges<'o>>,
-    /// Shard rules with other settings.
-    pub shards: Vec<Object<'o>>,
+    /// New and changed shard rules.
+    pub shards: Vec<ShardChanges<'o>>,
     /// New and changed sites, with all of their routes.
     pub sites: Vec<Object<'o>>,
     /// Removed sites, of which only the names are read.
     pub removed_sites: Vec<Object<'o>>,
+    /// Removed groups, of which only the names are read.
+    pub removed_groups: Vec<Object<'o>>,
     /// Returns the path of the group with this name, for messages.
     pub path_of_group: fn(&str) -> String,
+    /// The same for a shard rule.
+    pub path_of_shard: fn(&str) -> String,
+}
+
+/// A new or changed shard rule.
+pub struct ShardChanges<'o> {
+    /// The rule. A map for which changes are given lists only the entries at their positions.
+    pub rule: Object<'o>,
+    /// Where its map differs from the one that the rule had.
+    pub map: Option<MapChanges>,
+    /// Where the map of its handover differs from its new map.
+    pub handover_map: Option<MapChanges>,
 }
 
 /// A change to some backends of a group.
@@ -119,6 +140,8 @@ struct ChangedConfig<'c> {
     /// The groups that are read, and everything that may be used now but not before, or the
     /// reverse.
     touched: BTreeSet<DestinationRef>,
+    /// The groups that may have other backends or subsets.
+    resized: BTreeSet<GroupRef>,
 }
 
 impl Config {
@@ -131,6 +154,10 @@ impl Config {
         if self.warnings.len() >= KEPT_MAX {
             return None;
         }
+        debug_assert!(
+            self.trial.is_none(),
+            "a joined configuration is not changed"
+        );
         let mut paths: Vec<&dyn Display> = vec![&""];
         let of_backends = changes.backends.iter().map(|changes| &changes.group);
         let objects = changes
@@ -138,7 +165,8 @@ impl Config {
             .iter()
             .chain(&changes.groups)
             .chain(of_backends)
-            .chain(&changes.shards)
+            .chain(&changes.removed_groups)
+            .chain(changes.shards.iter().map(|changes| &changes.rule))
             .chain(&changes.sites)
             .chain(&changes.removed_sites);
         let values = objects.map(|object| Value::from_object(object, &mut paths));
@@ -155,6 +183,7 @@ impl Config {
             index,
             own: self.own_interfaces(),
             touched: BTreeSet::new(),
+            resized: BTreeSet::new(),
         };
         let mut written = root.items().iter();
         for keys in written.by_ref().take(changes.certificates.len()) {
@@ -166,11 +195,14 @@ impl Config {
         for (changes, keys) in changes.backends.iter().zip(written.by_ref()) {
             next.change_backends(keys, &changes.removed, &mut reader)?;
         }
-        reader.references = next.index.positions.clone().into();
-        for keys in written.by_ref().take(changes.shards.len()) {
-            next.put_shard(keys, &mut reader)?;
+        for keys in written.by_ref().take(changes.removed_groups.len()) {
+            next.remove_group(keys)?;
         }
-        let (sites, removed) = written.as_slice().split_at(changes.sites.len());
+        let (shards, written) = written.as_slice().split_at(changes.shards.len());
+        next.add_shard_names(shards)?;
+        reader.references = next.index.positions.clone().into();
+        next.put_shards(&changes.shards, shards, &mut reader)?;
+        let (sites, removed) = written.split_at(changes.sites.len());
         next.change_sites(sites, removed, &mut reader)?;
 
         if reader.route_lookups > LOOKUPS_MAX || reader.has_warning(Place::UNCHANGED) {
@@ -179,7 +211,8 @@ impl Config {
         next.index.regex_bytes = reader.regex_bytes;
         next.index.route_lookups = reader.route_lookups;
         let warnings = reader.finish(&root).ok()?;
-        next.finish(&paths[1..], warnings, changes.path_of_group)
+        next.check_resized()?;
+        next.finish(&paths[1..], warnings, changes)
     }
 
     /// Returns the same configuration, which shares all equal objects with `before`.
@@ -190,12 +223,6 @@ impl Config {
         share(self.listeners.iter_mut(), &before.listeners);
         share(self.shards.iter_mut(), &before.shards);
         share(self.sites.iter_mut(), &before.sites);
-        if let Derived(Some(index)) = &mut self.index {
-            let sites = self.sites.iter();
-            index.sites = sites
-                .map(|site| (Arc::clone(&site.name), Arc::clone(site)))
-                .collect();
-        }
         self
     }
 }
@@ -270,15 +297,10 @@ impl ChangedConfig<'_> {
 
     fn set_group(&mut self, group: GroupConfig) -> Option<()> {
         let known = self.index.positions.groups.get(&group.name).copied();
-        let at = known.unwrap_or(self.config.groups.len());
-        if at >= GROUPS_MAX || group.backends.len() > BACKENDS_MAX {
+        let at = known.unwrap_or(self.config.groups.end());
+        if group.backends.len() > BACKENDS_MAX {
             return None;
         }
-        let before = known.map(|at| &*self.config.groups[at]);
-        if self.index.labelled.contains(&GroupRef(at)) && !has_same_labels(before?, &group) {
-            return None;
-        }
-        self.index.room = self.index.room.after_group(before, &group)?;
         if known.is_none() {
             let positions = &mut self.index.positions.groups;
             positions.insert(Arc::clone(&group.name), at);
@@ -286,29 +308,87 @@ impl ChangedConfig<'_> {
         self.index.set_group(at, &group);
         self.config.groups.put(at, Arc::new(group));
         self.touched.insert(DestinationRef::Group(GroupRef(at)));
+        self.resized.insert(GroupRef(at));
         Some(())
     }
 
-    fn put_shard(&mut self, keys: &Value<'_>, reader: &mut Reader<'_>) -> Option<()> {
-        let at = *self.index.positions.shards.get(keys.get("name")?.text()?)?;
-        let shard = ShardConfig::read(keys, None, reader)?;
-        let before = &self.config.shards[at];
-        let requires_same = before.require == shard.require
-            && (shard.require.is_empty() || before.groups() == shard.groups());
-        let is_used = self.index.is_used(DestinationRef::Shard(ShardRef(at)));
-        if !is_used || !requires_same || !Chains::are_same(ShardRef(at), before, &shard) {
-            return None;
+    fn remove_group(&mut self, keys: &Value<'_>) -> Option<()> {
+        let at = self
+            .index
+            .positions
+            .groups
+            .remove(keys.get("name")?.text()?)?;
+        self.index.forget_group(at);
+        self.config.groups.vacate(at);
+        self.touched.insert(DestinationRef::Group(GroupRef(at)));
+        self.resized.insert(GroupRef(at));
+        Some(())
+    }
+
+    /// Gives the new rules their positions, so that all rules can refer to them.
+    fn add_shard_names(&mut self, written: &[Value<'_>]) -> Option<()> {
+        let positions = &mut self.index.positions.shards;
+        for keys in written {
+            let name = keys.get("name")?.text()?;
+            let end = positions.len();
+            positions.entry(name.into()).or_insert(end);
         }
-        self.index.room = self.index.room.after_shard(before, &shard)?;
-        for destination in before.named_destinations() {
-            self.index.remove_use(destination);
-            self.touched.insert(destination);
+        (positions.len() <= SHARDS_MAX).then_some(())
+    }
+
+    fn put_shards(
+        &mut self,
+        changes: &[ShardChanges<'_>],
+        written: &[Value<'_>],
+        reader: &mut Reader<'_>,
+    ) -> Option<()> {
+        let mut has_same_chains = true;
+        for (changes, keys) in changes.iter().zip(written) {
+            let at = *self.index.positions.shards.get(keys.get("name")?.text()?)?;
+            let before = self.before.shards.get(at).map(|before| &**before);
+            let shard = read_shard(before, changes, keys, reader)?;
+            has_same_chains &=
+                before.is_some_and(|before| Chains::are_same(ShardRef(at), before, &shard));
+            self.count_shard(before, &shard)?;
+            self.touched.insert(DestinationRef::Shard(ShardRef(at)));
+            self.config.shards.put(at, Arc::new(shard));
         }
-        for destination in shard.named_destinations() {
+        if !has_same_chains {
+            self.index.chains = Arc::new(self.index.chains.changed(&self.config)?);
+        }
+        Some(())
+    }
+
+    /// Updates the index with what a rule names, requires and takes.
+    fn count_shard(&mut self, before: Option<&ShardConfig>, now: &ShardConfig) -> Option<()> {
+        let freed = before.map(TableSpace::of_shard).unwrap_or_default();
+        self.index.room = self
+            .index
+            .room
+            .exchanged(freed, TableSpace::of_shard(now))?;
+        let (added, removed) = match before {
+            Some(before) => (
+                now.destinations_not_in(before),
+                before.destinations_not_in(now),
+            ),
+            None => (now.named_destinations(), BTreeSet::new()),
+        };
+        for destination in added {
             self.index.add_use(destination);
             self.touched.insert(destination);
         }
-        self.config.shards[at] = Arc::new(shard);
+        for destination in removed {
+            self.index.remove_use(destination);
+            self.touched.insert(destination);
+        }
+        for (group, labels) in now.required_labels() {
+            let is_new = self.index.required.add(group, labels);
+            self.resized.extend(is_new.then_some(group));
+        }
+        for (group, labels) in before.into_iter().flat_map(ShardConfig::required_labels) {
+            let is_gone = self.index.required.remove(group, labels);
+            self.resized.extend(is_gone.then_some(group));
+        }
         Some(())
     }
 
@@ -321,42 +401,57 @@ impl ChangedConfig<'_> {
         // All former sites go first, because hosts may move from one to another.
         let mut positions = Vec::new();
         for keys in written.iter().chain(removed) {
-            let known = self.index.sites.get(keys.get("name")?.text()?).cloned();
-            positions.push(known.as_ref().and_then(|known| {
-                let mut sites = self.config.sites.iter();
-                sites.position(|site| Arc::ptr_eq(site, known))
-            }));
-            if let Some(site) = known {
-                self.touched.extend(destinations_of(&site));
-                self.index.remove_site(&site, &self.config);
-                if requires_labels(&site) {
-                    return None;
-                }
+            let known = self.index.sites.get(keys.get("name")?.text()?).copied();
+            positions.push(known);
+            if let Some(at) = known {
+                let site = self.config.sites.vacate(at)?;
+                self.touch_groups_of(&site);
+                self.index.remove_site(at, &site, &self.config);
             }
         }
         for (keys, position) in written.iter().zip(&positions) {
             let site = Arc::new(SiteConfig::read(keys, None, reader)?);
             sites::check_with_others(&site, &self.config, &self.index.chains, keys, reader);
-            if requires_labels(&site)
-                || !self.has_certificate(&site)
+            if !self.has_certificate(&site)
                 || !self.has_own_hosts(&site)
                 || !self.index.rate_zones.admit(&site)
             {
                 return None;
             }
-            self.touched.extend(destinations_of(&site));
-            self.index.add_site(&site, &self.config);
-            match position {
-                Some(position) => self.config.sites[*position] = site,
-                None => self.config.sites.push(site),
+            let at = position.unwrap_or(self.config.sites.end());
+            self.touch_groups_of(&site);
+            self.index.add_site(at, &site, &self.config);
+            self.config.sites.put(at, site);
+        }
+        Some(())
+    }
+
+    fn touch_groups_of(&mut self, site: &SiteConfig) {
+        self.touched.extend(destinations_of(site));
+        let labelled = site.required_labels().map(|(group, ..)| group);
+        self.resized.extend(labelled);
+    }
+
+    /// Checks that the objects are not too many, that groups have the labels that are required of
+    /// them, and that the table has room for them.
+    fn check_resized(&mut self) -> Option<()> {
+        let Config { groups, sites, .. } = &self.config;
+        let vacant = (groups.end() - groups.len()).max(sites.end() - sites.len());
+        if groups.len() > GROUPS_MAX || sites.len() > SITES_MAX || vacant > VACANT_MAX {
+            return None;
+        }
+        let formerly_required = &self.before.index.as_ref()?.required;
+        let required = &self.index.required;
+        for at in &self.resized {
+            let group = groups.get(at.0);
+            if group.is_some_and(|group| !required.are_met(*at, group)) {
+                return None;
             }
+            let freed = TableSpace::of_group(self.before, *at, formerly_required)?;
+            let needed = TableSpace::of_group(&self.config, *at, required)?;
+            self.index.room = self.index.room.exchanged(freed, needed)?;
         }
-        let mut gone: Vec<usize> = positions.drain(written.len()..).flatten().collect();
-        gone.sort_unstable();
-        for position in gone.into_iter().rev() {
-            self.config.sites.remove(position);
-        }
-        (self.config.sites.len() <= SITES_MAX).then_some(())
+        Some(())
     }
 
     /// Reports whether the certificate that a site names exists.
@@ -377,7 +472,7 @@ impl ChangedConfig<'_> {
         let hosts = site.host_keys().into_iter();
         let mut others = hosts.filter_map(|host| self.index.hosts.get(&host.cloned()));
         others.all(|others| {
-            let mut others = others.iter().filter_map(|name| self.index.sites.get(name));
+            let mut others = others.iter().map(|at| &self.config.sites[*at]);
             others.all(|other| {
                 let same_certificate = match (&site.certificate, &other.certificate) {
                     (Some(SiteCertificate::Named(own)), Some(SiteCertificate::Named(other))) => {
@@ -397,7 +492,7 @@ impl ChangedConfig<'_> {
         mut self,
         read: &[&dyn Display],
         new: Vec<Problem>,
-        path_of_group: fn(&str) -> String,
+        changes: &ObjectChanges<'_>,
     ) -> Option<Config> {
         let before = self.before.index.as_ref()?;
         // A listener without sites may need another destination, or a certificate.
@@ -418,25 +513,13 @@ impl ChangedConfig<'_> {
         warnings.extend(new);
         for destination in &self.touched {
             let is_used = self.index.is_used(*destination);
-            match destination {
-                DestinationRef::Shard(_) if is_used != before.is_used(*destination) => return None,
-                DestinationRef::Shard(_) => {}
-                DestinationRef::Group(group) => {
-                    let name = &self.config.group(*group).name;
-                    let kind = ProblemKind::UnusedGroup(name.to_string());
-                    warnings.retain(|warning| warning.kind != kind);
-                    if !is_used {
-                        warnings.push(Problem {
-                            file: path_of_group(name),
-                            line: 0,
-                            column: 0,
-                            key: "name".to_owned(),
-                            what: unused_group(name),
-                            fix: REMOVE_GROUP.to_owned(),
-                            kind,
-                        });
-                    }
+            match self.unused_warning(*destination, changes) {
+                Some(unused) => {
+                    warnings.retain(|warning| warning.kind != unused.kind);
+                    warnings.extend((!is_used).then_some(unused));
                 }
+                None if is_used => return None,
+                None => {}
             }
         }
         if warnings.len() >= KEPT_MAX {
@@ -446,18 +529,71 @@ impl ChangedConfig<'_> {
         self.config.index = Derived(Some(self.index));
         Some(self.config)
     }
+
+    /// Returns the warning for the case that nothing uses a destination; `None` if it is removed.
+    fn unused_warning(
+        &self,
+        destination: DestinationRef,
+        changes: &ObjectChanges<'_>,
+    ) -> Option<Problem> {
+        let (file, what, fix, kind) = match destination {
+            DestinationRef::Group(group) => {
+                let name = &self.config.groups.get(group.0)?.name;
+                let kind = ProblemKind::UnusedGroup(name.to_string());
+                (
+                    (changes.path_of_group)(name),
+                    unused_group(name),
+                    REMOVE_GROUP,
+                    kind,
+                )
+            }
+            DestinationRef::Shard(shard) => {
+                let name = &self.config.shard(shard).name;
+                let kind = ProblemKind::UnusedShard(name.to_string());
+                (
+                    (changes.path_of_shard)(name),
+                    unused_shard(name),
+                    REMOVE_SHARD,
+                    kind,
+                )
+            }
+        };
+        Some(Problem {
+            file,
+            line: 0,
+            column: 0,
+            key: "name".to_owned(),
+            what,
+            fix: fix.to_owned(),
+            kind,
+        })
+    }
 }
 
-/// Reports whether a site sends requests only to backends with some labels.
-fn requires_labels(site: &SiteConfig) -> bool {
-    site.routes.iter().any(|route| !route.require.is_empty())
-}
-
-/// Reports whether the backends of a group satisfy the same requirements as before, and the subsets
-/// for these take the same space.
-fn has_same_labels(before: &GroupConfig, now: &GroupConfig) -> bool {
-    let [old, new] =
-        [before, now].map(|group| group.backends.iter().map(|backend| &backend.labels));
-    let mut algorithms = algorithms_of(before).chain(algorithms_of(now));
-    before.backends_file == now.backends_file && old.eq(new) && algorithms.next().is_none()
+/// Reads a shard rule, and completes its maps with the entries that have not changed.
+fn read_shard(
+    before: Option<&ShardConfig>,
+    changes: &ShardChanges<'_>,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) -> Option<ShardConfig> {
+    let mut shard = ShardConfig::read(keys, None, reader)?;
+    if let Some(changes) = &changes.map {
+        // Which keys a map may have depends on the number of values that are joined.
+        let before = before.filter(|before| before.key.len() == shard.key.len())?;
+        let map = before
+            .function
+            .map()?
+            .changed(changes, shard.function.map()?)?;
+        shard.function = ShardFunction::Map(map);
+    }
+    if let Some(changes) = &changes.handover_map {
+        let handover = shard.handover.as_mut()?;
+        let map = shard
+            .function
+            .map()?
+            .changed(changes, handover.function.map()?)?;
+        handover.function = ShardFunction::Map(map);
+    }
+    (shard.require.is_empty() || shard.next_rules().is_empty()).then_some(shard)
 }

@@ -4,10 +4,10 @@
 //! like `shop@trial`. A group on trial is a group like any other, with its own connections, health
 //! and limits. So whatever goes wrong there ejects no backend for the other clients.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::index::destinations_of;
+use super::index::groups_of;
 use crate::Config;
 use crate::reader::problem::{Problem, ProblemKind};
 use crate::reader::references::GroupRef;
@@ -60,8 +60,8 @@ pub fn original_name(name: &str) -> &str {
 struct JoinedConfig<'c> {
     present: &'c Config,
     joined: Config,
-    /// For each group of the changed configuration, its position in the joined one.
-    positions: Vec<GroupRef>,
+    /// The groups of the changed configuration that have another position in the joined one.
+    positions: BTreeMap<GroupRef, GroupRef>,
     /// The groups that have two versions: the present one, and the one on trial.
     changed_groups: Vec<[GroupRef; 2]>,
     /// The sites that have two versions.
@@ -84,7 +84,7 @@ impl Config {
         let mut joining = JoinedConfig {
             present: self,
             joined: self.clone(),
-            positions: Vec::new(),
+            positions: BTreeMap::new(),
             changed_groups: Vec::new(),
             changed_sites: Vec::new(),
             problems: Vec::new(),
@@ -102,7 +102,6 @@ impl Config {
             groups: joining.compared_groups(),
         };
         Ok(Config {
-            index: Derived(None),
             trial: Derived(Some(Arc::new(trial))),
             ..joining.joined
         })
@@ -119,29 +118,41 @@ impl Config {
 impl JoinedConfig<'_> {
     fn add_groups(&mut self, changed: &Config) {
         let present = self.present;
-        let groups = present.groups.iter().enumerate();
-        let known: HashMap<&str, usize> = groups.map(|(at, group)| (&*group.name, at)).collect();
-        for group in &changed.groups {
-            let added = GroupRef(self.joined.groups.len());
-            match known.get(&*group.name).copied() {
-                Some(at)
-                    if Arc::ptr_eq(&present.groups[at], group) || present.groups[at] == *group =>
-                {
-                    self.positions.push(GroupRef(at));
-                    continue;
-                }
+        let differences = changed.groups.differences(&present.groups);
+        let known: HashMap<&str, usize> = differences
+            .clone()
+            .filter_map(|at| Some((&*present.groups.get(at)?.name, at)))
+            .collect();
+        for position in differences {
+            let Some(group) = changed.groups.get(position) else {
+                continue;
+            };
+            let joined = match known.get(&*group.name).copied() {
+                Some(at) if present.groups[at] == *group => GroupRef(at),
                 Some(at) => {
                     self.check_group(GroupRef(at));
-                    self.changed_groups.push([GroupRef(at), added]);
-                    self.joined.groups.push(Arc::new(GroupConfig {
+                    let added = self.add_group(Arc::new(GroupConfig {
                         name: trial_name(&group.name),
                         ..GroupConfig::clone(group)
                     }));
+                    self.changed_groups.push([GroupRef(at), added]);
+                    added
                 }
-                None => self.joined.groups.push(Arc::clone(group)),
+                None => self.add_group(Arc::clone(group)),
+            };
+            if joined.0 != position {
+                self.positions.insert(GroupRef(position), joined);
             }
-            self.positions.push(added);
         }
+    }
+
+    fn add_group(&mut self, group: Arc<GroupConfig>) -> GroupRef {
+        let position = self.joined.groups.end();
+        if let Derived(Some(index)) = &mut self.joined.index {
+            index.set_group(position, &group);
+        }
+        self.joined.groups.push(group);
+        GroupRef(position)
     }
 
     /// Refuses the change of a group that gets anything but the requests of routes.
@@ -171,11 +182,15 @@ impl JoinedConfig<'_> {
     }
 
     fn add_sites(&mut self, changed: &Config) {
-        let present = self.present.sites.iter();
-        let mut known: HashMap<&str, &Arc<SiteConfig>> =
-            present.map(|site| (&*site.name, site)).collect();
+        let present = self.present;
+        let affected = self.affected_sites(changed);
+        let mut known: HashMap<&str, &Arc<SiteConfig>> = affected
+            .iter()
+            .filter_map(|at| present.sites.get(*at))
+            .map(|site| (&*site.name, site))
+            .collect();
         let handshake = "the TLS handshake depends on it, and comes before a client is known";
-        for site in &changed.sites {
+        for site in affected.iter().filter_map(|at| changed.sites.get(*at)) {
             let path = || format!("sites/{}", site.name);
             let Some(present) = known.remove(&*site.name) else {
                 self.refuse(path(), "", "a new site has nothing to be compared with");
@@ -214,12 +229,27 @@ impl JoinedConfig<'_> {
         }
     }
 
+    /// Returns the positions at which the sites differ, or use a group that does.
+    fn affected_sites(&self, changed: &Config) -> BTreeSet<usize> {
+        let mut affected: BTreeSet<usize> =
+            changed.sites.differences(&self.present.sites).collect();
+        match &*changed.index {
+            Some(index) => {
+                let groups = self.positions.keys();
+                affected.extend(groups.flat_map(|group| index.sites_with(*group)));
+            }
+            None => affected.extend(0..changed.sites.end()),
+        }
+        affected
+    }
+
+    fn joined_position(&self, group: GroupRef) -> GroupRef {
+        self.positions.get(&group).copied().unwrap_or(group)
+    }
+
     /// Returns a site of the changed configuration as it refers to the joined groups.
     fn with_joined_groups(&self, site: &Arc<SiteConfig>) -> Arc<SiteConfig> {
-        let has_moved = destinations_of(site).any(|destination| {
-            matches!(destination, DestinationRef::Group(at) if self.positions[at.0] != at)
-        });
-        if !has_moved {
+        if !groups_of(site).any(|group| self.positions.contains_key(&group)) {
             return Arc::clone(site);
         }
         let mut site = SiteConfig::clone(site);
@@ -227,10 +257,10 @@ impl JoinedConfig<'_> {
         let of_routes = routes.map(|route| (&mut route.action, &mut route.mirror));
         for (action, mirror) in of_routes.chain([(&mut site.action, &mut site.mirror)]) {
             if let Some(RouteAction::Group(group)) = action {
-                *group = self.positions[group.0];
+                *group = self.joined_position(*group);
             }
             for group in mirror.iter_mut().filter_map(|mirror| mirror.group.as_mut()) {
-                *group = self.positions[group.0];
+                *group = self.joined_position(*group);
             }
         }
         Arc::new(site)

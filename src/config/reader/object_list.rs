@@ -1,6 +1,9 @@
 //! The lists of sites, groups, shard rules and certificates, which may have tens of thousands of
 //! entries and mostly stay as they are in a change.
 //!
+//! Objects refer to each other by position, so one that is removed leaves its position vacant.
+//! Closing the gap would change everything that refers to a later object.
+//!
 //! Rejected: `imbl::Vector`. Requests look up their site and group in these lists, and there that
 //! takes a walk down a tree.
 
@@ -16,94 +19,127 @@ use super::value::{Place, Value};
 /// equally long with the largest number of sites.
 const CHUNK: usize = 256;
 
+type Chunk<T> = Arc<Vec<Option<Arc<T>>>>;
+
 /// A list of objects in chunks, which its clones share until one of them changes a chunk.
+///
+/// Positions may be vacant, so counting the objects does not give their positions: use
+/// [`ObjectList::positioned`].
 pub struct ObjectList<T> {
     /// All but the last are full, and none is empty.
-    chunks: Vec<Arc<Vec<Arc<T>>>>,
+    chunks: Vec<Chunk<T>>,
+    len: usize,
 }
 
-/// An iterator over a part of an [`ObjectList`].
+/// An iterator over the objects of an [`ObjectList`].
 pub struct Objects<'l, T> {
     list: &'l ObjectList<T>,
     positions: Range<usize>,
+    left: usize,
 }
 
 impl<T> ObjectList<T> {
     #[must_use]
     pub const fn new() -> Self {
-        ObjectList { chunks: Vec::new() }
+        ObjectList {
+            chunks: Vec::new(),
+            len: 0,
+        }
+    }
+
+    /// Returns the number of objects.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len
     }
 
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the number of positions, including vacant ones.
+    #[must_use]
+    pub fn end(&self) -> usize {
         let last = self.chunks.last();
         last.map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len())
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
-    }
-
-    #[must_use]
     pub fn get(&self, position: usize) -> Option<&Arc<T>> {
-        self.chunks.get(position / CHUNK)?.get(position % CHUNK)
+        let chunk = self.chunks.get(position / CHUNK)?;
+        chunk.get(position % CHUNK)?.as_ref()
     }
 
     #[must_use]
     pub fn iter(&self) -> Objects<'_, T> {
-        self.range(0..self.len())
-    }
-
-    fn range(&self, positions: Range<usize>) -> Objects<'_, T> {
         Objects {
             list: self,
-            positions,
+            positions: 0..self.end(),
+            left: self.len,
         }
+    }
+
+    /// Iterates over the objects with their positions.
+    pub fn positioned(&self) -> impl Iterator<Item = (usize, &Arc<T>)> {
+        (0..self.end()).filter_map(|position| Some((position, self.get(position)?)))
     }
 
     /// Iterates over the objects to change them. This copies all chunks that are shared.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Arc<T>> {
-        self.chunks.iter_mut().flat_map(Arc::make_mut)
+        self.chunks.iter_mut().flat_map(Arc::make_mut).flatten()
     }
 
     pub fn push(&mut self, object: Arc<T>) {
+        self.append(Some(object));
+    }
+
+    fn append(&mut self, object: Option<Arc<T>>) {
+        self.len += usize::from(object.is_some());
         match self.chunks.last_mut().filter(|last| last.len() < CHUNK) {
             Some(last) => Arc::make_mut(last).push(object),
             None => self.chunks.push(Arc::new(vec![object])),
         }
     }
 
-    /// Replaces the object at a position, or appends it if that is the end of the list.
+    /// Puts an object at a position, which may be beyond the end.
     pub fn put(&mut self, position: usize, object: Arc<T>) {
-        if position == self.len() {
-            self.push(object);
-        } else {
-            self[position] = object;
+        while self.end() <= position {
+            self.append(None);
         }
+        let former = self.slot_mut(position).replace(object);
+        self.len += usize::from(former.is_none());
     }
 
+    /// Removes the object at a position, if there is one. All others keep their positions.
+    pub fn vacate(&mut self, position: usize) -> Option<Arc<T>> {
+        self.get(position)?;
+        self.len -= 1;
+        self.slot_mut(position).take()
+    }
+
+    fn slot_mut(&mut self, position: usize) -> &mut Option<Arc<T>> {
+        &mut Arc::make_mut(&mut self.chunks[position / CHUNK])[position % CHUNK]
+    }
+
+    /// Removes the last position.
     fn pop(&mut self) -> Option<Arc<T>> {
-        let object = Arc::make_mut(self.chunks.last_mut()?).pop();
+        let object = Arc::make_mut(self.chunks.last_mut()?).pop().flatten();
         self.chunks.pop_if(|last| last.is_empty());
+        self.len -= usize::from(object.is_some());
         object
     }
 
-    /// Removes an object. This moves all that follow it, and so copies their chunks.
-    pub fn remove(&mut self, position: usize) {
-        let mut carried = self.pop().filter(|_| position < self.len());
-        let chunks = self.chunks.iter_mut().enumerate().skip(position / CHUNK);
-        for (number, chunk) in chunks.rev() {
-            let Some(last) = carried else { return };
-            let chunk = Arc::make_mut(chunk);
-            carried = Some(chunk.remove(position.saturating_sub(number * CHUNK)));
-            chunk.push(last);
+    /// Removes all positions from `end` on.
+    pub fn truncate(&mut self, end: usize) {
+        while self.end() > end {
+            self.pop();
         }
     }
 
-    /// Removes an object; the last one takes its place.
+    /// Removes an object from a list without vacant positions; the last one takes its place.
     pub fn swap_remove(&mut self, position: usize) {
-        if let Some(last) = self.pop().filter(|_| position < self.len()) {
+        if let Some(last) = self.pop().filter(|_| position < self.end()) {
             self[position] = last;
         }
     }
@@ -114,31 +150,26 @@ impl<T> ObjectList<T> {
         &'l self,
         other: &'l Self,
     ) -> impl DoubleEndedIterator<Item = usize> + Clone {
-        let end = self.len().max(other.len());
+        let end = self.end().max(other.end());
         (0..end.div_ceil(CHUNK))
             .filter(|chunk| !is_same(self.chunks.get(*chunk), other.chunks.get(*chunk)))
             .flat_map(move |chunk| chunk * CHUNK..end.min((chunk + 1) * CHUNK))
             .filter(|position| !is_same(self.get(*position), other.get(*position)))
     }
 
-    /// Returns the number of objects at the end that both lists have, but at other positions.
-    #[must_use]
-    pub fn shifted_end(&self, other: &Self) -> usize {
-        if self.len() == other.len() {
-            return 0;
-        }
-        let pairs = self.iter().rev().zip(other.iter().rev());
-        pairs.take_while(|(a, b)| Arc::ptr_eq(a, b)).count()
+    /// Returns the positions at which the lists do not have equal objects, in rising order.
+    pub fn unequal_positions<'l>(&'l self, other: &'l Self) -> impl Iterator<Item = usize>
+    where
+        T: PartialEq,
+    {
+        self.differences(other)
+            .filter(|position| self.get(*position) != other.get(*position))
     }
 
-    /// Returns the objects that are not at the same position in the other list, without the
-    /// [`ObjectList::shifted_end`]. If one was added in the middle, that is the only one.
+    /// Returns the objects that are not at the same position in the other list.
     pub fn objects_not_in<'l>(&'l self, other: &'l Self) -> impl Iterator<Item = &'l Arc<T>> {
-        let end = self.len() - self.shifted_end(other);
-        let positions = self.differences(other);
-        positions
-            .take_while(move |position| *position < end)
-            .map(|position| &self[position])
+        self.differences(other)
+            .filter_map(|position| self.get(position))
     }
 }
 
@@ -156,6 +187,7 @@ impl<T> Clone for ObjectList<T> {
     fn clone(&self) -> Self {
         ObjectList {
             chunks: self.chunks.clone(),
+            len: self.len,
         }
     }
 }
@@ -168,7 +200,7 @@ impl<T: fmt::Debug> fmt::Debug for ObjectList<T> {
 
 impl<T: PartialEq> PartialEq for ObjectList<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.len() == other.len() && self.differences(other).all(|at| self[at] == other[at])
+        self.len == other.len && self.unequal_positions(other).next().is_none()
     }
 }
 
@@ -176,13 +208,15 @@ impl<T> Index<usize> for ObjectList<T> {
     type Output = Arc<T>;
 
     fn index(&self, position: usize) -> &Arc<T> {
-        &self.chunks[position / CHUNK][position % CHUNK]
+        self.get(position)
+            .expect("nothing refers to a vacant position")
     }
 }
 
 impl<T> IndexMut<usize> for ObjectList<T> {
     fn index_mut(&mut self, position: usize) -> &mut Arc<T> {
-        &mut Arc::make_mut(&mut self.chunks[position / CHUNK])[position % CHUNK]
+        let object = self.slot_mut(position).as_mut();
+        object.expect("nothing refers to a vacant position")
     }
 }
 
@@ -211,7 +245,10 @@ impl<'l, T> IntoIterator for &'l ObjectList<T> {
 
 impl<T> Clone for Objects<'_, T> {
     fn clone(&self) -> Self {
-        self.list.range(self.positions.clone())
+        Objects {
+            positions: self.positions.clone(),
+            ..*self
+        }
     }
 }
 
@@ -219,21 +256,22 @@ impl<'l, T> Iterator for Objects<'l, T> {
     type Item = &'l Arc<T>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.list.get(self.positions.next()?)
-    }
-
-    fn nth(&mut self, skipped: usize) -> Option<Self::Item> {
-        self.list.get(self.positions.nth(skipped)?)
+        let object = self.positions.find_map(|at| self.list.get(at))?;
+        self.left -= 1;
+        Some(object)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        self.positions.size_hint()
+        (self.left, Some(self.left))
     }
 }
 
 impl<T> DoubleEndedIterator for Objects<'_, T> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.list.get(self.positions.next_back()?)
+        let mut positions = self.positions.by_ref().rev();
+        let object = positions.find_map(|at| self.list.get(at))?;
+        self.left -= 1;
+        Some(object)
     }
 }
 
@@ -277,47 +315,45 @@ mod tests {
     fn list_changes_like_a_vector_and_leaves_its_clones_alone() {
         for_seeds("object_list", 8, |seed| {
             let mut rng = SeededRng::new(seed);
-            let mut model = Vec::from_iter((0..seed as usize % 4 * CHUNK + 2).map(Arc::new));
-            let mut list: ObjectList<usize> = model.iter().cloned().collect();
+            let objects = (0..seed as usize % 4 * CHUNK + 2).map(Arc::new);
+            let mut model = Vec::from_iter(objects.map(Some));
+            let mut list: ObjectList<usize> = model.iter().flatten().cloned().collect();
             for new in (10_000..10_200).map(Arc::new) {
                 let (former, former_model) = (list.clone(), model.clone());
-                let at = rng.below(model.len().max(1) as u64) as usize;
-                match rng.below(5) {
-                    0 if !model.is_empty() => drop((model.remove(at), list.remove(at))),
-                    1 if !model.is_empty() => drop((model.swap_remove(at), list.swap_remove(at))),
-                    2 if !model.is_empty() => (model[at], list[at]) = (Arc::clone(&new), new),
+                let at = rng.below(model.len() as u64 + 3) as usize;
+                let is_dense = at < model.len() && model.iter().all(Option::is_some);
+                match rng.below(6) {
+                    0 => assert_eq!(list.vacate(at), model.get_mut(at).and_then(Option::take)),
+                    1 if is_dense => drop((model.swap_remove(at), list.swap_remove(at))),
+                    2 => {
+                        model.truncate(model.len().saturating_sub(2));
+                        list.truncate(model.len());
+                    }
+                    3 => {
+                        list.push(Arc::clone(&new));
+                        model.push(Some(new));
+                    }
                     _ => {
-                        list.put(model.len(), Arc::clone(&new));
-                        model.push(new);
+                        list.put(at, Arc::clone(&new));
+                        model.resize(model.len().max(at + 1), None);
+                        model[at] = Some(new);
                     }
                 }
-                assert!(list.iter().eq(&model) && former.iter().eq(&former_model));
-                assert_eq!(list.is_empty(), model.is_empty());
-                let positions = 0..model.len().max(former_model.len());
-                let differences = positions.filter(|at| model.get(*at) != former_model.get(*at));
+                assert!(list.iter().rev().eq(model.iter().flatten().rev()));
+                assert!(former.iter().eq(former_model.iter().flatten()));
+                assert_eq!(list.len(), model.iter().flatten().count());
+                assert_eq!(list.end(), model.len());
+                assert!(
+                    list.positioned()
+                        .all(|(at, object)| model[at].as_ref() == Some(object))
+                );
+                let differences = (0..model.len().max(former_model.len())).filter(|at| {
+                    let [now, before] = [&model, &former_model].map(|model| model.get(*at));
+                    now.cloned().flatten() != before.cloned().flatten()
+                });
                 assert!(list.differences(&former).eq(differences));
             }
         });
-    }
-
-    #[test]
-    fn only_added_and_removed_objects_are_not_in_the_other_list() {
-        let [a, b, c, new] = ["a", "b", "c", "new"].map(Arc::new);
-        let list = |all: &[&Arc<&'static str>]| ObjectList::from_iter(all.iter().copied().cloned());
-        let before = list(&[&a, &b, &c]);
-        for (after, removed, added) in [
-            (list(&[&a, &b, &c]), vec![], vec![]),
-            (list(&[&a, &new, &b, &c]), vec![], vec!["new"]),
-            (list(&[&a, &c]), vec!["b"], vec![]),
-            (list(&[&new, &b, &c]), vec!["a"], vec!["new"]),
-            (list(&[]), vec!["a", "b", "c"], vec![]),
-        ] {
-            let names = |one: &ObjectList<&'static str>, other| -> Vec<_> {
-                one.objects_not_in(other).map(|object| **object).collect()
-            };
-            assert_eq!(names(&before, &after), removed);
-            assert_eq!(names(&after, &before), added);
-        }
     }
 
     #[test]

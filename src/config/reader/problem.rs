@@ -44,6 +44,8 @@ pub enum ProblemKind {
     UnreachableRoute,
     /// Nothing uses the group with this name.
     UnusedGroup(String),
+    /// Nothing uses the shard rule with this name.
+    UnusedShard(String),
     Other,
 }
 

@@ -136,6 +136,14 @@ pub(crate) fn unique(list: &Value<'_>, key: &str, kind: &str, reader: &mut Reade
 /// The fix for a group that is not used.
 pub(crate) const REMOVE_GROUP: &str = "remove it, or name it in a site";
 
+/// The fix for a shard rule that is not used.
+pub(crate) const REMOVE_SHARD: &str = "remove it, or refer to it with shard = ...";
+
+/// Returns the warning about a shard rule that is not used.
+pub(crate) fn unused_shard(name: &str) -> String {
+    format!("no site or listener uses shard rule {name:?}")
+}
+
 /// Returns the warning about a group that is not used.
 pub(crate) fn unused_group(name: &str) -> String {
     format!("no site or listener uses group {name:?}")
@@ -149,8 +157,8 @@ impl Reader<'_> {
             self.warning_of_kind(kind, place, unused_group(name), REMOVE_GROUP);
         }
         for (name, place) in self.references.shards.unused() {
-            let what = format!("no site or listener uses shard rule {name:?}");
-            self.warning(place, what, "remove it, or refer to it with shard = ...");
+            let kind = ProblemKind::UnusedShard(name.to_owned());
+            self.warning_of_kind(kind, place, unused_shard(name), REMOVE_SHARD);
         }
     }
 }

@@ -10,9 +10,11 @@ pub(crate) mod shard;
 pub(crate) mod site;
 pub(crate) mod tls;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
+
+use imbl::OrdSet;
 
 use crate::change::index::ObjectIndex;
 use crate::change::trial::TrialConfig;
@@ -225,16 +227,41 @@ impl Config {
         &self.shards[shard.0]
     }
 
-    /// Returns at least the groups that depend on DNS or files, with their positions.
-    pub(crate) fn external_groups(&self) -> impl Iterator<Item = (usize, &GroupConfig)> {
-        let known = self.index.iter().flat_map(|index| &index.external).copied();
-        let all = (0..self.groups.len()).take_while(|_| self.index.is_none());
-        known.chain(all).map(|at| (at, &*self.groups[at]))
+    /// Returns at least the groups with a backends file or unix sockets, with their positions.
+    pub(crate) fn groups_with_paths(&self) -> impl Iterator<Item = (usize, &GroupConfig)> {
+        self.indexed_groups(|index| &index.with_paths)
+    }
+
+    /// Returns the groups in a set of the index; without an index, all groups.
+    fn indexed_groups(
+        &self,
+        set_of: fn(&ObjectIndex) -> &OrdSet<usize>,
+    ) -> impl Iterator<Item = (usize, &GroupConfig)> {
+        let known = self.index.iter().flat_map(set_of).copied();
+        let all = (0..self.groups.end()).take_while(|_| self.index.is_none());
+        known
+            .chain(all)
+            .filter_map(|at| Some((at, &**self.groups.get(at)?)))
     }
 
     fn external_backends(&self) -> impl Iterator<Item = &BackendConfig> {
-        let groups = self.external_groups();
+        let groups = self.indexed_groups(|index| &index.with_names);
         groups.flat_map(|(_, group)| group.backends.iter())
+    }
+
+    /// Reports whether the groups that differ from those of `other` have the same DNS names. If so,
+    /// both configurations need the same lookups.
+    #[must_use]
+    pub fn has_backend_names_of(&self, other: &Config) -> bool {
+        let [own, others] = [(self, other), (other, self)].map(|(one, other)| {
+            one.groups
+                .objects_not_in(&other.groups)
+                .flat_map(|group| group.backends.iter())
+                .map(|backend| &backend.address)
+                .filter(|address| !matches!(address, BackendAddress::Host(HostAddress::Socket(_))))
+                .collect::<HashSet<_>>()
+        });
+        own == others
     }
 
     /// Returns every distinct name (host, port) of a configured backend, for the resolver.
@@ -262,7 +289,7 @@ impl Config {
     /// Returns every distinct backends file.
     #[must_use]
     pub fn backends_files(&self) -> BTreeSet<PathBuf> {
-        self.external_groups()
+        self.groups_with_paths()
             .filter_map(|(_, group)| group.backends_file.clone())
             .collect()
     }
@@ -288,7 +315,9 @@ impl Config {
                 .iter()
                 .map(|listener| &*listener.name)
                 .collect(),
-            groups: self.groups.iter().map(|group| &*group.name).collect(),
+            groups: (0..self.groups.end())
+                .map(|at| self.groups.get(at).map_or("", |group| &group.name))
+                .collect(),
             shards: self.shards.iter().map(|shard| &*shard.name).collect(),
         };
         let mut keys = self.shown(&names);

@@ -10,10 +10,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use imbl::OrdMap;
+
 use crate::Config;
 use crate::reader::problem::Reader;
 use crate::reader::references::GroupRef;
 use crate::reader::value::Value;
+use crate::sections::group::GroupConfig;
 use crate::sections::shard::ShardConfig;
 use crate::sections::site::SiteConfig;
 use crate::sections::site::defaults::SITE_DEFAULTS;
@@ -31,7 +34,7 @@ impl Config {
             let required = shard.required_labels();
             required.map(move |(group, labels)| (group, labels, [at, usize::MAX]))
         });
-        let of_routes = self.sites.iter().enumerate().flat_map(|(at, site)| {
+        let of_routes = self.sites.positioned().flat_map(|(at, site)| {
             let required = site.required_labels();
             required.map(move |(group, labels, number)| (group, labels, [at, number]))
         });
@@ -60,6 +63,62 @@ impl SiteConfig {
             }
             _ => None,
         })
+    }
+}
+
+/// Counts the routes and shard rules that require each set of labels of each group. Copies share
+/// what they have in common.
+#[derive(Clone, Debug, Default)]
+pub struct RequiredLabels(OrdMap<Requirement, usize>);
+
+type Requirement = (GroupRef, Arc<[Arc<str>]>);
+
+impl RequiredLabels {
+    /// Counts a requirement, and returns whether it is new.
+    pub fn add(&mut self, group: GroupRef, labels: &[Arc<str>]) -> bool {
+        let count = self.0.entry((group, labels.into())).or_default();
+        *count += 1;
+        *count == 1
+    }
+
+    /// Counts a requirement once less, and returns whether it is gone.
+    pub fn remove(&mut self, group: GroupRef, labels: &[Arc<str>]) -> bool {
+        let requirement = (group, labels.into());
+        match self.0.get_mut(&requirement) {
+            Some(count) if *count > 1 => {
+                *count -= 1;
+                false
+            }
+            _ => self.0.remove(&requirement).is_some(),
+        }
+    }
+
+    /// Iterates over the requirements, sorted by group and labels.
+    pub fn iter(&self) -> impl Iterator<Item = &Requirement> {
+        self.0.keys()
+    }
+
+    /// Returns the sets of labels that are required of a group.
+    pub(crate) fn of(&self, group: GroupRef) -> impl Iterator<Item = &[Arc<str>]> {
+        let first: Requirement = (group, Arc::default());
+        self.0
+            .range(first..)
+            .take_while(move |((other, _), _)| *other == group)
+            .map(|((_, labels), _)| &**labels)
+    }
+
+    /// Reports whether [`check`] would find no mistake about the group at this position.
+    pub(crate) fn are_met(&self, at: GroupRef, group: &GroupConfig) -> bool {
+        if self.0.len() > PAIRS_MAX {
+            return false;
+        }
+        if group.backends_file.is_some() || self.of(at).next().is_none() {
+            return true;
+        }
+        let backends = group.backends.iter().map(|backend| &backend.labels[..]);
+        let index = LabelIndex::new(self.of(at), backends);
+        self.of(at)
+            .all(|required| !index.satisfying(required).is_empty())
     }
 }
 

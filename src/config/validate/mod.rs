@@ -25,7 +25,7 @@ use crate::sections::node::{kubernetes, process};
 const LISTENERS_MAX: usize = 1024;
 pub(crate) const CERTIFICATES_MAX: usize = 100_000;
 pub(crate) const SITES_MAX: usize = 100_000;
-const SHARDS_MAX: usize = 4096;
+pub(crate) const SHARDS_MAX: usize = 4096;
 pub(crate) const GROUPS_MAX: usize = 16_384;
 
 pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {

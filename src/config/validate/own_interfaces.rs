@@ -139,7 +139,7 @@ fn unix_path(address: &Address) -> Option<&UnixPath> {
 /// Returns the paths of all backends with unix sockets, and whether each is from a file of
 /// backends.
 fn unix_backends(config: &Config) -> impl Iterator<Item = (&UnixPath, bool)> {
-    config.external_groups().flat_map(|(_, group)| {
+    config.groups_with_paths().flat_map(|(_, group)| {
         let backends = group.backends.iter().enumerate();
         backends.filter_map(|(at, backend)| match &backend.address {
             BackendAddress::Host(HostAddress::Socket(address)) => {

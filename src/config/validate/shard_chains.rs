@@ -88,6 +88,22 @@ impl Chains {
             && before.next_rules() == now.next_rules()
     }
 
+    /// Returns the chains of a configuration with further or changed rules. Returns `None` if one
+    /// is too long, or if the listeners of a former rule must be checked again.
+    pub(crate) fn changed(&self, config: &Config) -> Option<Chains> {
+        let chains = Chains::of(config);
+        let are_short = chains.reached.iter().all(|now| now.length < TOO_LONG);
+        let need_same = self
+            .reached
+            .iter()
+            .zip(&chains.reached)
+            .all(|(before, now)| {
+                before.by_hello.is_some() == now.by_hello.is_some()
+                    && before.by_request.is_some() == now.by_request.is_some()
+            });
+        (are_short && need_same).then_some(chains)
+    }
+
     /// Reports whether a rule on the way from `first` takes its key from a TLS hello.
     pub(super) fn need_hello(&self, first: ShardRef) -> bool {
         let reached = self.reached.get(first.0);

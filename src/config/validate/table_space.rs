@@ -11,7 +11,7 @@ use std::{fmt, iter};
 
 use weir_hashing::MemberPlacement;
 
-use super::labels::LabelIndex;
+use super::labels::{LabelIndex, RequiredLabels};
 use crate::Config;
 use crate::reader::problem::Reader;
 use crate::reader::references::GroupRef;
@@ -35,13 +35,8 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
     let shards = shard_tables(config).map(|(at, bytes)| (item_place(root, "shard", at), bytes));
     let mut beyond_room = beyond(shards).map(|place| (place, Shortage::HashTables));
     let mut capacity = Capacity::of(config);
-    for (at, group) in config.groups.iter().enumerate() {
-        let backends: Vec<_> = group
-            .backends
-            .iter()
-            .map(|backend| (backend.weight, &backend.labels[..]))
-            .collect();
-        match capacity.take(GroupRef(at), &backends) {
+    for (at, _) in config.groups.positioned() {
+        match capacity.take_configured(GroupRef(at)) {
             // Too many backends in one group were reported when the group was read.
             Ok(()) | Err((_, Shortage::Group)) => {}
             Err((_, shortage)) => {
@@ -57,27 +52,34 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
 }
 
 impl TableSpace {
-    /// Returns the space that is left after a change of a group, which must be in no
-    /// [`Config::required_labels`]. Returns `None` if there is not enough.
-    pub(crate) fn after_group(
-        self,
-        before: Option<&GroupConfig>,
-        now: &GroupConfig,
+    /// Returns the space that a group takes with its subsets, which is none at a vacant position.
+    /// Returns `None` if no table has that much.
+    pub(crate) fn of_group(
+        config: &Config,
+        group: GroupRef,
+        required: &RequiredLabels,
     ) -> Option<TableSpace> {
-        let freed = before.map_or(0, |group| group.backends.len());
-        Some(TableSpace {
-            backends: (self.backends + freed).checked_sub(now.backends.len())?,
-            bytes: (self.bytes + before.map_or(0, own_bytes)).checked_sub(own_bytes(now))?,
-        })
+        let subsets = required.of(group).map(|labels| (group, labels));
+        let mut capacity = Capacity::beside(config, subsets, TableSpace::default());
+        let all = capacity.left();
+        if config.groups.get(group.0).is_some() {
+            capacity.take_configured(group).ok()?;
+        }
+        all.exchanged(TableSpace::default(), capacity.left())
     }
 
-    /// Returns the space that is left after a change of a shard rule, or `None` if there is not
-    /// enough.
-    pub(crate) fn after_shard(self, before: &ShardConfig, now: &ShardConfig) -> Option<TableSpace> {
-        let [freed, needed] = [before, now].map(|shard| shard.table_bytes());
+    pub(crate) fn of_shard(shard: &ShardConfig) -> TableSpace {
+        TableSpace {
+            backends: 0,
+            bytes: shard.table_bytes(),
+        }
+    }
+
+    /// Returns the space that is left after a change, or `None` if there is not enough.
+    pub(crate) fn exchanged(self, freed: TableSpace, needed: TableSpace) -> Option<TableSpace> {
         Some(TableSpace {
-            bytes: (self.bytes + freed).checked_sub(needed)?,
-            ..self
+            backends: (self.backends + freed.backends).checked_sub(needed.backends)?,
+            bytes: (self.bytes + freed.bytes).checked_sub(needed.bytes)?,
         })
     }
 }
@@ -197,6 +199,15 @@ impl<'c> Capacity<'c> {
         self.room
     }
 
+    /// Reserves space for the backends that the configuration gives a group.
+    fn take_configured(&mut self, group: GroupRef) -> Result<(), (usize, Shortage)> {
+        let backends = self.config.group(group).backends.iter();
+        let backends: Vec<_> = backends
+            .map(|backend| (backend.weight, &backend.labels[..]))
+            .collect();
+        self.take(group, &backends)
+    }
+
     /// Reserves space for the backends of a group, each given by its weight and labels.
     ///
     /// # Errors
@@ -285,7 +296,7 @@ impl ShardConfig {
 }
 
 /// Returns the algorithms by which a group places keys, each of which needs a table.
-pub(crate) fn algorithms_of(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
+fn algorithms_of(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
     let of_policies = [Some(group.policy), group.shadow]
         .into_iter()
         .flatten()
@@ -298,12 +309,6 @@ pub(crate) fn algorithms_of(group: &GroupConfig) -> impl Iterator<Item = HashAlg
     let sticks_by_source = group.sticky.as_ref().is_some_and(|sticky| sticky.source);
     let sticky = sticks_by_source.then_some(HashAlgorithm::Rendezvous);
     of_policies.chain(sticky)
-}
-
-/// Returns the size of the hash tables that a group needs for all of its backends.
-fn own_bytes(group: &GroupConfig) -> u64 {
-    let weights = group.backends.iter().map(|backend| backend.weight.into());
-    policy_bytes(group, &weights.collect::<Vec<u32>>())
 }
 
 /// Returns the size of the hash tables that a group needs for backends with these weights.

@@ -63,7 +63,7 @@ pub(super) fn with_acme_records(
         if kept[AUTOMATIC] == true && !document.contains(&path) {
             let value = automatic_certificate(name);
             let order = document.next_order(&Family::Certificates);
-            document.insert_entries(vec![(path, Arc::new(Entry { order, value }))]);
+            document.insert_entries(vec![(path, Arc::new(Entry::new(order, value)))]);
         }
     }
     let mut found = Vec::new();
@@ -78,7 +78,7 @@ pub(super) fn with_acme_records(
                 }
             }
             let order = entry.order;
-            found.push((path.clone(), Arc::new(Entry { order, value })));
+            found.push((path.clone(), Arc::new(Entry::new(order, value))));
         }
     }
     if let Some(account) = records.get("account").filter(|account| account.is_string()) {

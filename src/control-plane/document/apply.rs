@@ -159,7 +159,7 @@ pub(super) fn keep_acme_storage(document: &mut Document, before: &Document) {
     let (order, mut value) = old.map_or((0, Section::new()), |old| (old.order, old.value.clone()));
     let patch = [("acme".to_owned(), json!({"storage": storage}))];
     merge_patch(&mut value, &Section::from_iter(patch));
-    document.insert(path, Arc::new(Entry { order, value }));
+    document.insert(path, Arc::new(Entry::new(order, value)));
 }
 
 fn acme_storage(document: &Document) -> Option<&Value> {
@@ -281,8 +281,9 @@ fn set(
     order: u32,
 ) -> Result<(), OperationError> {
     check_settings(path, &value)?;
-    let entry = Entry { order, value };
-    if document.entries.get(path).is_none_or(|old| **old != entry) {
+    let old = document.entries.get(path);
+    let entry = Entry::at(path, order, value, old.iter().flat_map(|old| &old.maps));
+    if old.is_none_or(|old| **old != entry) {
         document.insert(path.clone(), Arc::new(entry));
     }
     Ok(())
@@ -308,8 +309,7 @@ fn move_to(
         if let Some(entry) = document.entries.get(member)
             && entry.order != order
         {
-            let value = entry.value.clone();
-            let moved = Arc::new(Entry { order, value });
+            let moved = Arc::new(entry.moved_to(order));
             document.insert(member.clone(), moved);
         }
     }
@@ -336,7 +336,7 @@ fn set_parts(
             return misshapen(path, field, "has a duplicate name", "give it another name");
         }
         take_name(&member, &mut part)?;
-        let entry = Entry { order, value: part };
+        let entry = Entry::new(order, part);
         // An object that does not change keeps its entry, so that nothing is written for it.
         let old = before.get(&member).filter(|old| ***old == entry);
         let entry = old.cloned().unwrap_or_else(|| Arc::new(entry));

@@ -73,7 +73,7 @@ mod tests {
         let document = |backend: serde_json::Value| {
             let mut document = Document::default();
             let value = backend.as_object().unwrap().clone();
-            let entry = Entry { order: 0, value };
+            let entry = Entry::new(0, value);
             document.entries.insert(path(1), Arc::new(entry));
             document
         };
@@ -102,7 +102,7 @@ mod tests {
 
     fn set(document: &mut Document, number: u16, weight: u8) {
         let value = json!({"weight": weight}).as_object().unwrap().clone();
-        let entry = Arc::new(Entry { order: 0, value });
+        let entry = Arc::new(Entry::new(0, value));
         document.entries.insert(path(number), entry);
     }
 

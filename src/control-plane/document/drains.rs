@@ -41,7 +41,7 @@ pub(super) fn with_drains_since(
         let value = noted_value(&entry.value, old.map(|old| &old.value), now);
         if value != entry.value {
             let order = entry.order;
-            noted.push((path.clone(), Arc::new(Entry { order, value })));
+            noted.push((path.clone(), Arc::new(Entry::new(order, value))));
         }
     }
     document.insert_entries(noted);

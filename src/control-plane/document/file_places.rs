@@ -4,6 +4,7 @@
 //! a change names the lines of the file that should be changed, too.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -11,6 +12,12 @@ use weir_config::{Shown, WrittenKey, WrittenObject, sections_to_toml};
 
 use super::secrets::hidden;
 use super::{Document, LISTS, ObjectPath, Operation};
+
+/// Device, inode, size and change time of a file, to notice changes; `None` if there is no file.
+pub type FileVersion = Option<(u64, u64, u64, i64, i64)>;
+
+/// The files and directories that a configuration was read from, as they were before that.
+pub type FileVersions = Arc<[(PathBuf, FileVersion)]>;
 
 /// The places of the sites and groups of a file.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +78,8 @@ pub(super) fn lines_that_differ(
         }
         let places = document.places.0.get(path)?;
         let line = places.keys.iter().find(|known| known.name == key)?.line;
+        let whole = document.entries.get(path)?.whole_value();
+        let value = whole.get(key)?;
         let shown = assignment(key, hidden(key, value).as_ref().unwrap_or(value));
         Some(format!("{}:{line} still has {shown}", places.file))
     });

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use weir_base::date::{time_of, time_text};
 
-use super::map_entries::{self, MAP_KEY};
+use super::map_entries;
+use super::shared_map::{MAP_KEY, SharedMap};
 use super::{Document, Entry, ObjectPath, Operation, OperationError, Section};
 
 /// The key of a shard rule that holds its handover.
@@ -44,8 +45,10 @@ pub(super) fn with_handovers_since(
             continue;
         };
         let keys = map_keys_set_by(ops, path);
+        let mut former_map = None;
         let handover = if placing(&old.value) != placing(&entry.value) {
-            let running = running_placing(before, path, &keys, now);
+            let running;
+            (running, former_map) = running_placing(old, &keys, now).unzip();
             let mut section = running.unwrap_or_else(|| placing(&old.value));
             section.insert("window".to_owned(), window.clone());
             section.insert("since".to_owned(), time_text(now).into());
@@ -56,11 +59,13 @@ pub(super) fn with_handovers_since(
             // The request is repeated, or the key has this destination anyway.
             old.value.get(HANDOVER_KEY).cloned()
         };
-        let mut entry = Entry::clone(entry);
+        let mut value = entry.value.clone();
         match handover {
-            Some(section) => entry.value.insert(HANDOVER_KEY.to_owned(), section),
-            None => entry.value.remove(HANDOVER_KEY),
+            Some(section) => value.insert(HANDOVER_KEY.to_owned(), section),
+            None => value.remove(HANDOVER_KEY),
         };
+        let maps = entry.maps.iter().chain(&old.maps).chain(&former_map);
+        let entry = Entry::at(path, entry.order, value, maps);
         noted.push((path.clone(), Arc::new(entry)));
     }
     document.insert_entries(noted);
@@ -78,23 +83,22 @@ fn map_keys_set_by<'o>(ops: &'o [Operation], rule: &ObjectPath) -> Vec<&'o str> 
 
 /// Returns the former placement of a running handover, which these keys of the map now join. So
 /// the keys that were handed over before them keep their second choice.
-fn running_placing(
-    before: &Document,
-    rule: &ObjectPath,
-    keys: &[&str],
-    now: Duration,
-) -> Option<Section> {
-    let running = before.value(rule)?.get(HANDOVER_KEY)?.as_object()?;
+fn running_placing(before: &Entry, keys: &[&str], now: Duration) -> Option<(Section, SharedMap)> {
+    let running = before.value.get(HANDOVER_KEY)?.as_object()?;
     let window = weir_config::duration(running.get("window")?.as_str()?).ok()?;
     if keys.is_empty() || time_of(running.get("since")?.as_str()?)? + window <= now {
         return None;
     }
-    let mut former = placing(running);
-    let entries = former.get_mut(MAP_KEY)?.as_array_mut()?;
+    let mut map = before.handover_map()?.clone();
     for key in keys {
-        map_entries::set(entries, key, before.map_entry(rule, key).as_ref());
+        let owner = before
+            .map()
+            .and_then(|present| map_entries::get(present, key));
+        map = map_entries::with_key(&map, key, owner.as_ref());
     }
-    Some(former)
+    let mut former = placing(running);
+    former.insert(MAP_KEY.to_owned(), map.fingerprint());
+    Some((former, map))
 }
 
 /// Aborts a handover and restores the former placement of the rule.
@@ -114,10 +118,8 @@ pub(super) fn abort_handover(
     // If the handover has no `key`, the rule keeps its own.
     value.retain(|key, _| key == "key" || !PLACING.contains(&key.as_str()));
     value.extend(before);
-    let order = entry.order;
-    document
-        .entries
-        .insert(path.clone(), Arc::new(Entry { order, value }));
+    let entry = Entry::at(path, entry.order, value, &entry.maps);
+    document.entries.insert(path.clone(), Arc::new(entry));
     Ok(())
 }
 
@@ -226,7 +228,7 @@ mod tests {
         assert_eq!(moved(&one, "x", 61).value(&path()), one.value(&path()));
         for (second, former_of_x) in [(659, "a"), (660, "b")] {
             let both = moved(&one, "y", second);
-            let former = &both.value(&path()).unwrap()["handover"]["map"];
+            let former = &json!(both.whole(&path()))["handover"]["map"];
             assert_eq!(
                 [&former[0]["group"], &former[1]["group"]],
                 [former_of_x, "a"]

@@ -21,6 +21,7 @@ mod merge;
 mod path;
 mod render;
 mod secrets;
+mod shared_map;
 mod split;
 mod stored_maps;
 #[cfg(test)]
@@ -29,6 +30,7 @@ mod trial;
 mod validate;
 mod whole;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +44,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use self::difference::{Difference, ObjectChange};
 use self::file_places::FilePlaces;
 use self::secrets::NONCE_BYTES;
+use self::shared_map::{MAP_KEY, SharedMap, take_map, with_fingerprint};
 use self::stored_maps::ChangedRules;
 use self::trial::TrialRecords;
 
@@ -49,7 +52,7 @@ pub use acme_records::{AcmeRecords, automatic_certificate};
 pub use apply::{Operation, OperationError, SiblingPosition};
 pub use difference::changed_keys;
 pub use drains::{DRAIN_KEYS, drain_value};
-pub use file_places::{SetKey, keys_set_by};
+pub use file_places::{FileVersion, FileVersions, SetKey, keys_set_by};
 pub use handover::HANDOVER_KEY;
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, KUBERNETES_PREFIX, ObjectPath, is_name};
@@ -94,6 +97,8 @@ const LISTS: [(&str, Family); 5] = [
 pub struct Entry {
     order: u32,
     value: Section,
+    /// The maps of a shard rule, of which `value` has only fingerprints.
+    maps: Vec<SharedMap>,
 }
 
 /// All objects of a configuration.
@@ -108,6 +113,8 @@ pub struct Document {
     applied: Arc<[u64]>,
     /// The lines of the keys, if the document is a file.
     places: FilePlaces,
+    /// What the document was read from, if it is a file and that is known.
+    pub read_from: Option<FileVersions>,
     /// The change on trial, whose objects are not among the entries.
     trial: TrialRecords,
 }
@@ -276,7 +283,8 @@ impl Document {
         members
     }
 
-    /// Returns the value of an object, without the objects in it.
+    /// Returns the value of an object, without the objects in it. In place of the map of a shard
+    /// rule it has a text that is the same for equal maps.
     #[must_use]
     pub fn value(&self, path: &ObjectPath) -> Option<&Section> {
         self.entries.get(path).map(|entry| &entry.value)
@@ -550,10 +558,73 @@ impl Document {
 }
 
 impl Entry {
+    /// Creates an entry without maps: for a shard rule, see [`Entry::at`].
+    fn new(order: u32, value: Section) -> Entry {
+        let maps = Vec::new();
+        Entry { order, value, maps }
+    }
+
+    /// Creates the entry of any object. If that is a shard rule, each map in `value` is a list, or
+    /// the fingerprint of one of the `known` maps.
+    fn at<'m>(
+        path: &ObjectPath,
+        order: u32,
+        mut value: Section,
+        known: impl IntoIterator<Item = &'m SharedMap>,
+    ) -> Entry {
+        let mut maps = Vec::new();
+        if let ObjectPath::Shard(_) = path {
+            let known: Vec<&SharedMap> = known.into_iter().collect();
+            maps.extend(take_map(&mut value, &known, None));
+            if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY) {
+                let former = take_map(handover, &known, maps.first());
+                maps.extend(former);
+            }
+        }
+        Entry { order, value, maps }
+    }
+
+    /// Returns the map whose fingerprint is in a section: the value of the rule, or its handover.
+    fn map_in(&self, section: &Section) -> Option<&SharedMap> {
+        with_fingerprint(&self.maps, section.get(MAP_KEY)?)
+    }
+
+    fn map(&self) -> Option<&SharedMap> {
+        self.map_in(&self.value)
+    }
+
+    fn handover_map(&self) -> Option<&SharedMap> {
+        self.map_in(self.value.get(HANDOVER_KEY)?.as_object()?)
+    }
+
+    /// Returns the value as it is in a file, with all entries of its maps.
+    fn whole_value(&self) -> Cow<'_, Section> {
+        if self.maps.is_empty() {
+            return Cow::Borrowed(&self.value);
+        }
+        let [map, former] =
+            [self.map(), self.handover_map()].map(|map| map.map(SharedMap::to_list));
+        Cow::Owned(self.with_lists(map, former))
+    }
+
+    /// Returns the value with these lists in place of its map and that of its handover.
+    fn with_lists(&self, map: Option<Value>, former: Option<Value>) -> Section {
+        let mut value = self.value.clone();
+        value.extend(map.map(|map| (MAP_KEY.to_owned(), map)));
+        if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY) {
+            handover.extend(former.map(|former| (MAP_KEY.to_owned(), former)));
+        }
+        value
+    }
+
     fn empty() -> Entry {
+        Entry::new(0, Section::new())
+    }
+
+    fn moved_to(&self, order: u32) -> Entry {
         Entry {
-            order: 0,
-            value: Section::new(),
+            order,
+            ..self.clone()
         }
     }
 
@@ -579,7 +650,7 @@ impl Entry {
         let mut record: Section = serde_json::from_slice(record).ok()?;
         let order = u32::try_from(record.get("order")?.as_u64()?).ok()?;
         match record.remove("value")? {
-            Value::Object(value) => Some(Entry { order, value }),
+            Value::Object(value) => Some(Entry::new(order, value)),
             _ => None,
         }
     }

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::shared_map::{MAP_KEY, SharedMap, keys_of};
 use super::{Document, Entry, ObjectError, ObjectPath, OperationError, Section};
 
-/// The key of a shard rule with its map: a list of `{ key = ["a", "b"], group = "g" }`.
-pub(super) const MAP_KEY: &str = "map";
-
 pub(super) fn map_entry(document: &Document, rule: &ObjectPath, key: &str) -> Option<Section> {
-    let entries = document.value(rule)?.get(MAP_KEY)?.as_array()?;
-    let entry = &entries[position(entries, key)?];
-    let mut destination = entry.as_object()?.clone();
+    get(document.entries.get(rule)?.map()?, key)
+}
+
+/// Returns where a map leads a key.
+pub(super) fn get(map: &SharedMap, key: &str) -> Option<Section> {
+    let Value::Object(mut destination) = map.entry(map.position(key)?) else {
+        return None;
+    };
     destination.remove("key");
     Some(destination)
 }
@@ -29,59 +32,51 @@ pub(super) fn set_map_entry(
         .entries
         .get_mut(rule)
         .ok_or_else(|| OperationError::Absent(rule.clone()))?;
-    let Entry { value, .. } = Arc::make_mut(entry);
-    let Some(Value::Array(entries)) = value.get_mut(MAP_KEY) else {
+    let Some(map) = entry.map() else {
         let fix = "use a rule that has map = [{ key = \"acme\", group = \"app\" }]";
         let mistake = ObjectError::new(rule, MAP_KEY, "is missing", fix);
         return Err(OperationError::Shape(mistake));
     };
-    let was_there = set(entries, key, destination);
-    if was_there || destination.is_some() {
-        Ok(())
-    } else {
-        Err(OperationError::NoMapEntry(rule.clone(), key.into()))
+    if destination.is_none() && map.position(key).is_none() {
+        return Err(OperationError::NoMapEntry(rule.clone(), key.into()));
     }
+    let map = with_key(map, key, destination);
+    let value = entry.with_lists(Some(map.fingerprint()), None);
+    let maps = entry.maps.iter().chain([&map]);
+    *entry = Arc::new(Entry::at(rule, entry.order, value, maps));
+    Ok(())
 }
 
-/// Does the same in the entries of a map. Returns whether the map had the key.
-pub(super) fn set(entries: &mut Vec<Value>, key: &str, destination: Option<&Section>) -> bool {
-    let found = position(entries, key);
-    let new = destination.cloned().map(|mut new| {
+/// Returns a map in which a key has another destination, or none.
+///
+/// If an entry is left without keys, the last one takes its place: the order has no meaning, and so
+/// only two blocks of the map in a store change.
+pub(super) fn with_key(map: &SharedMap, key: &str, destination: Option<&Section>) -> SharedMap {
+    let mut new = destination.cloned().map(|mut new| {
         new.insert("key".to_owned(), json!([key]));
         Value::from(new)
     });
-    match (found, new) {
-        (Some(found), Some(new)) if keys(&entries[found]).len() == 1 => entries[found] = new,
-        (Some(found), new) => {
-            remove(entries, found, key);
-            entries.extend(new);
+    let mut length = map.len();
+    let mut written = Vec::new();
+    if let Some(position) = map.position(key) {
+        let mut entry = map.entry(position);
+        let others = keys_of(&entry).iter().filter(|known| *known != key);
+        let others: Vec<Value> = others.cloned().collect();
+        if !others.is_empty() {
+            entry["key"] = others.into();
+            written.push((position, entry));
+        } else if let Some(new) = new.take() {
+            written.push((position, new));
+        } else {
+            length -= 1;
+            written.extend((position < length).then(|| (position, map.entry(length))));
         }
-        (None, new) => entries.extend(new),
     }
-    found.is_some()
-}
-
-fn position(entries: &[Value], key: &str) -> Option<usize> {
-    entries
-        .iter()
-        .position(|entry| keys(entry).iter().any(|known| known == key))
-}
-
-/// Returns the keys of an entry, which are one string or a list.
-fn keys(entry: &Value) -> &[Value] {
-    match &entry["key"] {
-        Value::Array(keys) => keys,
-        key => std::slice::from_ref(key),
+    if let Some(new) = new {
+        written.push((length, new));
+        length += 1;
     }
-}
-
-/// Removes a key from its entry, and an entry without keys from the map. The last entry takes its
-/// place: the order has no meaning, and so only two blocks of the map in a store change.
-fn remove(entries: &mut Vec<Value>, position: usize, key: &str) {
-    match &mut entries[position]["key"] {
-        Value::Array(keys) if keys.len() > 1 => keys.retain(|known| known != key),
-        _ => drop(entries.swap_remove(position)),
-    }
+    map.changed(length, written.iter().map(|(at, entry)| (*at, entry)))
 }
 
 #[cfg(test)]
@@ -106,7 +101,7 @@ mod tests {
         let first = Document::default().apply(&[put]).unwrap();
         let after = |ops: &[Operation]| {
             let document = first.apply(ops)?;
-            Ok::<_, OperationError>(document.value(&path).unwrap()["map"].clone())
+            Ok::<_, OperationError>(json!(document.whole(&path))["map"].clone())
         };
         for (ops, expected) in [
             (

@@ -56,7 +56,8 @@ pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
             value.extend(address.map(|address| ("address".to_owned(), address)));
         }
         let order = old.map_or(NEW, |old| old.order);
-        let merged = Entry { order, value };
+        let maps = old.into_iter().chain([entry]).flat_map(|known| &known.maps);
+        let merged = Entry::at(path, order, value, maps);
         if old.is_none_or(|old| **old != merged) {
             document.entries.insert(path.clone(), Arc::new(merged));
         }
@@ -186,8 +187,7 @@ fn arrange(document: &mut Document, family: &Family, file: &Document) {
         // The order may come from another node, so it can be any number.
         next = order.saturating_add(1);
         if entry.order != order {
-            let value = entry.value.clone();
-            document.insert(member, Arc::new(Entry { order, value }));
+            document.insert(member, Arc::new(entry.moved_to(order)));
         }
     }
 }

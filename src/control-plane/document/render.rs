@@ -64,7 +64,7 @@ fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
 
 /// Returns the keys of an object. Reported health is left out, as it is not configuration.
 fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKey> {
-    let value = &entry.value;
+    let value = entry.whole_value();
     let address = value.get("address").or_else(|| value.get("srv"));
     let name = path
         .name()

@@ -192,6 +192,7 @@ impl Entry {
         Some(Entry {
             order: self.order,
             value: changed.flatten()?,
+            maps: self.maps.clone(),
         })
     }
 }

@@ -3,15 +3,15 @@
 //! A map may have a million entries. Its record would be larger than etcd accepts, and each change
 //! of one entry would write all of it. So a long map is stored apart from its rule, in blocks of
 //! [`BLOCK_ENTRIES`] entries. The map before a handover is stored as its differences from the
-//! present one, which are few as a rule. In memory a rule has both maps as a whole, as in a file.
+//! present one, which are few as a rule.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use serde_json::{Value, json};
 
-use super::map_entries::MAP_KEY;
+use super::shared_map::{MAP_KEY, SharedMap};
 use super::{CorruptRecord, Document, Entry, HANDOVER_KEY, ObjectPath, Section};
 
 /// Number of entries in a block; shorter maps stay in the record of their rule.
@@ -34,134 +34,138 @@ pub(super) fn writes(
     now: Option<&Entry>,
 ) -> Vec<(String, Option<Vec<u8>>)> {
     let key = path.to_string();
-    let may_have_blocks = matches!(path, ObjectPath::Shard(_));
-    if !may_have_blocks || ![before, now].into_iter().flatten().any(has_long_map) {
-        return vec![(key, now.map(Entry::record))];
+    let empty = SharedMap::default();
+    let [former, map] = [before, now].map(|entry| entry.and_then(long_map).unwrap_or(&empty));
+    let record = now.map(own_record);
+    if former.len().max(map.len()) == 0 {
+        return vec![(key, record)];
     }
-    let [before, now] = [before, now].map(|entry| entry.map(SplitEntry::new).unwrap_or_default());
     let mut writes = Vec::new();
-    if before.rest != now.rest {
-        writes.push((key.clone(), now.rest.as_ref().map(Entry::record)));
+    if before.map(own_record) != record {
+        writes.push((key.clone(), record));
     }
-    for number in 0..before.blocks.len().max(now.blocks.len()) {
-        let block = now.blocks.get(number);
-        if block != before.blocks.get(number) {
-            let record = block.map(|block| json!(block).to_string().into_bytes());
-            writes.push((format!("{key}{BLOCK_MARK}{number}"), record));
-        }
+    let changed = map
+        .differences(former)
+        .map(|position| position / BLOCK_ENTRIES);
+    for number in changed.collect::<BTreeSet<_>>() {
+        let positions = number * BLOCK_ENTRIES..map.len().min((number + 1) * BLOCK_ENTRIES);
+        let entries: Vec<&str> = positions.map(|position| map.text(position)).collect();
+        let record = (!entries.is_empty()).then(|| format!("[{}]", entries.join(",")).into_bytes());
+        writes.push((format!("{key}{BLOCK_MARK}{number}"), record));
     }
     writes
 }
 
-fn map_of(section: &Section) -> Option<&Vec<Value>> {
-    section.get(MAP_KEY)?.as_array()
+fn long_map(entry: &Entry) -> Option<&SharedMap> {
+    entry.map().filter(|map| map.len() > BLOCK_ENTRIES)
 }
 
-fn has_long_map(entry: &Entry) -> bool {
-    map_of(&entry.value).is_some_and(|map| map.len() > BLOCK_ENTRIES)
-}
-
-/// An object as it is stored: its own record, and the blocks of its map.
-#[derive(Default)]
-struct SplitEntry<'e> {
-    rest: Option<Entry>,
-    blocks: Vec<&'e [Value]>,
-}
-
-impl SplitEntry<'_> {
-    fn new(entry: &Entry) -> SplitEntry<'_> {
-        let Some(map) = map_of(&entry.value).filter(|_| has_long_map(entry)) else {
-            return SplitEntry {
-                rest: Some(entry.clone()),
-                blocks: Vec::new(),
-            };
-        };
-        let others = entry.value.iter().filter(|(key, _)| *key != MAP_KEY);
-        let mut value: Section = others
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect();
-        if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY) {
-            store_differences(handover, map);
-        }
-        let order = entry.order;
-        SplitEntry {
-            rest: Some(Entry { order, value }),
-            blocks: map.chunks(BLOCK_ENTRIES).collect(),
-        }
+/// Returns the record of an object, which has all of it but the blocks of a long map.
+fn own_record(entry: &Entry) -> Vec<u8> {
+    if entry.maps.is_empty() {
+        entry.record()
+    } else {
+        without_blocks(entry).record()
     }
+}
+
+fn without_blocks(entry: &Entry) -> Entry {
+    let Some(map) = long_map(entry) else {
+        return Entry::new(entry.order, entry.whole_value().into_owned());
+    };
+    let mut value = entry.value.clone();
+    value.remove(MAP_KEY);
+    if let Some(former) = entry.handover_map()
+        && let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY)
+    {
+        let changed: Section = former
+            .differences(map)
+            .take_while(|position| *position < former.len())
+            .map(|position| (position.to_string(), former.entry(position)))
+            .collect();
+        let differences = json!({"length": former.len(), "changed": changed});
+        handover.remove(MAP_KEY);
+        handover.insert(DIFFERENCES_KEY.to_owned(), differences);
+    }
+    Entry::new(entry.order, value)
 }
 
 /// The records of a shard rule as they are read.
 #[derive(Default)]
 struct ReadRule {
     rest: Option<Entry>,
-    blocks: BTreeMap<usize, Vec<Value>>,
+    /// The long map that the rule had.
+    before: SharedMap,
+    /// The blocks that exist; `None` for those that are as in `before`.
+    blocks: BTreeMap<usize, Option<Vec<Value>>>,
 }
 
 impl ReadRule {
     fn new(entry: &Entry) -> ReadRule {
-        let SplitEntry { rest, blocks } = SplitEntry::new(entry);
+        let before = long_map(entry).cloned().unwrap_or_default();
+        let numbers = 0..before.len().div_ceil(BLOCK_ENTRIES);
         ReadRule {
-            rest,
-            blocks: (0..)
-                .zip(blocks.into_iter().map(<[Value]>::to_vec))
-                .collect(),
+            rest: Some(without_blocks(entry)),
+            blocks: numbers.map(|number| (number, None)).collect(),
+            before,
         }
     }
 
     /// Returns the object, or `None` if records are missing.
-    fn complete(self) -> Option<Entry> {
-        let mut entry = self.rest?;
-        if self.blocks.is_empty() {
-            return Some(entry);
+    fn complete(mut self, path: &ObjectPath) -> Option<Entry> {
+        let Entry {
+            order, mut value, ..
+        } = self.rest.take()?;
+        let mut maps = Vec::new();
+        if !self.blocks.is_empty() {
+            let map = self.map()?;
+            if value
+                .insert(MAP_KEY.to_owned(), map.fingerprint())
+                .is_some()
+            {
+                return None;
+            }
+            if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY)
+                && let Some(differences) = handover.remove(DIFFERENCES_KEY)
+            {
+                let former = restored(&differences, &map)?;
+                handover.insert(MAP_KEY.to_owned(), former.fingerprint());
+                maps.push(former);
+            }
+            maps.push(map);
         }
-        let is_gapless = self.blocks.keys().copied().eq(0..self.blocks.len());
-        let map: Vec<Value> = self.blocks.into_values().flatten().collect();
-        if !is_gapless || entry.value.contains_key(MAP_KEY) {
-            return None;
+        Some(Entry::at(path, order, value, &maps))
+    }
+
+    /// Returns the map in the blocks, or `None` if there is a gap between them.
+    fn map(&self) -> Option<SharedMap> {
+        let mut length = 0;
+        let mut written = Vec::new();
+        for (number, block) in &self.blocks {
+            if number.checked_mul(BLOCK_ENTRIES) != Some(length) {
+                return None;
+            }
+            written.extend((length..).zip(block.iter().flatten()));
+            length += match block {
+                Some(block) => block.len(),
+                None => BLOCK_ENTRIES.min(self.before.len() - length),
+            };
         }
-        if let Some(Value::Object(handover)) = entry.value.get_mut(HANDOVER_KEY) {
-            restore_map(handover, &map)?;
-        }
-        entry.value.insert(MAP_KEY.to_owned(), map.into());
-        Some(entry)
+        Some(self.before.changed(length, written))
     }
 }
 
-/// Replaces the map in the section of a handover by its differences from the present map.
-fn store_differences(handover: &mut Section, present: &[Value]) {
-    let Some(Value::Array(former)) = handover.remove(MAP_KEY) else {
-        return;
-    };
-    let length = former.len();
-    let changed: Section = former
-        .into_iter()
-        .enumerate()
-        .filter(|(position, entry)| present.get(*position) != Some(entry))
-        .map(|(position, entry)| (position.to_string(), entry))
-        .collect();
-    let differences = json!({"length": length, "changed": changed});
-    handover.insert(DIFFERENCES_KEY.to_owned(), differences);
-}
-
-fn restore_map(handover: &mut Section, present: &[Value]) -> Option<()> {
-    let Some(differences) = handover.remove(DIFFERENCES_KEY) else {
-        return Some(());
-    };
+/// Returns the map before a handover, from its differences from the present map.
+fn restored(differences: &Value, present: &SharedMap) -> Option<SharedMap> {
     let length = usize::try_from(differences["length"].as_u64()?).ok()?;
-    let changed = differences["changed"].as_object()?;
-    // Each entry is in one of the two, so the length is not just a claim.
-    if length > present.len() + changed.len() {
-        return None;
-    }
-    let former: Vec<Value> = (0..length)
-        .map(|position| {
-            let changed = changed.get(&position.to_string());
-            changed.or_else(|| present.get(position)).cloned()
-        })
+    let changed: BTreeMap<usize, &Value> = differences["changed"]
+        .as_object()?
+        .iter()
+        .map(|(position, entry)| Some((position.parse().ok().filter(|at| *at < length)?, entry)))
         .collect::<Option<_>>()?;
-    handover.insert(MAP_KEY.to_owned(), former.into());
-    Some(())
+    // Each entry is in one of the two, so the length is not just a claim.
+    let beyond = changed.range(present.len()..).count();
+    (length.saturating_sub(present.len()) == beyond).then(|| present.changed(length, changed))
 }
 
 /// The shard rules whose records have changed in a store.
@@ -197,7 +201,7 @@ impl ChangedRules {
             (Some(number), None) => drop(rule.blocks.remove(&number)),
             (Some(number), Some(record)) => {
                 let block = serde_json::from_slice(record).map_err(|_| CorruptRecord::new(key))?;
-                rule.blocks.insert(number, block);
+                rule.blocks.insert(number, Some(block));
             }
             (None, record) => {
                 let entry =
@@ -215,7 +219,7 @@ impl ChangedRules {
                 document.entries.remove(&path);
                 continue;
             }
-            let entry = rule.complete().ok_or_else(|| CorruptRecord {
+            let entry = rule.complete(&path).ok_or_else(|| CorruptRecord {
                 key: path.to_string(),
             })?;
             document.insert(path, Arc::new(entry));
@@ -242,7 +246,7 @@ mod tests {
             value["handover"] = json!({"window": "10m", "map": list(former)});
         }
         let value = value.as_object().unwrap().clone();
-        Entry { order: 3, value }
+        Entry::at(&"shards/s".parse().unwrap(), 3, value, [])
     }
 
     fn document(entry: Option<Entry>) -> Document {

@@ -8,6 +8,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -205,7 +206,7 @@ impl Document {
         last_read: &Document,
         file: &Split,
     ) -> Option<ObjectPath> {
-        let reloaded = self.reloaded(last_read, file);
+        let reloaded = LazyCell::new(|| self.reloaded(last_read, file));
         changed
             .changed_paths(self)
             .find(|path| {

@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use serde_json::Value;
 use weir_config::{
-    BackendChanges, Config, ConfigErrors, Object, ObjectChanges, Problem, ProblemKind,
-    SITE_DEFAULTS,
+    BackendChanges, Config, ConfigErrors, MapChanges, Object, ObjectChanges, Problem, ProblemKind,
+    SITE_DEFAULTS, ShardChanges,
 };
 use weir_planner::compile::RefusedBackend;
 
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
+use super::shared_map::SharedMap;
 use super::{DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section};
 
 /// Maximum number of changed objects that are validated without the rest of the document. With
@@ -79,7 +81,10 @@ fn missing_object(kind: &ProblemKind) -> Option<ObjectPath> {
             .find(|(key, _)| key == list)
             .map(|(_, family)| family.member(name)),
         ProblemKind::UnknownCertificate(name) => Some(Family::Certificates.member(name)),
-        ProblemKind::UnreachableRoute | ProblemKind::UnusedGroup(_) | ProblemKind::Other => None,
+        ProblemKind::UnreachableRoute
+        | ProblemKind::UnusedGroup(_)
+        | ProblemKind::UnusedShard(_)
+        | ProblemKind::Other => None,
     }
 }
 
@@ -165,13 +170,13 @@ impl<'d> Differing<'d> {
                 ObjectPath::Certificate(_) if stays && new.is_some() => {
                     differing.certificates.insert(path.clone());
                 }
-                ObjectPath::Group(_) if stays && new.is_some() => {
+                ObjectPath::Group(_) if stays => {
                     differing.groups.insert(path.clone());
                 }
                 ObjectPath::Route { site, .. } if **site != *SITE_DEFAULTS => {
                     differing.sites.extend(path.parent());
                 }
-                ObjectPath::Shard(_) if stays && old.is_some() && new.is_some() => {
+                ObjectPath::Shard(_) if stays && new.is_some() => {
                     differing.shards.insert(path.clone());
                 }
                 ObjectPath::Site(_) if stays && !path.is_site_defaults() => {
@@ -189,7 +194,7 @@ impl<'d> Differing<'d> {
 
 /// Returns the objects that must be read to turn the configuration of `before` into that of
 /// `after`; `None` if these are all.
-fn changes<'d>(before: &'d Document, after: &'d Document) -> Option<ObjectChanges<'d>> {
+pub(super) fn changes<'d>(before: &'d Document, after: &'d Document) -> Option<ObjectChanges<'d>> {
     let differing = Differing::between(before, after)?;
     let backends = differing.backends.into_values().filter_map(|differences| {
         let path = differences[0].0.parent()?;
@@ -197,22 +202,77 @@ fn changes<'d>(before: &'d Document, after: &'d Document) -> Option<ObjectChange
         let is_whole = differing.groups.contains(path);
         (!is_whole).then(|| backend_changes(path, differences))
     });
-    let removed = differing
-        .sites
-        .iter()
-        .filter(|path| !after.contains(path))
-        .filter_map(|path| before.entries.get_key_value(path));
+    let shards = entries_at(after, &differing.shards).into_iter();
     Some(ObjectChanges {
         backends: backends.collect(),
-        removed_sites: removed
-            .map(|(path, entry)| object(path, entry, Vec::new()))
-            .collect(),
         certificates: objects_at(after, &differing.certificates),
         groups: objects_at(after, &differing.groups),
-        shards: objects_at(after, &differing.shards),
+        shards: shards
+            .map(|(path, entry)| shard_changes(path, before.entries.get(path), entry))
+            .collect(),
         sites: objects_at(after, &differing.sites),
+        removed_groups: removed(before, after, &differing.groups),
+        removed_sites: removed(before, after, &differing.sites),
         path_of_group: |name| Family::Groups.member(name).to_string(),
+        path_of_shard: |name| Family::Shards.member(name).to_string(),
     })
+}
+
+/// Returns the objects at those of these paths that only `before` has, without their parts.
+fn removed<'d>(
+    before: &'d Document,
+    after: &Document,
+    paths: &BTreeSet<ObjectPath>,
+) -> Vec<Object<'d>> {
+    paths
+        .iter()
+        .filter(|path| !after.contains(path))
+        .filter_map(|path| before.entries.get_key_value(path))
+        .map(|(path, entry)| object(path, entry, Vec::new()))
+        .collect()
+}
+
+/// Returns a shard rule with only those entries of its maps that must be read.
+fn shard_changes<'d>(
+    path: &'d ObjectPath,
+    before: Option<&Arc<Entry>>,
+    entry: &'d Entry,
+) -> ShardChanges<'d> {
+    let Some((map, former)) = entry.map().zip(before.and_then(|before| before.map())) else {
+        return ShardChanges {
+            rule: object(path, entry, Vec::new()),
+            map: None,
+            handover_map: None,
+        };
+    };
+    let (changes, entries) = map_changes(map, former);
+    let (handover_map, of_handover) = entry
+        .handover_map()
+        .map(|handover_map| map_changes(handover_map, map))
+        .unzip();
+    ShardChanges {
+        rule: Object {
+            path,
+            name: path.name().map(|name| (path.name_key(), &**name)),
+            value: Cow::Owned(entry.with_lists(Some(entries), of_handover)),
+            parts: Vec::new(),
+        },
+        map: Some(changes),
+        handover_map,
+    }
+}
+
+/// Returns where a map differs from another one, and the list of its entries there.
+fn map_changes(map: &SharedMap, other: &SharedMap) -> (MapChanges, Value) {
+    let length = map.len();
+    let differences = map.differences(other);
+    let mut positions: Vec<usize> = differences.take_while(|at| *at < length).collect();
+    // An empty list is a mistake.
+    if positions.is_empty() && length > 0 {
+        positions.push(0);
+    }
+    let entries = positions.iter().map(|at| map.entry(*at)).collect();
+    (MapChanges { positions, length }, entries)
 }
 
 fn backend_changes<'d>(
@@ -267,15 +327,22 @@ fn objects<'d>(document: &'d Document, family: &Family) -> Vec<Object<'d>> {
 
 /// Returns the objects at those of these paths that exist, in order, with their parts.
 fn objects_at<'d>(document: &'d Document, paths: &BTreeSet<ObjectPath>) -> Vec<Object<'d>> {
+    entries_at(document, paths)
+        .into_iter()
+        .map(|(path, entry)| with_parts(document, path, entry))
+        .collect()
+}
+
+fn entries_at<'d>(
+    document: &'d Document,
+    paths: &BTreeSet<ObjectPath>,
+) -> Vec<(&'d ObjectPath, &'d Arc<Entry>)> {
     let mut known: Vec<_> = paths
         .iter()
         .filter_map(|path| document.entries.get_key_value(path))
         .collect();
     known.sort_unstable_by_key(|(path, entry)| (entry.order, *path));
     known
-        .into_iter()
-        .map(|(path, entry)| with_parts(document, path, entry))
-        .collect()
 }
 
 fn with_parts<'d>(document: &'d Document, path: &'d ObjectPath, entry: &'d Entry) -> Object<'d> {
@@ -299,23 +366,23 @@ fn object<'d>(
         name: name.filter(|(key, name)| {
             *key != "id" || address.and_then(|address| address.as_str()) != Some(name)
         }),
-        value: of_health(value),
+        value: of_health(entry.whole_value()),
         parts,
     }
 }
 
 /// Returns the settings of a backend as the planner sees them: a failed one is in maintenance.
-fn of_health(value: &Section) -> Cow<'_, Section> {
-    let Some(health) = value.get(HEALTH_KEY) else {
-        return Cow::Borrowed(value);
-    };
-    let mut value = value.clone();
-    if health == "failed" {
+fn of_health(mut settings: Cow<'_, Section>) -> Cow<'_, Section> {
+    if settings
+        .get(HEALTH_KEY)
+        .is_some_and(|health| health == "failed")
+    {
+        let value = settings.to_mut();
         value.remove(HEALTH_KEY);
         value.insert("state".into(), "maint".into());
         for key in DRAIN_KEYS {
             value.remove(key);
         }
     }
-    Cow::Owned(value)
+    settings
 }

@@ -48,7 +48,8 @@ fn wholes<'d>(document: &'d Document, family: &Family) -> Vec<Whole<'d>> {
 
 impl Serialize for Whole<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let values = self.entry.into_iter().flat_map(|entry| &entry.value);
+        let value = self.entry.map(Entry::whole_value);
+        let values = value.iter().flat_map(|value| value.iter());
         let mut keys: Vec<(&str, Part<'_>)> = values
             .map(|(key, value)| match hidden(key, value) {
                 Some(hidden) => (&**key, Part::Hidden(hidden)),

@@ -1,12 +1,14 @@
 //! Reads the configuration file with the files that it includes.
 
+use std::cell::RefCell;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, Source};
-use weir_document::{Split, split_source};
-use weir_runtime::files::read_text;
+use weir_document::{Document, FileVersion, Split, split_source};
+use weir_runtime::files::{READ_WITHIN, read_text, within};
 use weir_runtime::user::Permission;
 
 /// Maximum size of a configuration file.
@@ -20,10 +22,38 @@ const TEXT_FILE_BYTES_MAX: usize = 1024 * 1024;
 /// # Errors
 /// Every mistake in its files, or why a file cannot be read.
 pub fn read(path: &Path) -> Result<(Split, Config), ConfigErrors> {
-    let (source, config) = load(path)?;
-    let split =
+    let opened = OpenedFiles::default();
+    let source = opened.source(path)?;
+    let config = weir_config::load_source(&source)?;
+    let mut split =
         split_source(&source).map_err(|error| unreadable(&path.display().to_string(), &error))?;
+    let versions: Option<Vec<_>> = opened.0.into_inner().into_iter().collect();
+    split.document.read_from = versions.map(Into::into);
     Ok((split, config))
+}
+
+/// Reports whether [`read`] would certainly return this document again. Opens no file.
+#[must_use]
+pub fn is_unchanged(document: &Document) -> bool {
+    document.read_from.clone().is_some_and(|versions| {
+        let compared = within(READ_WITHIN, move || {
+            let mut versions = versions.iter();
+            versions.all(|(path, version)| version_of(path) == *version)
+        });
+        compared.unwrap_or(false)
+    })
+}
+
+#[must_use]
+pub fn version_of(path: &Path) -> FileVersion {
+    let file = fs::metadata(path).ok()?;
+    Some((
+        file.dev(),
+        file.ino(),
+        file.size(),
+        file.ctime(),
+        file.ctime_nsec(),
+    ))
 }
 
 /// Same as [`read`], but returns the text of the files instead of their objects.
@@ -31,7 +61,7 @@ pub fn read(path: &Path) -> Result<(Split, Config), ConfigErrors> {
 /// # Errors
 /// As for [`read`].
 pub fn load(path: &Path) -> Result<(Source, Config), ConfigErrors> {
-    let source = source(path)?;
+    let source = OpenedFiles::default().source(path)?;
     let config = weir_config::load_source(&source)?;
     Ok((source, config))
 }
@@ -42,7 +72,7 @@ pub fn load(path: &Path) -> Result<(Source, Config), ConfigErrors> {
 /// # Errors
 /// Every syntax error in its files, or why a file cannot be read.
 pub fn parse(path: &Path, is_part: bool) -> Result<serde_json::Value, ConfigErrors> {
-    let source = source(path)?;
+    let source = OpenedFiles::default().source(path)?;
     weir_config::to_json(&if is_part { source.as_part() } else { source })
 }
 
@@ -57,11 +87,55 @@ pub fn is_part(path: &Path) -> bool {
         .is_ok_and(|table| table.keys().all(|key| OBJECTS.contains(&&**key)))
 }
 
-fn source(path: &Path) -> Result<Source, ConfigErrors> {
-    let name = path.display().to_string();
-    let text =
-        read_text(path, CONFIG_BYTES_MAX).map_err(|error| unreadable(&name, &error.to_string()))?;
-    Ok(Source::new(&name, &text).complete(variable, &open))
+/// The files and directories that were read, with their versions. `None` stands for the files whose
+/// text is inserted for `file:PATH`.
+#[derive(Default)]
+struct OpenedFiles(RefCell<Vec<Option<(PathBuf, FileVersion)>>>);
+
+impl OpenedFiles {
+    fn source(&self, path: &Path) -> Result<Source, ConfigErrors> {
+        let name = path.display().to_string();
+        let text = self
+            .text(path)
+            .map_err(|error| unreadable(&name, &error.to_string()))?;
+        let source = Source::new(&name, &text);
+        Ok(source.complete(variable, &|pattern, including| {
+            self.open(pattern, including)
+        }))
+    }
+
+    /// Reads the files that a pattern of `include` matches, in the order of their names.
+    fn open(&self, pattern: &str, including: &str) -> Opened {
+        let pattern = Path::new(including).with_file_name(pattern);
+        // Further files may come to match.
+        self.note(&pattern.with_file_name("."));
+        let paths =
+            matching(&pattern).map_err(|error| format!("{}: {error}", pattern.display()))?;
+        let texts = paths.into_iter().map(|path| {
+            let name = path.display().to_string();
+            self.text(&path)
+                .map(|text| (name.clone(), text))
+                .map_err(|error| format!("{name}: {error}"))
+        });
+        texts.collect()
+    }
+
+    fn text(&self, path: &Path) -> io::Result<String> {
+        self.note(path);
+        let text = read_text(path, CONFIG_BYTES_MAX)?;
+        if text.contains("${file:") {
+            self.0.borrow_mut().push(None);
+        }
+        Ok(text)
+    }
+
+    fn note(&self, path: &Path) {
+        // A file system may never respond, and then reading the file fails.
+        let noted = path.to_owned();
+        let version = within(READ_WITHIN, move || version_of(&noted));
+        let version = version.ok().map(|version| (path.to_owned(), version));
+        self.0.borrow_mut().push(version);
+    }
 }
 
 /// Returns the value of an environment variable or, if the name is `file:PATH`, the text of that
@@ -89,19 +163,6 @@ fn unreadable(name: &str, what: &str) -> ConfigErrors {
         more: 0,
         warnings: Vec::new(),
     }
-}
-
-/// Reads the files that a pattern of `include` matches, in the order of their names.
-fn open(pattern: &str, including: &str) -> Opened {
-    let pattern = Path::new(including).with_file_name(pattern);
-    let paths = matching(&pattern).map_err(|error| format!("{}: {error}", pattern.display()))?;
-    let texts = paths.into_iter().map(|path| {
-        let name = path.display().to_string();
-        let text = read_text(&path, CONFIG_BYTES_MAX);
-        text.map(|text| (name.clone(), text))
-            .map_err(|error| format!("{name}: {error}"))
-    });
-    texts.collect()
 }
 
 /// Returns the files that match a path whose last component may contain `*`.
@@ -137,6 +198,27 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn configuration_is_unchanged_until_a_file_is_edited_or_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let [path, part] = ["weir.toml", "a.conf"].map(|name| folder.path().join(name));
+        fs::write(&path, "include = [\"*.conf\"]\n").unwrap();
+        fs::write(&part, "[[site]]\nreturn.status = 200\n").unwrap();
+        let first = read(&path).unwrap().0.document;
+        assert!(is_unchanged(&first) && !is_unchanged(&Document::default()));
+        fs::write(&part, "[[site]]\nreturn.status = 404\n\n").unwrap();
+        let second = read(&path).unwrap().0.document;
+        assert!(!is_unchanged(&first) && is_unchanged(&second));
+        fs::remove_file(&part).unwrap();
+        assert!(!is_unchanged(&second));
+        fs::write(
+            &part,
+            "# ${file:/etc/page}\n[[site]]\nreturn.status = 200\n",
+        )
+        .unwrap();
+        assert!(!is_unchanged(&read(&path).unwrap().0.document));
+    }
 
     #[test]
     fn included_files_are_read_in_order_and_name_their_mistakes() {

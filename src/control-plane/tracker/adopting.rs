@@ -35,7 +35,7 @@ impl TrackedTable {
         let mut changes: Vec<_> = table.changed_groups(before).collect();
         let mut indexes = std::mem::take(&mut self.in_maintenance);
         if !self.restated.is_empty() {
-            let groups = table.groups.iter().enumerate();
+            let groups = table.groups.positioned();
             let restated = groups.filter(|(_, group)| self.restated.contains(&group.slot));
             indexes.extend(restated.map(|(index, _)| index));
         }
@@ -102,7 +102,13 @@ impl TrackedTable {
             let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_rules_of(old));
+            self.comparisons.extend(
+                group
+                    .compares
+                    .then_some((group.next_comparison, compiled.slot)),
+            );
             self.groups.insert(compiled.slot, group);
+            self.changing_groups.insert(compiled.slot);
             self.unjudged
                 .extend((!has_same_rules).then_some(compiled.slot));
             let may_skip = has_same_rules && !self.restated.contains(&compiled.slot);

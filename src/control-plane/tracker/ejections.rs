@@ -60,10 +60,7 @@ pub(crate) fn open_failing_circuits(table: &mut TrackedTable, now: Moment) {
 
 /// Compares the backends of each group whose interval has passed, and ejects outliers.
 pub(crate) fn eject_outliers(table: &mut TrackedTable, now: Moment) {
-    for (group, ()) in table.select_groups(|group| {
-        let is_due = group.compares && group.next_comparison <= now;
-        is_due.then(|| group.next_comparison = now + group.compiled.outlier.interval)
-    }) {
+    while let Some(group) = table.take_comparison(now) {
         let mut samples = Vec::with_capacity(group.backends.len());
         for compiled in &group.backends {
             let backend = table.backends.get_mut(&compiled.slot);

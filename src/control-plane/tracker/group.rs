@@ -219,6 +219,15 @@ impl TrackedGroup {
         }
     }
 
+    /// Reports whether each tick must look at the group as a whole.
+    pub(crate) fn changes_with_time(&self) -> bool {
+        self.breaker.is_some() || self.weight_interval().is_some() || self.has_left_out()
+    }
+
+    pub(crate) fn has_left_out(&self) -> bool {
+        self.transitions.has_left_out() || self.own_transitions.has_left_out()
+    }
+
     /// Logs how many changes got no line of their own.
     pub(crate) fn log_left_out(&self, now: Moment) {
         let name = &self.compiled.name;

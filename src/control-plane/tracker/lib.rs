@@ -184,9 +184,7 @@ impl HealthTracker {
             }
             self.readiness.judge(table, &*exchange, now);
         }
-        for group in table.groups.values() {
-            group.log_left_out(now);
-        }
+        table.log_left_out(now);
         self.failures.log_due(table, now);
     }
 

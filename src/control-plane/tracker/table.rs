@@ -43,6 +43,10 @@ pub struct TrackedTable {
     pub(crate) failing: BTreeSet<BackendSlot>,
     /// Backends whose state may change without any event, just because time passes.
     pub(crate) changing: BTreeSet<BackendSlot>,
+    /// The groups whose backends are compared, by the time at which that may be due.
+    pub(crate) comparisons: BTreeSet<(Moment, GroupSlot)>,
+    /// At least the groups that each tick must look at, which few of thousands are.
+    pub(crate) changing_groups: BTreeSet<GroupSlot>,
     /// Groups in which a backend has changed since they were last judged.
     pub(crate) unjudged: BTreeSet<GroupSlot>,
     pub(crate) queue: CheckQueue,
@@ -84,6 +88,9 @@ impl TrackedTable {
         }
         self.queue
             .reschedule(backend.entry.group, checks, backend.next_checks());
+        if group.has_left_out() {
+            self.changing_groups.insert(backend.entry.group);
+        }
         if backend.changes_with_time(group) {
             self.changing.insert(slot);
         } else {
@@ -154,15 +161,52 @@ impl TrackedTable {
             .unwrap_or_default()
     }
 
-    /// Returns the groups for which `select` returns a value, each with that value.
+    /// Returns at least the backends that report something about themselves.
+    pub fn reporting(&self) -> impl Iterator<Item = &TrackedBackend> {
+        self.changing
+            .iter()
+            .filter_map(|slot| self.backends.get(slot))
+    }
+
+    /// Returns those groups that change with time for which `select` returns a value, each with
+    /// that value.
     pub(crate) fn select_groups<T>(
         &mut self,
         select: impl Fn(&mut TrackedGroup) -> Option<T>,
     ) -> Vec<(Arc<Group>, T)> {
-        self.groups
-            .values_mut()
-            .filter_map(|group| select(group).map(|value| (Arc::clone(&group.compiled), value)))
-            .collect()
+        let selected = self.changing_groups.iter().filter_map(|slot| {
+            let group = self.groups.get_mut(slot)?;
+            select(group).map(|value| (Arc::clone(&group.compiled), value))
+        });
+        selected.collect()
+    }
+
+    /// Returns a group whose backends must be compared now, and schedules its next comparison.
+    pub(crate) fn take_comparison(&mut self, now: Moment) -> Option<Arc<Group>> {
+        while self.comparisons.first()?.0 <= now {
+            let (due, slot) = self.comparisons.pop_first()?;
+            // A new table may have removed the group, or changed its interval.
+            if let Some(group) = self.groups.get_mut(&slot)
+                && group.compares
+                && group.next_comparison == due
+            {
+                group.next_comparison = now + group.compiled.outlier.interval;
+                self.comparisons.insert((group.next_comparison, slot));
+                return Some(Arc::clone(&group.compiled));
+            }
+        }
+        None
+    }
+
+    /// Logs how many changes got no line of their own, and forgets the groups that need no more
+    /// ticks.
+    pub(crate) fn log_left_out(&mut self, now: Moment) {
+        self.changing_groups.retain(|slot| {
+            self.groups.get(slot).is_some_and(|group| {
+                group.log_left_out(now);
+                group.changes_with_time()
+            })
+        });
     }
 
     /// Ejects a backend. `cause` is shown as the reason, and is the label in metrics.
@@ -200,6 +244,8 @@ impl TrackedTable {
             let returns = first.map_or(0, |at| unix_millis(self.origin + at));
             compiled.standing.set_returns(Return::Backend, returns);
             group.judge_panic(counts, self.ticked);
+            self.changing_groups
+                .extend(group.has_left_out().then_some(slot));
             if !group.outage_begins(counts) {
                 continue;
             }

@@ -36,6 +36,10 @@ impl TransitionLog {
         is_admitted
     }
 
+    pub(crate) fn has_left_out(&self) -> bool {
+        self.left_out.get() > 0
+    }
+
     /// Returns the number of lines that were left out, once their window has ended.
     fn take_left_out(&self, now: Moment) -> Option<u32> {
         let left_out = self.left_out.get();

@@ -86,17 +86,11 @@ pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
 /// the mean of its group. The times themselves cannot be compared with those that workers measure,
 /// because a backend does not measure the same interval.
 pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) {
-    if table
-        .groups
-        .values()
-        .all(|group| group.compiled.adaptive().is_none())
-    {
-        return;
-    }
     let mut sums: BTreeMap<GroupSlot, (f64, u32)> = BTreeMap::new();
     let mut new = Vec::new();
     for slot in &table.changing {
-        let Some(backend) = table.backends.get_mut(slot) else {
+        let backend = table.backends.get_mut(slot);
+        let Some(backend) = backend.filter(|backend| backend.reports.is_some()) else {
             continue;
         };
         let is_new = std::mem::take(&mut backend.reports.is_new);

@@ -21,8 +21,9 @@ pub struct TlsFiles {
     /// Keyed by file; those of the system are at `None`.
     pub authorities: BTreeMap<Option<PathBuf>, Authorities>,
     pub revocations: BTreeMap<PathBuf, Revocations>,
-    /// For hosts that have no other certificate.
-    pub self_signed: Arc<SelfSigned>,
+    /// True if the files were read for a configuration that orders certificates. Until then the
+    /// operator may have certificates that are not known yet.
+    pub may_order: bool,
     /// Challenges of authorities from which certificates are being ordered.
     pub challenges: Arc<Challenges>,
 }
@@ -36,15 +37,17 @@ impl TlsFiles {
             identities: self.identities.clone(),
             authorities: self.authorities.clone(),
             revocations: self.revocations.clone(),
-            self_signed: Arc::clone(&self.self_signed),
+            may_order: self.may_order,
             challenges: Arc::clone(&self.challenges),
         }
     }
 }
 
-/// The files, and the keys of session tickets.
+/// The files, and what the process makes itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SharedTls {
     pub files: Arc<TlsFiles>,
     pub tickets: TicketKeys,
+    /// For hosts that have no other certificate.
+    pub self_signed: Arc<SelfSigned>,
 }

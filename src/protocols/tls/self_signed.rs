@@ -1,12 +1,13 @@
 //! Self-signed certificates, for hosts without any other certificate, for `weir demo` and tests.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use imbl::OrdMap;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
+use weir_config::{Config, SiteConfig};
 
 use crate::server::provider;
 
@@ -16,16 +17,22 @@ use crate::server::provider;
 /// nothing at the start. Clients cannot cause more certificates than there are hosts in the
 /// configuration. Rejected: one certificate for all hosts, which would show each client the names
 /// of all sites.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SelfSigned {
     /// By host; a wildcard begins with "*.".
-    hosts: BTreeMap<Arc<str>, LazyCertificate>,
+    hosts: OrdMap<Arc<str>, LazyCertificate>,
     /// The certificate for clients that ask for no host, or for an unknown one.
-    rest: Option<LazyCertificate>,
+    rest: LazyCertificate,
 }
 
-/// A certificate that is made when it is first needed; `None` if that fails.
-type LazyCertificate = Arc<OnceLock<Option<Arc<CertifiedKey>>>>;
+/// A certificate that is made when it is first needed.
+#[derive(Clone, Debug, Default)]
+struct LazyCertificate {
+    /// The number of sites that it is for.
+    sites: usize,
+    /// `None` if it cannot be made.
+    made: Arc<OnceLock<Option<Arc<CertifiedKey>>>>,
+}
 
 /// The private key of all self-signed certificates of this process.
 static KEY: LazyLock<Option<(KeyPair, Arc<dyn SigningKey>)>> = LazyLock::new(|| {
@@ -35,34 +42,64 @@ static KEY: LazyLock<Option<(KeyPair, Arc<dyn SigningKey>)>> = LazyLock::new(|| 
     Some((key, loaded))
 });
 
-/// Equal if they are for the same hosts.
-impl PartialEq for SelfSigned {
-    fn eq(&self, other: &SelfSigned) -> bool {
-        self.rest.is_some() == other.rest.is_some() && self.hosts.keys().eq(other.hosts.keys())
+impl PartialEq for LazyCertificate {
+    fn eq(&self, other: &LazyCertificate) -> bool {
+        self.sites == other.sites
     }
 }
 
-impl Eq for SelfSigned {}
+impl Eq for LazyCertificate {}
 
 impl SelfSigned {
-    /// Returns certificates for these hosts, or for none at all if there are no sites that need
-    /// them. Keeps those that were already made.
+    /// Returns certificates for the sites of a configuration.
     #[must_use]
-    pub fn with_hosts(&self, hosts: Option<&BTreeSet<Arc<str>>>) -> SelfSigned {
-        let kept = hosts.into_iter().flatten().map(|host| {
-            let certificate = self.hosts.get(host).cloned().unwrap_or_default();
-            (Arc::clone(host), certificate)
-        });
-        SelfSigned {
-            hosts: kept.collect(),
-            rest: hosts.map(|_| self.rest.clone().unwrap_or_default()),
+    pub fn of(config: &Config) -> SelfSigned {
+        let mut all = SelfSigned::default();
+        for site in config
+            .sites
+            .iter()
+            .filter(|site| config.may_self_sign(site))
+        {
+            all.add(site);
+        }
+        all
+    }
+
+    /// Returns certificates for the configuration that follows `before`, for which these are. Keeps
+    /// those that were already made, and reads only the sites that differ.
+    #[must_use]
+    pub fn after(&self, before: &Config, config: &Config) -> SelfSigned {
+        let mut all = self.clone();
+        for site in config
+            .sites_not_in(before)
+            .filter(|site| config.may_self_sign(site))
+        {
+            all.add(site);
+        }
+        for site in before
+            .sites_not_in(config)
+            .filter(|site| before.may_self_sign(site))
+        {
+            all.remove(site);
+        }
+        all
+    }
+
+    fn add(&mut self, site: &SiteConfig) {
+        self.rest.sites += 1;
+        for host in &site.hosts {
+            self.hosts.entry(host.to_string().into()).or_default().sites += 1;
         }
     }
 
-    /// Whether there is a certificate for a host of the configuration.
-    #[must_use]
-    pub fn has(&self, host: &str) -> bool {
-        self.hosts.contains_key(host)
+    fn remove(&mut self, site: &SiteConfig) {
+        self.rest.sites = self.rest.sites.saturating_sub(1);
+        for host in site.hosts.iter().map(ToString::to_string) {
+            match self.hosts.get_mut(host.as_str()) {
+                Some(certificate) if certificate.sites > 1 => certificate.sites -= 1,
+                _ => drop(self.hosts.remove(host.as_str())),
+            }
+        }
     }
 
     /// Returns the certificate for a name in lower case, if that is a known host or below one.
@@ -79,7 +116,10 @@ impl SelfSigned {
     /// Returns the certificate for clients that ask for no host, as they do if the URL has an
     /// address, or for an unknown one.
     pub(crate) fn certificate_of_rest(&self) -> Option<Arc<CertifiedKey>> {
-        made(self.rest.as_ref()?, || {
+        if self.rest.sites == 0 {
+            return None;
+        }
+        made(&self.rest, || {
             let addresses = self
                 .hosts
                 .keys()
@@ -96,7 +136,7 @@ fn made(
     certificate: &LazyCertificate,
     names: impl FnOnce() -> Vec<String>,
 ) -> Option<Arc<CertifiedKey>> {
-    let made = certificate.get_or_init(|| {
+    let made = certificate.made.get_or_init(|| {
         let (key, loaded) = KEY.as_ref()?;
         let certificate = sign(names(), key).ok()?;
         let chain = vec![certificate.der().clone()];
@@ -132,8 +172,12 @@ mod tests {
 
     #[test]
     fn each_host_has_its_own_certificate_which_names_no_other() {
-        let hosts = ["a.test", "*.b.test", "192.0.2.1"].map(Arc::from);
-        let all = SelfSigned::default().with_hosts(Some(&hosts.clone().into()));
+        let config = |site: &str| {
+            let text = format!("[[site]]\nbackends = [\"127.0.0.1:1\"]\n{site}");
+            weir_config::load(&text, "weir.toml").unwrap()
+        };
+        let first = config(r#"hosts = ["a.test", "*.b.test", "192.0.2.1"]"#);
+        let all = SelfSigned::of(&first);
         let text = |key: &CertifiedKey| String::from_utf8_lossy(&key.cert[0]).into_owned();
         let one = all.certificate_of("a.test").unwrap();
         assert!(text(&one).contains("a.test") && !text(&one).contains("b.test"));
@@ -143,9 +187,10 @@ mod tests {
         let rest = all.certificate_of_rest().unwrap();
         assert!(text(&rest).contains("localhost") && !text(&rest).contains("a.test"));
 
-        let fewer = all.with_hosts(Some(&hosts[..1].iter().cloned().collect()));
+        let fewer = all.after(&first, &config(r#"hosts = "a.test""#));
         assert!(Arc::ptr_eq(&fewer.certificate_of("a.test").unwrap(), &one));
         assert!(fewer.certificate_of("x.b.test").is_none());
-        assert!(all.with_hosts(None).certificate_of_rest().is_none());
+        let none = all.after(&first, &config("hosts = \"a.test\"\ncertificate = false"));
+        assert!(none == SelfSigned::default() && none.certificate_of_rest().is_none());
     }
 }

@@ -105,7 +105,7 @@ impl ServerTls {
             certificates: certificates.names.clone(),
             self_signed: match own {
                 Some(_) => Arc::default(),
-                None => Arc::clone(&files.self_signed),
+                None => Arc::clone(&shared.self_signed),
             },
             challenges: Arc::clone(&shared.files.challenges),
             default: options.default_certificate.clone(),

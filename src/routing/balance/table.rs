@@ -64,6 +64,7 @@ pub struct Table {
     /// Listeners by [`ListenerSlot`]; `None` if a slot is no longer in use.
     pub listeners: Vec<Option<Arc<Listener>>>,
     /// Groups by [`GroupIndex`]: those of the configuration in its order, then subsets of them.
+    /// The position of a removed group may be vacant.
     pub groups: ObjectList<Group>,
     /// Shard rules by [`ShardIndex`].
     pub shards: Vec<Arc<ShardRule>>,

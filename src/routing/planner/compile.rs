@@ -212,12 +212,9 @@ pub fn plan_with_pauses(
     let outdated_groups = groups.follow(config);
     let outdated_shards = shards.follow(config);
     let outdated_sites = sites.follow(config);
-    let may_have_other_subsets = !outdated_shards.is_empty()
-        || sites::require_labels(&outdated_sites, config)
-        || !subsets.come_after(config.groups.len());
     let has_moved = MovedGroups {
         whole: outdated_groups.has_moved,
-        subsets: may_have_other_subsets && subsets.follow(shards, sites, config.groups.len()),
+        subsets: subsets.follow(&outdated_shards, &outdated_sites, config),
     };
     shards.compile(outdated_shards, has_moved, subsets, context);
     let shard_bytes = shards.table_bytes();

@@ -181,7 +181,7 @@ impl Config {
     #[must_use]
     pub fn with_members(&self, members: &Members) -> Config {
         let mut with = self.clone();
-        for (at, own) in self.external_groups() {
+        for (at, own) in self.groups_with_paths() {
             let file = own.backends_file.as_ref();
             let Some(found) = file.and_then(|path| members.get(path)) else {
                 continue;

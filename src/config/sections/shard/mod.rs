@@ -3,6 +3,7 @@
 //! Duplicate keys and overlapping ranges are rejected, so that the order of the file never decides
 //! which group gets a key.
 
+pub(crate) mod map;
 pub(crate) mod ranges;
 
 use std::collections::{BTreeSet, HashMap};
@@ -22,6 +23,7 @@ use crate::reader::references::{GroupRef, ShardRef};
 use crate::reader::text::{field_name, header_name, label, name, parameter_name, refuse};
 use crate::reader::units::Refusal;
 use crate::reader::value::{Data, Place, Value};
+use map::{ENTRIES_MAX, ShardMap};
 use ranges::KeyRange;
 
 pub use weir_hashing::HashAlgorithm;
@@ -144,7 +146,7 @@ one_of! {
     /// The function that maps a key to a group.
     pub enum ShardFunction {
         /// Single keys.
-        Map(Vec<MapEntry>) = "map", like [{ key = "acme", group = "app" }];
+        Map(ShardMap) = "map", like [{ key = "acme", group = "app" }];
         /// Prefixes of keys; the longest match wins.
         Prefix(Vec<PrefixEntry>) = "prefix", like [{ prefix = "eu-", group = "app" }];
         /// Ranges of integers, both ends included (other keys are malformed), or of strings,
@@ -325,9 +327,38 @@ impl ShardConfig {
 
     /// Returns every destination that the rule names, including those in its handover, sorted.
     pub(crate) fn named_destinations(&self) -> BTreeSet<DestinationRef> {
-        let mut destinations = self.destinations();
+        let mut destinations = self.named_beside_maps();
+        destinations.extend(self.maps().flat_map(ShardMap::destinations));
+        destinations
+    }
+
+    /// Returns the destinations that this rule names and `other` does not. What their maps have in
+    /// common is not read.
+    pub(crate) fn destinations_not_in(&self, other: &ShardConfig) -> BTreeSet<DestinationRef> {
+        let mut found = self.named_beside_maps();
+        for map in self.maps() {
+            match other.function.map() {
+                Some(other) => found.extend(map.different_destinations(other)),
+                None => found.extend(map.destinations()),
+            }
+        }
+        let named = other.named_beside_maps();
+        found.retain(|to| !named.contains(to) && !other.maps().any(|map| map.leads_to(*to)));
+        found
+    }
+
+    /// Returns the map of the rule and that of its handover, as far as it has them.
+    fn maps(&self) -> impl Iterator<Item = &ShardMap> {
+        let former = self.handover.iter().map(|before| &before.function);
+        former
+            .chain([&self.function])
+            .filter_map(ShardFunction::map)
+    }
+
+    fn named_beside_maps(&self) -> BTreeSet<DestinationRef> {
+        let mut destinations = self.present_beside_map();
         if let Some(before) = &self.handover {
-            destinations.extend(before.function.destinations());
+            destinations.extend(before.function.listed_destinations());
             destinations.extend(before.default.map(|default| default.0));
         }
         destinations
@@ -335,7 +366,12 @@ impl ShardConfig {
 
     /// Returns every rule to which this rule leads, sorted.
     pub(crate) fn next_rules(&self) -> BTreeSet<ShardRef> {
-        let destinations = self.destinations().into_iter();
+        let of_map = self
+            .function
+            .map()
+            .into_iter()
+            .flat_map(ShardMap::next_rules);
+        let destinations = of_map.chain(self.present_beside_map());
         let rules = destinations.filter_map(|to| match to {
             DestinationRef::Group(_) => None,
             DestinationRef::Shard(rule) => Some(rule),
@@ -343,8 +379,8 @@ impl ShardConfig {
         rules.collect()
     }
 
-    fn destinations(&self) -> BTreeSet<DestinationRef> {
-        let mut destinations = self.function.destinations();
+    fn present_beside_map(&self) -> BTreeSet<DestinationRef> {
+        let mut destinations = self.function.listed_destinations();
         destinations.extend(self.default.map(|default| default.0));
         let outcomes = [
             self.missing,
@@ -370,13 +406,22 @@ impl ShardKey {
 }
 
 impl ShardFunction {
-    /// Returns every destination that the function can lead to, sorted.
-    fn destinations(&self) -> BTreeSet<DestinationRef> {
+    /// Returns the map, if the function is one.
+    #[must_use]
+    pub fn map(&self) -> Option<&ShardMap> {
+        match self {
+            ShardFunction::Map(map) => Some(map),
+            _ => None,
+        }
+    }
+
+    /// Returns every destination that the function can lead to, unless it is a map.
+    fn listed_destinations(&self) -> BTreeSet<DestinationRef> {
         match self {
             ShardFunction::Hash(hash) => {
                 hash.groups.iter().map(|group| group.destination).collect()
             }
-            ShardFunction::Map(entries) => entries.iter().map(|entry| entry.destination).collect(),
+            ShardFunction::Map(_) => BTreeSet::new(),
             ShardFunction::Modulo(targets) => targets.iter().map(|target| target.0).collect(),
             ShardFunction::Prefix(entries) => {
                 entries.iter().map(|entry| entry.destination).collect()
@@ -521,9 +566,9 @@ fn check_function(function: &ShardFunction, keys: &Value<'_>, reader: &mut Reade
     }
     let spread = keys.get("hash").and_then(|hash| hash.get("groups"));
     for (list, max) in [
-        (keys.get("map"), 1_000_000),
-        (keys.get("prefix"), 1_000_000),
-        (keys.get("ranges"), 1_000_000),
+        (keys.get("map"), ENTRIES_MAX),
+        (keys.get("prefix"), ENTRIES_MAX),
+        (keys.get("ranges"), ENTRIES_MAX),
         (keys.get("modulo"), GROUPS_MAX),
         (spread, GROUPS_MAX),
     ] {

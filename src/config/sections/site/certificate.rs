@@ -6,7 +6,7 @@
 //! host would need a new certificate for all. Authorities limit the number of orders by registered
 //! domain, mostly to 50 a week. For more hosts below one domain, use a wildcard.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use super::SiteConfig;
 use super::route::HostPattern;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
+use crate::reader::object_list::ObjectList;
 use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Value};
 use crate::sections::listener::Protocol;
@@ -75,19 +76,21 @@ impl Field for SiteCertificate {
 }
 
 impl Config {
-    /// Returns the hosts, as they are written, of the sites that must be reachable over TLS even
-    /// without a certificate of their own; `None` if there is no such site.
+    /// Reports whether a site must be reachable over TLS even without a certificate of its own.
     #[must_use]
-    pub fn hosts_over_tls(&self) -> Option<BTreeSet<Arc<str>>> {
-        let mut sites = self
-            .sites
-            .iter()
-            .filter(|site| site.certificate != Some(SiteCertificate::NotOrdered))
-            .filter(|site| self.is_served_over_tls(site))
-            .peekable();
-        sites.peek()?;
-        let hosts = sites.flat_map(|site| &site.hosts);
-        Some(hosts.map(|host| host.to_string().into()).collect())
+    pub fn may_self_sign(&self, site: &SiteConfig) -> bool {
+        site.certificate != Some(SiteCertificate::NotOrdered) && self.is_served_over_tls(site)
+    }
+
+    /// Returns at least the sites that `other` does not serve in the same way.
+    pub fn sites_not_in<'c>(&'c self, other: &'c Config) -> impl Iterator<Item = &'c SiteConfig> {
+        static NO_SITES: ObjectList<SiteConfig> = ObjectList::new();
+        let others = if self.listeners == other.listeners {
+            &other.sites
+        } else {
+            &NO_SITES
+        };
+        self.sites.objects_not_in(others).map(|site| &**site)
     }
 
     /// Returns the hosts for each of which weir orders a certificate by itself, unless the operator
@@ -103,25 +106,57 @@ impl Config {
     /// Returns the hosts of [`Config::automatic_hosts`] even if weir cannot order certificates.
     #[must_use]
     pub fn hosts_to_order(&self) -> BTreeSet<&str> {
+        let hosts = self
+            .sites
+            .iter()
+            .flat_map(|site| self.public_hosts_of(site));
+        self.without_taken(hosts.collect())
+    }
+
+    /// Returns those of `hosts` that are among the [`Config::automatic_hosts`].
+    #[must_use]
+    pub fn automatic_among<'h>(&self, hosts: &BTreeSet<&'h str>) -> BTreeSet<&'h str> {
+        if hosts.is_empty() || self.obstacle_to_orders().is_some() {
+            return BTreeSet::new();
+        }
+        let mut hosts = hosts.clone();
+        match &*self.index {
+            Some(index) => {
+                hosts.retain(|host| {
+                    let sites = index.hosts.get(&Some(HostPattern::Exact((*host).into())));
+                    let mut sites = sites.into_iter().flatten().map(|at| &self.sites[*at]);
+                    sites.any(|site| self.public_hosts_of(site).any(|own| own == *host))
+                });
+                self.without_taken(hosts)
+            }
+            None => {
+                let all = self.hosts_to_order();
+                hosts.retain(|host| all.contains(host));
+                hosts
+            }
+        }
+    }
+
+    /// Returns the hosts of a site for which certificates are ordered, unless there are some.
+    pub fn public_hosts_of<'s>(&self, site: &'s SiteConfig) -> impl Iterator<Item = &'s str> {
+        let orders = site.certificate.is_none() && self.is_served_over_tls(site);
+        let hosts = site.hosts.iter().take_while(move |_| orders);
+        hosts.filter_map(|host| match host {
+            HostPattern::Exact(name) => Some(&**name).filter(|name| is_public(name)),
+            HostPattern::Wildcard(_) => None,
+        })
+    }
+
+    fn without_taken<'h>(&self, mut hosts: BTreeSet<&'h str>) -> BTreeSet<&'h str> {
         // A certificate with the name of a host would be overwritten.
         let others = self
             .certificates
             .iter()
             .filter(|certificate| !certificate.automatic);
-        let taken: HashSet<&str> = others
-            .flat_map(|certificate| certificate.names.iter().chain(&certificate.name))
-            .map(|name| &**name)
-            .collect();
-        let sites = self.sites.iter().filter(|site| site.certificate.is_none());
-        sites
-            .filter(|site| self.is_served_over_tls(site))
-            .flat_map(|site| &site.hosts)
-            .filter_map(|host| match host {
-                HostPattern::Exact(name) => Some(&**name),
-                HostPattern::Wildcard(_) => None,
-            })
-            .filter(|name| is_public(name) && !taken.contains(name))
-            .collect()
+        for name in others.flat_map(|other| other.names.iter().chain(&other.name)) {
+            hosts.remove(&**name);
+        }
+        hosts
     }
 
     /// Returns why weir cannot order certificates for the hosts of sites; `None` if it can.

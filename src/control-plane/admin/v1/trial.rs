@@ -88,6 +88,9 @@ pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Resul
     };
     let path = sources.node.config_path.clone();
     let edited = spawn_blocking(move || {
+        if config_file::is_unchanged(&snapshot.file) {
+            return None;
+        }
         // No node starts from a file with mistakes.
         let (file, _) = config_file::read(&path).ok()?;
         let present = &snapshot.document;

@@ -20,9 +20,11 @@ mod order;
 mod records;
 mod state;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use imbl::{OrdMap, OrdSet};
 use instant_acme::ChallengeType;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -58,9 +60,13 @@ const LIMITED_PAUSE: Duration = Duration::from_secs(60);
 struct OrderSettings {
     settings: AcmeConfig,
     files: Arc<TlsFiles>,
-    wanted: Vec<Wanted>,
+    /// By the position of the certificate in the configuration.
+    wanted: OrdMap<usize, Arc<Wanted>>,
+    /// The hosts that have no certificate in the configuration, each after the time until which
+    /// one of the operator covers it.
+    hosts: OrdSet<(Duration, Arc<str>)>,
     /// Certificates of hosts that need none any more, each with the time of its removal.
-    obsolete: Vec<(Arc<str>, Duration)>,
+    obsolete: OrdMap<Arc<str>, Duration>,
     /// The kinds of challenges that listeners can answer, the most likely to succeed first.
     kinds: Vec<ChallengeType>,
 }
@@ -85,54 +91,114 @@ impl CertificateOrders {
 
     /// Sets the configuration, and the certificates that are in use.
     pub(super) fn follow(&self, config: &Config, files: &Arc<TlsFiles>) {
-        let directory = &config.acme.directory;
-        let now = unix_time();
+        let mut next = OrderSettings {
+            settings: config.acme.clone(),
+            files: Arc::clone(files),
+            kinds: kinds_of(&config.listeners),
+            ..OrderSettings::default()
+        };
+        next.add(config, config.automatic_hosts(), |_| true);
+        self.orders.send_if_modified(|present| {
+            let before = std::mem::replace(present, next);
+            !(before.is_idle() && present.is_idle())
+        });
+    }
+
+    /// Follows a configuration with the same certificates and settings as the one `before`. Looks
+    /// only at the hosts of the sites that differ.
+    pub(super) fn follow_sites(&self, before: &Config, config: &Config) {
+        let hosts: BTreeSet<&str> = [(before, config), (config, before)]
+            .into_iter()
+            .flat_map(|(one, other)| {
+                one.sites_not_in(other)
+                    .flat_map(|site| one.public_hosts_of(site))
+            })
+            .collect();
+        self.orders.send_if_modified(|present| {
+            for host in &hosts {
+                present.hosts.remove(&present.key_of(host));
+            }
+            if !hosts.is_empty() {
+                present.add(config, config.automatic_among(&hosts), |name| {
+                    hosts.contains(name)
+                });
+            }
+            !hosts.is_empty()
+        });
+    }
+}
+
+impl OrderSettings {
+    /// Decides about the certificates for whose names `is_affected` holds, and adds the other
+    /// `hosts`. These are the affected names among [`Config::automatic_hosts`].
+    fn add(
+        &mut self,
+        config: &Config,
+        mut hosts: BTreeSet<&str>,
+        is_affected: impl Fn(&str) -> bool,
+    ) {
+        let files = Arc::clone(&self.files);
         let sources = files.certificates.sources();
-        // Without a self-signed certificate for the host, the certificates of the operator have not
-        // been read yet.
-        let mut hosts = config.automatic_hosts();
-        hosts.retain(|host| files.self_signed.has(host));
-        let mut wanted = Vec::new();
-        let mut obsolete = Vec::new();
-        for (position, certificate) in config.certificates.iter().enumerate() {
-            // A certificate without a source has not been read yet. It may exist, so it is not
-            // ordered.
+        // A certificate that has not been read yet may exist, or cover a host. So nothing is
+        // ordered for these.
+        let are_read = files.may_order && sources.len() >= config.certificates.len();
+        let now = unix_time();
+        for (position, certificate) in config.certificates.positioned() {
+            let name = certificate.name.as_deref().unwrap_or_default();
+            if !is_affected(name) {
+                continue;
+            }
+            let is_needed = hosts.remove(name) && files.certificates.covered_until(name) <= now;
+            self.wanted.remove(&position);
+            self.obsolete.remove(name);
             let source = sources
                 .get(position)
                 .filter(|source| *source.place == place_of(certificate));
-            let name = certificate.name.as_deref().unwrap_or_default();
-            let is_obsolete = certificate.automatic
-                && !(hosts.contains(name) && files.certificates.covered_until(name) <= now);
             match source.map(|source| source.certificate.clone()) {
-                Some(present) if is_obsolete => {
+                Some(present) if certificate.automatic && !is_needed => {
                     let until = present.map_or(Duration::ZERO, |issued| state::renewal_of(&issued));
-                    obsolete.push((name.into(), until));
+                    self.obsolete.insert(name.into(), until);
                 }
                 Some(present) if !certificate.names.is_empty() => {
-                    wanted.push(Wanted::new(certificate, directory, present));
+                    let wanted = Wanted::new(certificate, &self.settings.directory, present);
+                    self.wanted.insert(position, Arc::new(wanted));
                 }
                 _ => {}
             }
-            hosts.remove(name);
         }
-        wanted.extend(
-            hosts.into_iter().map(|host| {
-                Wanted::for_host(host, directory, files.certificates.covered_until(host))
-            }),
-        );
-        let before = self.orders.borrow();
-        let is_idle = before.wanted.is_empty() && before.obsolete.is_empty();
-        drop(before);
-        if is_idle && wanted.is_empty() && obsolete.is_empty() {
-            return;
+        for host in hosts.into_iter().filter(|_| are_read) {
+            self.hosts.insert(self.key_of(host));
         }
-        self.orders.send_replace(OrderSettings {
-            settings: config.acme.clone(),
-            files: Arc::clone(files),
-            wanted,
-            obsolete,
-            kinds: kinds_of(&config.listeners),
-        });
+    }
+
+    fn key_of(&self, host: &str) -> (Duration, Arc<str>) {
+        (self.files.certificates.covered_until(host), host.into())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.wanted.is_empty() && self.hosts.is_empty() && self.obsolete.is_empty()
+    }
+
+    /// Returns the certificate that is due first.
+    fn next(&self, now: Duration) -> Option<Wanted> {
+        let of_host = self.hosts.get_min().map(|host| self.for_host(host));
+        let configured = self.wanted.values().map(Arc::as_ref);
+        let all = configured.chain(&of_host);
+        all.min_by_key(|wanted| wanted.due(now)).cloned()
+    }
+
+    /// Returns `wanted` with the present state of its order; `None` if it is no longer ordered.
+    fn latest(&self, wanted: &Wanted) -> Option<Wanted> {
+        let host = Some(self.key_of(&wanted.name)).filter(|host| self.hosts.contains(host));
+        let of_host = host.map(|host| self.for_host(&host));
+        let configured = self.wanted.values().map(Arc::as_ref);
+        let mut all = configured.chain(&of_host);
+        all.find(|present| present.is_same(wanted)).cloned()
+    }
+
+    fn for_host(&self, key: &(Duration, Arc<str>)) -> Wanted {
+        let (covered_until, host) = key;
+        Wanted::for_host(host, &self.settings.directory, *covered_until)
     }
 }
 
@@ -205,15 +271,14 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
     loop {
         let present = orders.borrow_and_update().clone();
         let now = unix_time();
-        let obsolete = present.obsolete.iter().filter(|(_, until)| *until <= now);
+        let obsolete = present.obsolete.iter().filter(|(_, until)| **until <= now);
         let obsolete: Vec<&str> = obsolete.map(|(name, _)| &**name).collect();
         if !obsolete.is_empty() && records.is_next_node(0) {
             records.remove(&obsolete).await;
             sleep(PAUSE).await;
             continue;
         }
-        let next = present.wanted.iter().min_by_key(|wanted| wanted.due(now));
-        let pause = match next {
+        let pause = match &present.next(now) {
             None => SLEEP_MAX,
             Some(next) => match next.due(now).checked_sub(now) {
                 Some(pause) if !pause.is_zero() => pause.min(SLEEP_MAX),
@@ -305,6 +370,8 @@ async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> 
 mod tests {
     use super::*;
     use weir_config::load;
+    use weir_document::{Operation, Section, split, validate, validate_change};
+    use weir_fixtures::simulated::{SeededRng, for_seeds};
     use weir_tls::{CertificateSet, CertificateSource};
 
     use crate::certificates::CertificateReader;
@@ -341,19 +408,72 @@ mod tests {
         let config = load(&file, "weir.toml").unwrap();
         let orders = CertificateOrders::default();
         orders.follow(&config, &Arc::default());
-        assert!(orders.orders.borrow().wanted.is_empty(), "nothing was read");
+        assert!(orders.orders.borrow().is_idle(), "nothing was read");
         let files = CertificateReader::default().read_now(&config);
         orders.follow(&config, &Arc::new(files));
         let orders = orders.orders.borrow();
         let now = unix_time();
-        let due = orders
-            .wanted
+        let next = orders.next(now).unwrap();
+        assert!(&*next.name == "b.net" && next.due(now) <= now && orders.wanted.len() == 1);
+        let hosts = orders
+            .hosts
             .iter()
-            .map(|wanted| (&*wanted.name, wanted.due(now) <= now));
+            .map(|(until, host)| (&**host, *until > now));
+        assert_eq!(hosts.collect::<Vec<_>>(), [("www.a.net", true)]);
         assert_eq!(
-            due.collect::<Vec<_>>(),
-            [("b.net", true), ("www.a.net", false)]
+            orders.obsolete,
+            OrdMap::unit("gone.net".into(), Duration::ZERO)
         );
-        assert_eq!(orders.obsolete, [("gone.net".into(), Duration::ZERO)]);
+    }
+
+    #[test]
+    fn changes_of_sites_lead_to_the_orders_of_the_whole_configuration() {
+        let file = "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:80\"\n\
+                    [[listener]]\nname = \"b\"\naddress = \"127.0.0.1:443\"\ntls = {}\n\
+                    [[listener]]\nname = \"c\"\naddress = \"127.0.0.1:444\"\ntls = {}\n\
+                    [[site]]\nhosts = \"first.net\"\nbackends = [\"127.0.0.1:1\"]\n\
+                    [[certificate]]\nnames = \"h0.net\"\nautomatic = true\n\
+                    [[certificate]]\nname = \"own\"\nnames = \"h1.net\"\n";
+        let contents = |orders: &CertificateOrders| {
+            let orders = orders.orders.borrow();
+            let wanted: Vec<usize> = orders.wanted.keys().copied().collect();
+            (wanted, orders.hosts.clone(), orders.obsolete.clone())
+        };
+        for_seeds("orders_of_sites", 4, |seed| {
+            let mut rng = SeededRng::new(seed);
+            let process = Section::new();
+            let mut document = split(file).unwrap().document;
+            let mut config = validate(&process, &document).unwrap();
+            let files = Arc::new(CertificateReader::default().read_now(&config));
+            let orders = CertificateOrders::default();
+            orders.follow(&config, &files);
+            for _ in 0..50 {
+                let path = Family::Sites.member(&format!("s{}", rng.below(3)));
+                let value = serde_json::from_value(serde_json::json!({
+                    "hosts": format!("h{}.net", rng.below(3)),
+                    "listeners": (["a", "b", "c"][rng.below(3) as usize]),
+                    "return": {"status": 200},
+                }));
+                let op = match rng.below(3) {
+                    0 => Operation::Delete { path },
+                    _ => Operation::Put {
+                        path,
+                        value: value.unwrap(),
+                        place: None,
+                    },
+                };
+                let Ok(changed) = document.apply(&[op]) else {
+                    continue;
+                };
+                let Ok(next) = validate_change(&process, &document, &config, &changed) else {
+                    continue;
+                };
+                orders.follow_sites(&config, &next);
+                let expected = CertificateOrders::default();
+                expected.follow(&next, &files);
+                assert_eq!(contents(&orders), contents(&expected));
+                (document, config) = (changed, next);
+            }
+        });
     }
 }

@@ -49,9 +49,7 @@ impl Records {
 
     /// Returns `wanted` with the present state of its order; `None` if it is no longer ordered.
     pub(super) fn latest(&self, wanted: &Wanted) -> Option<Wanted> {
-        let orders = self.orders.borrow();
-        let mut present = orders.wanted.iter();
-        present.find(|present| present.is_same(wanted)).cloned()
+        self.orders.borrow().latest(wanted)
     }
 
     /// Writes the result of an order.

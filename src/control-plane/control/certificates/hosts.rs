@@ -1,6 +1,6 @@
 //! The hosts of sites, and the certificates that they get.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use weir_config::{Config, SiteCertificate};
@@ -52,7 +52,12 @@ impl CertificateUse {
 /// self-signed one. `weir check` and the log show them.
 #[must_use]
 pub fn host_certificates(config: &Config, files: &TlsFiles) -> Vec<String> {
-    let hosts = config.hosts_over_tls().unwrap_or_default();
+    let sites = config
+        .sites
+        .iter()
+        .filter(|site| config.may_self_sign(site));
+    let hosts = sites.flat_map(|site| &site.hosts);
+    let hosts: BTreeSet<String> = hosts.map(ToString::to_string).collect();
     let lacking = hosts.iter().filter(|host| !files.certificates.covers(host));
     let to_order = config.hosts_to_order();
     let (ordered, own): (Vec<&str>, Vec<&str>) = lacking

@@ -6,6 +6,7 @@
 
 mod cache;
 mod expiry;
+mod groups;
 mod hosts;
 mod parallel;
 mod reading;
@@ -92,12 +93,15 @@ pub struct CertificatePlaces {
     certificates: Vec<CertificatePlace>,
     /// One for each of these certificates.
     uses: Vec<CertificateUse>,
-    /// The hosts with a self-signed certificate as long as there is no other.
-    self_signed: Option<BTreeSet<Arc<str>>>,
+    /// True if certificates are ordered. It stays so when the last site that needs one is removed.
+    orders: bool,
     challenges: Vec<Challenge>,
     directory: Option<PathBuf>,
     /// Client certificates that weir presents to backends, with their keys.
     identities: BTreeSet<Paths>,
+    /// The authorities of clients, and that for orders.
+    issuers: BTreeSet<Option<PathBuf>>,
+    /// All authorities: the issuers, and those of backends.
     authorities: BTreeSet<Option<PathBuf>>,
     revocations: BTreeSet<PathBuf>,
 }
@@ -105,22 +109,16 @@ pub struct CertificatePlaces {
 impl CertificatePlaces {
     #[must_use]
     pub fn of(config: &Config) -> CertificatePlaces {
-        let groups = config
-            .groups
-            .iter()
-            .flat_map(|group| group.all_tls())
-            .map(|(_, tls)| tls);
-        let verified = groups
-            .clone()
-            .filter(|tls| !tls.insecure_skip_verify && tls.ca.is_none());
-        let issuers = config
-            .client_auths()
-            .filter_map(|(_, auth)| auth.ca_file.clone().map(Some));
         let orders = config
             .certificates
             .iter()
             .any(|certificate| !certificate.names.is_empty())
             || !config.automatic_hosts().is_empty();
+        let issuers = config
+            .client_auths()
+            .filter_map(|(_, auth)| auth.ca_file.clone().map(Some))
+            .chain(orders.then(|| config.acme.ca_file.clone()))
+            .collect();
         CertificatePlaces {
             certificates: config
                 .certificates
@@ -128,16 +126,12 @@ impl CertificatePlaces {
                 .map(|certificate| CertificatePlace::of(certificate))
                 .collect(),
             uses: CertificateUse::all(config),
-            self_signed: config.hosts_over_tls(),
+            orders,
             challenges: acme::challenges_of(config),
             directory: config.tls.certificate_directory.clone(),
-            identities: groups
-                .filter_map(|tls| Some(paths_of(tls.cert_file.as_ref()?, tls.key_file.as_ref())))
-                .collect(),
-            authorities: issuers
-                .chain(verified.map(|tls| tls.ca_file.clone()))
-                .chain(orders.then(|| config.acme.ca_file.clone()))
-                .collect(),
+            identities: groups::identities_of(config),
+            authorities: groups::all_authorities(config, &issuers),
+            issuers,
             revocations: config
                 .client_auths()
                 .filter_map(|(_, auth)| auth.crl_file.clone())
@@ -456,7 +450,7 @@ impl Memory {
             certificates: before
                 .certificates
                 .with_sources(self.sources(&places, &inside)),
-            self_signed: Arc::new(before.self_signed.with_hosts(places.self_signed.as_ref())),
+            may_order: places.orders,
             challenges: Arc::new(Challenges::new(places.challenges.clone())),
             identities: places
                 .identities

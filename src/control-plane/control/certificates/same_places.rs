@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use weir_config::{Config, GroupTls, SiteConfig};
+use weir_config::{Config, GroupTls, SiteCertificate, SiteConfig};
 
 use super::CertificatePlaces;
+use super::groups::{all_authorities, identities_of};
 
 impl CertificatePlaces {
     /// Returns the places for a configuration that follows `before`, whose places are `known`.
@@ -18,13 +19,19 @@ impl CertificatePlaces {
             == (&config.listeners, &config.certificates)
             && (&before.acme, &before.tls) == (&config.acme, &config.tls)
             && (&before.store, &before.cluster) == (&config.store, &config.cluster)
-            && has_same_groups(before, config)
-            && has_same_hosts(before, config);
+            && (has_same_groups(before, config) || known.have_groups_of(config))
+            && has_same_sites(before, config)
+            && (known.orders || !may_need_orders(before, config));
         if is_same {
             known
         } else {
             Arc::new(CertificatePlaces::of(config))
         }
+    }
+
+    fn have_groups_of(&self, config: &Config) -> bool {
+        self.identities == identities_of(config)
+            && self.authorities == all_authorities(config, &self.issuers)
     }
 }
 
@@ -40,27 +47,33 @@ fn tls_of<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTls> {
     settings.map(|(_, tls)| tls).collect()
 }
 
-/// Reports whether the sites that differ have the same hosts over TLS, with the same settings.
-fn has_same_hosts(before: &Config, after: &Config) -> bool {
-    let former = over_tls(before, after);
-    let present = over_tls(after, before);
+/// Reports whether the sites that differ name the same certificates and files.
+fn has_same_sites(before: &Config, after: &Config) -> bool {
+    let former = with_places(before, after);
+    let present = with_places(after, before);
     former.len() == present.len()
         && former.into_iter().zip(present).all(|(one, other)| {
             (&one.hosts, &one.certificate) == (&other.hosts, &other.certificate)
-                && (&one.tls, &one.listeners) == (&other.tls, &other.listeners)
+                && one.client_auth() == other.client_auth()
         })
 }
 
-/// Returns the sites with TLS that `other` lacks.
-fn over_tls<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c SiteConfig> {
-    let sites = config.sites.objects_not_in(&other.sites);
-    sites
-        .map(|site| &**site)
+/// Returns the sites that name a certificate or an authority, and that `other` lacks.
+fn with_places<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c SiteConfig> {
+    config
+        .sites_not_in(other)
         .filter(|site| {
-            let mut listeners = config.listeners_of(site);
-            site.certificate.is_some() || listeners.any(|(_, listener)| listener.tls.is_some())
+            matches!(site.certificate, Some(SiteCertificate::Named(_)))
+                || site.client_auth().is_some()
         })
         .collect()
+}
+
+/// Reports whether a site that differs has a host whose certificate is ordered.
+fn may_need_orders(before: &Config, after: &Config) -> bool {
+    let sites = after.sites_not_in(before);
+    let hosts = sites.flat_map(|site| after.public_hosts_of(site)).collect();
+    !after.automatic_among(&hosts).is_empty()
 }
 
 #[cfg(test)]
@@ -127,7 +140,13 @@ mod tests {
                 let former = Arc::clone(&places);
                 places = CertificatePlaces::after(&before, Arc::clone(&former), &next);
                 kept += usize::from(Arc::ptr_eq(&former, &places));
-                assert_eq!(*places, CertificatePlaces::of(&next));
+                let mut expected = CertificatePlaces::of(&next);
+                if places.orders && Arc::ptr_eq(&former, &places) {
+                    expected.orders = true;
+                    expected.issuers.insert(None);
+                    expected.authorities.insert(None);
+                }
+                assert_eq!(*places, expected);
                 before = next;
             }
             assert!(kept > 0);

@@ -30,7 +30,9 @@ pub struct CertificateWatch {
     changed: mpsc::Receiver<Followed>,
     /// The certificates that are ordered from an authority.
     pub(crate) orders: CertificateOrders,
-    /// When it was last determined which certificates to order.
+    /// The configuration that `orders` has last followed.
+    config: Config,
+    /// When it was last determined for all certificates whether to order them.
     ordered: Instant,
 }
 
@@ -53,6 +55,7 @@ impl CertificateWatch {
             followed,
             changed,
             orders: CertificateOrders::default(),
+            config: Config::default(),
             ordered: Instant::now(),
         }
     }
@@ -84,7 +87,10 @@ impl CertificateWatch {
         if !is_same || self.ordered.elapsed() >= ORDER_EVERY {
             self.ordered = Instant::now();
             self.orders.follow(config, in_use);
+        } else {
+            self.orders.follow_sites(&self.config, config);
         }
+        self.config.clone_from(config);
         self.followed.send_if_modified(|present| {
             let has_moved = !Arc::ptr_eq(&present.places, &places) && present.places != places;
             if has_moved {

@@ -13,7 +13,7 @@ use weir_config::{BackendConfig, Clash, Config, Members};
 use weir_planner::discovered::{Discovered, Resolved};
 use weir_runtime::clock::sleep_until_some;
 use weir_telemetry::stats::ControlStats;
-use weir_tls::TlsFiles;
+use weir_tls::{SelfSigned, TlsFiles};
 
 use crate::certificates::{CertificatePlaces, CertificateWatch};
 use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
@@ -105,6 +105,7 @@ impl Discovery {
     pub(super) async fn start(&mut self, config: &Config, is_takeover: bool) {
         let mut nothing = Resolved::default();
         nothing.tls.tickets = self.resolved.tls.tickets.clone();
+        nothing.tls.self_signed = Arc::new(SelfSigned::of(config));
         let lookup = ConfigLookup {
             config: config.clone(),
             places: Arc::new(CertificatePlaces::of(config)),
@@ -117,6 +118,7 @@ impl Discovery {
         self.log_lookup(&found, config, config);
         let resolved = found.resolved(&nothing);
         self.adopt(found, resolved);
+        self.follower.follow(&self.merged);
         let within = if is_takeover {
             ROUND_TIMEOUT
         } else {
@@ -188,11 +190,24 @@ impl Discovery {
 
     /// Returns the addresses and certificates that the configuration of a lookup needs.
     pub(super) fn resolved_after(&self, found: &ResolvedConfig) -> Resolved {
-        resolver::retained(&found.merged, &found.resolved(&self.resolved))
+        let config = &found.merged;
+        let mut resolved = found.resolved(&self.resolved);
+        if !found.round.is_empty() || !config.has_backend_names_of(&self.merged) {
+            resolved = resolver::retained(config, &resolved);
+        }
+        let self_signed = resolved.tls.self_signed.after(&self.merged, config);
+        if self_signed != *resolved.tls.self_signed {
+            resolved.tls.self_signed = Arc::new(self_signed);
+        }
+        resolved
     }
 
     /// Makes the configuration of a lookup the present one.
     pub(super) fn adopt(&mut self, found: ResolvedConfig, resolved: Resolved) {
+        let config = &found.merged;
+        if config.dns != self.merged.dns || !config.has_backend_names_of(&self.merged) {
+            self.follower.follow(config);
+        }
         (self.members, self.merged, self.resolved) = (found.members, found.merged, resolved);
         self.watch(&found.round, found.places);
     }
@@ -202,14 +217,14 @@ impl Discovery {
         self.merged = config.with_members(&self.members);
     }
 
-    /// Watches the files and names of the configuration, and the certificates at `places`.
+    /// Watches the files of the configuration and the certificates at `places`, after a `round` of
+    /// lookups.
     fn watch(&mut self, round: &Resolutions, places: Arc<CertificatePlaces>) {
         // A file that comes back is read again.
         drop(
             self.new
                 .take_if(|new| !self.members.contains_key(&new.path)),
         );
-        self.follower.follow(&self.merged);
         self.follower.note(round);
         self.stamps
             .retain(|path, _| self.members.contains_key(path));
@@ -360,6 +375,7 @@ impl Discovery {
         self.members.insert(path, backends);
         self.merged = config.with_members(&self.members);
         self.resolved = resolver::retained(&self.merged, &round.added_to(&self.resolved));
+        self.follower.follow(&self.merged);
         self.watch(round, self.certificates.places());
         true
     }

@@ -132,7 +132,8 @@ impl Changes {
             PreparedChange::States(backends)
         } else {
             let mut lookup = self.lookup(origin, &next);
-            let Some(resolved) = lookup.at_once(earlier.found) else {
+            let (present, _) = self.discovery.config();
+            let Some(resolved) = lookup.at_once(earlier.found, present) else {
                 return Ok(ChangeOutcome::NeedsLookup(Box::new((next, lookup))));
             };
             self.bind(origin, &next, resolved, epoch)?

@@ -60,8 +60,13 @@ impl ResolvedConfig {
 
 impl ConfigLookup {
     /// Returns the result without any lookup, if everything is known already: from before, or
-    /// because it was `found` by an earlier lookup for the same change.
-    pub(crate) fn at_once(&mut self, found: Option<ResolvedConfig>) -> Option<ResolvedConfig> {
+    /// because it was `found` by an earlier lookup for the same change. `present` is the merged
+    /// configuration in use, whose names are followed anyway.
+    pub(crate) fn at_once(
+        &mut self,
+        found: Option<ResolvedConfig>,
+        present: &Config,
+    ) -> Option<ResolvedConfig> {
         let places = Arc::clone(&self.places);
         let (mut readings, mut round, mut certificates) = Default::default();
         if let Some(found) = found {
@@ -80,7 +85,8 @@ impl ConfigLookup {
         let certificates = certificates.or_else(|| self.certificates.latest_of(&places))?;
         self.forget();
         let merged = self.config.with_members(&self.members);
-        let complete = resolver::unknown(&merged, &self.resolved).is_empty();
+        let complete = merged.has_backend_names_of(present)
+            || resolver::unknown(&merged, &self.resolved).is_empty();
         complete.then(|| ResolvedConfig {
             places,
             readings,

@@ -399,9 +399,9 @@ impl HealthHandle {
     pub(crate) fn claims(&self) -> BTreeMap<BackendSlot, ReportedStats> {
         let tracker = self.tracker();
         let now = self.now();
-        let backends = tracker.table.backends.iter();
+        let backends = tracker.table.reporting();
         backends
-            .filter_map(|(slot, it)| Some((*slot, compact(it.load_report(now))?)))
+            .filter_map(|backend| Some((backend.entry.slot, compact(backend.load_report(now))?)))
             .collect()
     }
 

@@ -85,6 +85,8 @@ pub(super) struct Sampler {
     known: Vec<Option<KnownBackend>>,
     pub(super) table: Option<Arc<Table>>,
     listeners: BTreeMap<ListenerSlot, PerWorker<ListenerStats>>,
+    /// True if some backend reported about itself at the last measurement.
+    had_claims: bool,
     capacity: u32,
     memory_bytes: u64,
     /// Used processor time in microseconds, and when it was read.
@@ -99,6 +101,7 @@ impl Sampler {
             known: Vec::new(),
             table: None,
             listeners: BTreeMap::new(),
+            had_claims: false,
             capacity: 0,
             memory_bytes: memory_of_machine(),
             cpu: None,
@@ -209,6 +212,10 @@ impl Sampler {
         claims: &BTreeMap<BackendSlot, ReportedStats>,
     ) -> BTreeSet<u64> {
         let mut changed = BTreeSet::new();
+        let had_claims = std::mem::replace(&mut self.had_claims, !claims.is_empty());
+        if !had_claims && claims.is_empty() {
+            return changed;
+        }
         for (key, counted) in &mut self.backends {
             let claimed = claims.get(&counted.slot);
             let reports = claimed.is_some_and(|claimed| claimed.active.is_some());
@@ -230,7 +237,10 @@ impl Sampler {
         let mut answers = 0_u64;
         let mut micros = 0.0;
         let mut in_flight = 0_u32;
+        // Both are sorted by key, which saves a search for each backend.
+        let mut known = book.backends.iter_mut().peekable();
         for (key, counted) in &mut self.backends {
+            while known.next_if(|(other, _)| *other < key).is_some() {}
             let totals = BackendTotals::of(&counted.stats);
             let before = std::mem::replace(&mut counted.totals, totals);
             let (more, took) = totals.answered_since(before);
@@ -238,7 +248,7 @@ impl Sampler {
             micros += took;
             let under_way = counted.load.in_flight();
             in_flight = in_flight.saturating_add(under_way);
-            if let Some(backend) = book.backends.get_mut(key) {
+            if let Some((_, backend)) = known.next_if(|(other, _)| *other == key) {
                 let own = &mut backend.own;
                 own.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
                 own.answers = u16::try_from(more).unwrap_or(u16::MAX);

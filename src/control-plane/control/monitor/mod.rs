@@ -64,6 +64,8 @@ struct State {
     traffic: ClusterTraffic,
     scraped: scraping::ScrapePlan,
     measured: u64,
+    /// True if there were no other nodes at the last measurement.
+    was_alone: bool,
 }
 
 impl Monitor {
@@ -79,6 +81,7 @@ impl Monitor {
                 traffic: ClusterTraffic::default(),
                 scraped: scraping::ScrapePlan::default(),
                 measured: 0,
+                was_alone: false,
             }),
             health: health.clone(),
             origin: Instant::now(),
@@ -142,6 +145,7 @@ impl Monitor {
             telling,
             traffic,
             measured,
+            was_alone,
             ..
         } = &mut *state;
         let changed = measuring.note_reports(&claims);
@@ -154,6 +158,10 @@ impl Monitor {
         traffic.measure(me, measuring.traffic(now), is_kept);
         if is_kept {
             book.keep(unix.as_secs(), now);
+        }
+        let is_alone = book.nodes_present(now) <= 1;
+        if std::mem::replace(was_alone, is_alone) && is_alone {
+            return;
         }
         let (others, unheard) = exchange::remote_stats(book, measuring, now);
         drop(state);

@@ -1,17 +1,26 @@
 //! Tests that a change is validated with the same result as the whole document, that all objects
 //! which it does not touch are shared, and that its cost does not depend on their number.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use proptest::sample::select;
 use serde_json::{Value, json};
+use weir_balance::route::matcher::Destination;
+use weir_balance::route::shard::function::KeyPlacement;
+use weir_balance::route::shard::{ShardRule, ShardTarget};
+use weir_balance::table::Table;
+use weir_base::epoch::Epoch;
 use weir_config::Config;
+use weir_fixtures::simulated::{SeededRng, for_seeds};
+use weir_planner::compile::{Resolved, plan};
+use weir_planner::registry::Registry;
 
 use super::{delete, patch, put, section};
-use crate::{Operation, Section, split, to_toml, validate, validate_change};
+use crate::validate::changes;
+use crate::{Document, Operation, Section, TrialTerms, split, to_toml, validate, validate_change};
 
 const FILE: &str = r#"
 [[listener]]
@@ -46,12 +55,21 @@ name = "s0"
 hosts = "a.example"
 shard = "by-host"
 [[group]]
+name = "g3"
+backend = [{ address = "127.0.0.1:9003", labels = ["gpu"] }]
+[[group]]
 name = "g0"
 backends = ["127.0.0.1:9001", "127.0.0.1:9002"]
 [[group]]
 name = "g1"
 backends = ["127.0.0.1:9001"]
 "#;
+
+const TERMS: TrialTerms = TrialTerms {
+    duration: TrialTerms::DURATION_MAX,
+    percent: 10,
+    keeps_if_unsure: false,
+};
 
 /// A key with one of a few values, valid and invalid ones, or without any.
 fn key(name: &'static str, values: Value) -> impl Strategy<Value = Section> {
@@ -77,6 +95,7 @@ fn action() -> impl Strategy<Value = Section> {
         json!({"group": "g3"}),
         json!({"shard": "by-host"}),
         json!({"shard": "by-address"}),
+        json!({"shard": "new"}),
         json!({"return": {"status": 404}}),
         json!({}),
     ])
@@ -95,7 +114,7 @@ fn route() -> impl Strategy<Value = Value> {
         action(),
         key("path_prefix", json!(["/a/", "/a/b/", "/", null])),
         key("path_regex", json!([null, null, null, "^/x", "("])),
-        key("require", json!([null, null, null, null, null, "gpu"])),
+        key("require", json!([null, null, null, "gpu"])),
         key("sni", json!([null, null, null, null, "a.example"])),
         rate_limit(),
     );
@@ -157,13 +176,14 @@ fn backend() -> impl Strategy<Value = Value> {
         "127.0.0.1:9001",
         "127.0.0.1:9002",
         "127.0.0.1:9003",
+        "a.example:80",
         "127.0.0.1:9901"
     ]);
     let keys = (
         key("address", addresses),
         key("weight", json!([null, 0, 5, 60_000, 70_000])),
         key("state", json!([null, null, "maint", "drain"])),
-        key("labels", json!([null, null, null, ["gpu"]])),
+        key("labels", json!([null, ["gpu"]])),
     );
     keys.prop_map(|(a, b, c, d)| joined([a, b, c, d]))
 }
@@ -175,12 +195,17 @@ fn group() -> impl Strategy<Value = Value> {
             json!([null, "maglev", "ring_hash", "adaptive", "none"]),
         ),
         key("retries", json!([null, 1, 99])),
+        key(
+            "request",
+            json!([null, null, {"replace_path": {"prefix": "/a", "with": "/b"}}]),
+        ),
         prop::collection::vec(backend(), 0..4),
     );
-    keys.prop_map(|(a, b, backends)| {
+    keys.prop_map(|(a, b, c, backends)| {
         joined([
             a,
             b,
+            c,
             Section::from_iter([("backend".to_owned(), backends.into())]),
         ])
     })
@@ -197,6 +222,33 @@ fn shard() -> impl Strategy<Value = Value> {
         json!({"key": {"sni": true}}),
         json!({"handover": "10m"}),
     ])
+}
+
+fn new_shard() -> impl Strategy<Value = Value> {
+    select(vec![
+        json!({"key": {"host": true}, "map": [{"key": "a", "group": "g3"}], "require": "gpu"}),
+        json!({"key": {"path": true}, "modulo": ["g1", "g2"]}),
+        json!({"key": {"sni": true}, "modulo": ["g1"]}),
+        json!({"key": {"host": true}, "modulo": [{"shard": "by-address"}]}),
+        json!({"key": {"host": true}, "modulo": [{"shard": "new"}]}),
+    ])
+}
+
+fn set_entry(rule: &str, key: &str, destination: Option<Value>) -> Operation {
+    Operation::SetMapEntry {
+        path: format!("shards/{rule}").parse().unwrap(),
+        key: key.to_owned(),
+        destination: destination.map(section),
+    }
+}
+
+fn map_entry() -> impl Strategy<Value = Operation> {
+    let parts = (
+        select(vec!["by-address", "by-address", "new"]),
+        select(vec!["a", "b", "c", ""]),
+        prop::option::of(action()),
+    );
+    parts.prop_map(|(rule, key, to)| set_entry(rule, key, to.map(Value::Object)))
 }
 
 fn certificate() -> impl Strategy<Value = Value> {
@@ -241,6 +293,10 @@ fn operation() -> impl Strategy<Value = Operation> {
         4 => (backends(), backend()).prop_map(|(at, value)| patch(&at, value)),
         1 => shard().prop_map(|value| patch("shards/by-address", value)),
         1 => shard().prop_map(|value| patch("shards/by-host", value)),
+        2 => new_shard().prop_map(|value| put("shards/new", value)),
+        1 => Just(delete("shards/new")),
+        3 => map_entry(),
+        2 => at("groups/g", 4).prop_map(|at| delete(&at)),
         1 => certificate().prop_map(|value| put("certificates/own", value)),
         1 => certificate().prop_map(|value| put("certificates/new", value)),
         1 => Just(delete("certificates/new")),
@@ -256,6 +312,82 @@ fn warnings(config: &Config) -> BTreeSet<String> {
     config.warnings.iter().map(ToString::to_string).collect()
 }
 
+/// Returns the content of a configuration, whatever positions its objects have.
+fn content(config: &Config) -> String {
+    let names: Vec<_> = config.backend_names().collect();
+    format!("{}{names:?} {:?}", config.to_toml(), *config.trial)
+}
+
+/// Returns the rule or the group, with its backends, to which a target leads.
+fn target_text(table: &Table, target: ShardTarget) -> String {
+    match target {
+        ShardTarget::Rule(rule) => table.shard(rule).name.to_string(),
+        ShardTarget::Group(group) => {
+            let group = table.group(group);
+            let backends: Vec<_> = group.backends.iter().map(|backend| &backend.id).collect();
+            format!("{} {:?} {backends:?}", group.name, group.required)
+        }
+    }
+}
+
+fn place(table: &Table, rule: &ShardRule, key: &str) -> Option<String> {
+    match rule.function.place(key.as_bytes(), |_| 0) {
+        KeyPlacement::To(target) => Some(target_text(table, target)),
+        KeyPlacement::Malformed | KeyPlacement::Nowhere => None,
+    }
+}
+
+/// Returns where a table leads requests, whatever positions its objects have.
+fn routing(table: &Table) -> BTreeSet<String> {
+    let groups: Vec<_> = table
+        .groups
+        .iter()
+        .map(|group| (&group.name, &group.required))
+        .collect();
+    let mut found = BTreeSet::from([format!("{groups:?}")]);
+    for listener in table.listeners.iter().flatten() {
+        for (at, site) in listener.sites.positioned() {
+            let routes = site.routes.iter().map(|route| match route.destination? {
+                Destination::Group(group) => Some(target_text(table, ShardTarget::Group(group))),
+                Destination::Shard(rule) => Some(target_text(table, ShardTarget::Rule(rule))),
+                Destination::Local => None,
+            });
+            let routes: Vec<_> = routes.collect();
+            let tls = listener.tls_by_site.as_ref().map(|tls| tls.sites[at]);
+            let name = site.name();
+            found.insert(format!(
+                "{} {name} {routes:?} {tls:?} {:?}",
+                listener.address, site.path_guard
+            ));
+        }
+        let withheld = ["a.example", "b.example", "x.a.example"]
+            .map(|host| listener.withholds(host.as_bytes()));
+        found.insert(format!("{} {withheld:?}", listener.address));
+    }
+    for rule in &table.shards {
+        found.insert(format!(
+            "{} {:?}",
+            rule.name,
+            ["a", "b", "c"].map(|key| place(table, rule, key))
+        ));
+    }
+    found
+}
+
+/// Plans each table from the one before it.
+struct Tables(Registry, u64);
+
+impl Tables {
+    fn new() -> Tables {
+        Tables(Registry::new(1), 0)
+    }
+
+    fn plan(&mut self, config: &Config) -> Arc<Table> {
+        self.1 += 1;
+        plan(config, &Resolved::default(), Epoch(self.1), &mut self.0).table
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
@@ -266,17 +398,33 @@ proptest! {
         let process = section(json!({"admin": {"address": "127.0.0.1:9901"}}));
         let mut document = split(FILE).unwrap().document;
         let mut config = validate(&process, &document).unwrap();
+        let mut whole = config.clone();
+        let mut tables = Tables::new();
         for ops in changes {
             let Ok(next) = document.changed(&ops, Duration::ZERO) else {
                 continue;
             };
             let expected = validate(&process, &next);
             let found = validate_change(&process, &document, &config, &next);
-            prop_assert_eq!(&found, &expected, "{:?}", ops);
-            if let (Ok(found), Ok(expected)) = (found, expected) {
-                prop_assert_eq!(warnings(&found), warnings(&expected), "{:?}", ops);
-                (document, config) = (next, found);
+            let contents = [&found, &expected].map(|config| config.as_ref().map(content));
+            prop_assert_eq!(&contents[0], &contents[1], "{:?}", ops);
+            let (Ok(found), Ok(expected)) = (found, expected) else {
+                continue;
+            };
+            prop_assert_eq!(warnings(&found), warnings(&expected), "{:?}", ops);
+            let mut served = vec![];
+            if document.with_trial(&next, TERMS, Duration::ZERO).is_ok() {
+                let joined = config.with_trial(&found, 1, 10);
+                let of_whole = whole.with_trial(&expected, 1, 10);
+                prop_assert_eq!(joined.as_ref().map(content), of_whole.as_ref().map(content));
+                served.extend(joined.ok().zip(of_whole.ok()));
             }
+            served.push((found.clone(), expected.clone()));
+            for (found, expected) in served {
+                let fresh = Tables::new().plan(&expected);
+                prop_assert_eq!(routing(&tables.plan(&found)), routing(&fresh), "{:?}", ops);
+            }
+            (document, config, whole) = (next, found, expected);
         }
     }
 
@@ -351,20 +499,116 @@ fn changes_of_sites_and_groups_read_nothing_else() {
         (patch("sites/newer", json!({"group": "g1"})), vec!["newer"]),
         (delete("groups/new"), vec![]),
         (
-            patch(
-                "settings",
-                json!({"tls": {"certificate_directory": "/etc/certs"}}),
+            put(
+                "sites/newer/routes/r",
+                json!({"path": "/r", "group": "g3", "require": "gpu"}),
+            ),
+            vec!["newer"],
+        ),
+        (
+            put("groups/g3/backends/b", json!({"address": "a.example:80"})),
+            vec!["g3"],
+        ),
+        (delete("sites/newer/routes/r"), vec!["newer"]),
+        (delete("groups/g3"), vec![]),
+        (
+            put(
+                "shards/new",
+                json!({"key": {"host": true}, "modulo": ["g1"]}),
             ),
             vec![],
+        ),
+        (
+            set_entry("by-address", "b", Some(json!({"group": "g0"}))),
+            vec![],
+        ),
+        (
+            put(
+                "sites/newer/routes/r",
+                json!({"path": "/r", "shard": "new"}),
+            ),
+            vec!["newer"],
         ),
     ] {
         let next = document
             .changed(std::slice::from_ref(&op), Duration::ZERO)
             .unwrap();
-        let after = validate_change(&process, &document, &config, &next).unwrap();
+        let after = changes(&document, &next).and_then(|changes| config.changed(&changes));
+        let after = after.unwrap_or_else(|| panic!("{op:?} needs all objects"));
         assert_eq!(read_again(&config, &after), expected, "{op:?}");
         (document, config) = (next, after);
     }
+}
+
+#[test]
+fn simulated_entries_of_a_long_map_are_stored_validated_and_routed_like_the_whole_map() {
+    for_seeds("entries_of_a_long_map", 2, |seed| {
+        let mut rng = SeededRng::new(seed);
+        let process = Section::new();
+        // The length crosses that from which a map is stored in blocks.
+        let mut model: BTreeMap<String, &str> =
+            (0..258).map(|key| (format!("k{key}"), "g0")).collect();
+        let mut map = vec![json!({"key": ["k0", "k1", "k2"], "group": "g0"})];
+        map.extend((3..258).map(|key| json!({"key": format!("k{key}"), "group": "g0"})));
+        let rule = "shards/by-address";
+        let first = split(FILE).unwrap().document;
+        let mut document = first.apply(&[patch(rule, json!({"map": map}))]).unwrap();
+        let mut config = validate(&process, &document).unwrap();
+        let mut other_node = document.clone();
+        let mut tables = Tables::new();
+        for step in 0..30 {
+            let key = format!(
+                "k{}",
+                [0, 1, 2, 3, 100, 257, 258, 259][rng.below(8) as usize]
+            );
+            let group = [None, Some("g0"), Some("g1"), Some("g3")][rng.below(4) as usize];
+            let mut ops = vec![set_entry(
+                "by-address",
+                &key,
+                group.map(|group| json!({"group": group})),
+            )];
+            ops.extend((rng.below(3) == 0).then(|| patch(rule, json!({"handover": "10m"}))));
+            let Ok(next) = document.changed(&ops, Duration::from_secs(step * 100)) else {
+                assert!(group.is_none() && !model.contains_key(&key));
+                continue;
+            };
+            match group {
+                Some(group) => model.insert(key, group),
+                None => model.remove(&key),
+            };
+            let found = changes(&document, &next).and_then(|changes| config.changed(&changes));
+            let (found, expected) = (found.unwrap(), validate(&process, &next).unwrap());
+            assert_eq!((&found, warnings(&found)), (&expected, warnings(&expected)));
+
+            let records = next.records_since(&document);
+            let writes = records
+                .iter()
+                .map(|(key, record)| (&**key, record.as_deref()));
+            other_node = other_node.with_records(writes).unwrap();
+            assert_eq!(
+                (&other_node, other_node.content_hash()),
+                (&next, next.content_hash())
+            );
+
+            let [table, fresh] = [tables.plan(&found), Tables::new().plan(&expected)];
+            for key in (0..260).map(|key| format!("k{key}")) {
+                let owner = place(&table, &table.shards[1], &key);
+                assert_eq!(
+                    owner.as_ref().map(|text| &text[..2]),
+                    model.get(&key).copied()
+                );
+                let [former, expected] = [&table, &fresh]
+                    .map(|table| place(table, &table.shards[1].handover.as_ref()?.before, &key));
+                assert_eq!(former, expected);
+            }
+            (document, config) = (next, found);
+        }
+        let records = document.records_since(&Document::default());
+        let records = records
+            .iter()
+            .map(|(key, record)| (&**key, record.as_deref().unwrap()));
+        assert_eq!(Document::from_records(records).unwrap(), document);
+    });
 }
 
 #[test]

@@ -407,6 +407,7 @@ impl TrackedBackend {
             || self.passive.shared.is_some()
             || self.heartbeats.are_expected(group)
             || self.reports.is_some()
+            || self.agent.is_some()
             || self.slow_start_since.is_some()
             || self.drains.will_end()
     }

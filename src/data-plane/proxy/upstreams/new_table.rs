@@ -103,7 +103,8 @@ fn find_limited(upstreams: &mut Upstreams, before: Option<&Table>, table: &Table
 #[cfg(test)]
 fn check(upstreams: &Upstreams, table: &Table) {
     let (mut limited, mut used) = (Vec::new(), vec![false; upstreams.pools.len()]);
-    for (index, group) in (0..).map(GroupIndex).zip(&table.groups) {
+    for (position, group) in table.groups.positioned() {
+        let index = GroupIndex(position as u32);
         for (at, backend) in (0..).map(BackendIndex).zip(&group.backends) {
             let pool = &upstreams.pools[backend.slot.index()];
             let is_limited = group.limits_connections(backend);

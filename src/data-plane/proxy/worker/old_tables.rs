@@ -182,8 +182,10 @@ impl<'t> Present<'t> {
             return Some(former);
         }
         if self.groups.is_empty() {
-            let groups = (0..).map(GroupIndex).zip(groups);
-            self.groups = groups.map(|(index, group)| (group.slot, index)).collect();
+            self.groups = groups
+                .positioned()
+                .map(|(position, group)| (group.slot, GroupIndex(position as u32)))
+                .collect();
         }
         self.groups.get(&slot).copied()
     }

@@ -24,9 +24,10 @@ pub struct HostMap {
     rest: Option<u32>,
 }
 
-/// A node of the tree. It is as deep as the longest host name at most.
+/// A node of the tree. It is as deep as the longest name at most. The maps of shard rules keep
+/// their keys in such a tree, too.
 #[derive(Clone, Debug, Default)]
-struct NameNode {
+pub(super) struct NameNode {
     /// The bytes from the parent to this node, including the one that selects the child.
     label: Box<[u8]>,
     /// The site with the name that ends here.
@@ -138,9 +139,30 @@ impl NameNode {
         }
     }
 
+    /// Gives a name this number, or removes the name.
+    pub(super) fn set(&mut self, name: &[u8], number: Option<u32>) {
+        match number {
+            Some(_) => self.descend(name).exact = number,
+            None => self.remove(name, |node| node.exact = None),
+        }
+    }
+
+    /// Returns every name with its number, without wildcards.
+    pub(super) fn names(&self) -> Vec<(Vec<u8>, u32)> {
+        let mut found = Vec::new();
+        let mut open = vec![(self, Vec::new())];
+        while let Some((node, mut name)) = open.pop() {
+            name.extend_from_slice(&node.label);
+            let children = node.children.iter();
+            open.extend(children.map(|(_, child)| (&**child, name.clone())));
+            found.extend(node.exact.map(|number| (name, number)));
+        }
+        found
+    }
+
     /// Returns the site of the longest wildcard that matches a reversed name, or of the name.
     #[inline]
-    fn most_specific(&self, mut name: impl Iterator<Item = u8>) -> Option<u32> {
+    pub(super) fn most_specific(&self, mut name: impl Iterator<Item = u8>) -> Option<u32> {
         let mut node = self;
         let mut found = None;
         loop {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use imbl::OrdSet;
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_balance::backends::limit::QueueLimit;
@@ -41,17 +42,24 @@ pub(super) struct CompiledGroups {
     resolved: Resolved,
     /// The groups of the table: those of the configuration, then all subsets.
     pub(super) table: ObjectList<Group>,
+    /// The position in `table` at which the subsets begin.
+    end: usize,
     /// The space that they take.
     space: TableSpace,
+    /// The positions of the groups that add something to `all`.
+    special: OrdSet<usize>,
     pub(super) all: Arc<AllGroups>,
+    /// True if, in the last plan, a position began or ceased to have a group that replaces paths,
+    /// and had a group before and after.
+    pub(super) has_other_replacements: bool,
 }
 
 /// The warnings and special cases among all groups.
 #[derive(Default)]
 pub(super) struct AllGroups {
     pub(super) warnings: Vec<PlanWarning>,
-    /// The positions of groups whose backends get another path than clients have sent.
-    pub(super) replacing_paths: Vec<usize>,
+    /// True if the backends of some group get another path than clients have sent.
+    pub(super) replace_paths: bool,
     /// The headers in which groups get the certificates of clients.
     pub(super) certificate_headers: Vec<(GroupRef, Arc<str>)>,
     /// True if backends are left out because the table has no room for them.
@@ -99,7 +107,8 @@ impl CompiledGroups {
         context: &mut PlanContext<'_>,
     ) {
         self.outdate(&mut outdated, has_moved, subsets, context);
-        if outdated.is_empty() && !has_moved.whole {
+        self.has_other_replacements = false;
+        if outdated.is_empty() && outdated.rearranged.is_empty() && !has_moved.subsets {
             return;
         }
         let mut members = self.members_with_room(&outdated, subsets, rule_bytes, context);
@@ -108,10 +117,8 @@ impl CompiledGroups {
             self.list.outdate(&mut outdated, |_, _, _| true);
             members = self.members_with_room(&outdated, subsets, rule_bytes, context);
         }
-        let mut are_plain = !has_moved.whole && !has_moved.subsets;
         self.space = self.space_beside(&outdated);
         for former in outdated.former() {
-            are_plain &= former.compiled.is_plain();
             context.registry.retire_group(&former.compiled.whole);
             for subset in former.compiled.subsets.iter() {
                 context.registry.retire_group(subset);
@@ -122,16 +129,13 @@ impl CompiledGroups {
             let compiled = plan_group(group, subsets, context);
             self.space.backends += compiled.space.backends;
             self.space.bytes += compiled.space.bytes;
-            are_plain &= compiled.is_plain();
-            if are_plain {
-                self.table.put(position, Arc::clone(&compiled.whole));
-            }
             self.list.set(position, compiled);
         }
         forget_unnamed(&outdated, context);
-        if !are_plain {
-            self.sum_up();
-        }
+        let changed = outdated.changed.into_keys().chain(outdated.rearranged);
+        let changed: Vec<usize> = changed.collect();
+        self.update_table(&changed, has_moved, subsets, context.config.groups.end());
+        self.update_all(&changed);
     }
 
     /// Returns the space of all groups except the outdated ones.
@@ -215,33 +219,76 @@ impl CompiledGroups {
         groups
     }
 
-    /// Goes through all groups, to list them anew.
-    fn sum_up(&mut self) {
+    /// Puts the groups at these positions into the table, in which subsets begin at `end`.
+    fn update_table(
+        &mut self,
+        changed: &[usize],
+        has_moved: MovedGroups,
+        subsets: &GroupSubsets,
+        end: usize,
+    ) {
+        if has_moved.subsets || end < self.end {
+            self.table.truncate(end.min(self.end));
+        }
+        self.end = end;
+        for position in changed.iter().copied() {
+            let former = self.table.vacate(position);
+            if let Some(group) = self.list.get(position) {
+                self.has_other_replacements |= former.is_some_and(|former| {
+                    former.config.request.replace_path.is_some() != group.replaces_path
+                });
+                self.table.put(position, Arc::clone(&group.whole));
+            }
+        }
+        let with_subsets: Vec<GroupRef> = if has_moved.subsets {
+            subsets.groups().collect()
+        } else {
+            changed.iter().copied().map(GroupRef).collect()
+        };
+        for at in with_subsets {
+            let group = self.list.get(at.0);
+            for subset in group.iter().flat_map(|group| group.subsets.iter()) {
+                let index = subsets.index_of(at, &subset.required);
+                self.table.put(index.index(), Arc::clone(subset));
+            }
+        }
+    }
+
+    /// Lists the special groups anew, if one of these positions has or had one.
+    fn update_all(&mut self, changed: &[usize]) {
+        let mut is_outdated = false;
+        for position in changed {
+            is_outdated |= self.special.remove(position).is_some();
+            if self
+                .list
+                .get(*position)
+                .is_some_and(|group| !group.is_plain())
+            {
+                self.special.insert(*position);
+                is_outdated = true;
+            }
+        }
+        if !is_outdated {
+            return;
+        }
         let mut all = AllGroups::default();
-        let mut table = ObjectList::new();
-        let mut subsets = Vec::new();
-        for (at, group) in self.list.compiled().enumerate() {
-            table.push(Arc::clone(&group.whole));
-            subsets.extend(group.subsets.iter().cloned());
+        let special = self.special.iter();
+        for (at, group) in special.filter_map(|at| Some((*at, self.list.get(*at)?))) {
             all.warnings.extend(group.warnings.iter().cloned());
-            all.replacing_paths
-                .extend(group.replaces_path.then_some(at));
+            all.replace_paths |= group.replaces_path;
             let names = certificate_headers(&group.whole.config.request);
             all.certificate_headers
                 .extend(names.map(|name| (GroupRef(at), Arc::clone(name))));
             all.are_cut |= group.is_cut;
         }
-        table.extend(subsets);
-        self.table = table;
         self.all = Arc::new(all);
     }
 }
 
 impl CompiledGroup {
-    /// Reports whether the group has no subsets, and adds nothing to [`AllGroups`].
+    /// Reports whether the group adds nothing to [`AllGroups`].
     fn is_plain(&self) -> bool {
-        self.subsets.is_empty()
-            && self.warnings.is_empty()
+        self.warnings.is_empty()
             && !self.replaces_path
             && !self.is_cut
             && certificate_headers(&self.whole.config.request)

@@ -1,8 +1,9 @@
 //! Compiles listeners, and finds the sockets that must be opened or closed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use imbl::OrdSet;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_balance::route::handshake::WithheldHosts;
 use weir_balance::route::hosts::HostMap;
@@ -53,6 +54,8 @@ struct ServedSites {
     sites: ObjectList<Site>,
     hosts: HostMap,
     count: SiteCounts,
+    /// The positions of the sites with TLS settings of their own.
+    with_tls: OrdSet<usize>,
     trial: Option<ListenerTrial>,
     /// The protected sites of all listeners.
     protected: Arc<[Arc<SiteConfig>]>,
@@ -64,7 +67,6 @@ struct SiteCounts {
     with_access_rules: usize,
     with_rules: usize,
     with_redirect: usize,
-    with_tls: usize,
 }
 
 impl SiteCounts {
@@ -74,7 +76,6 @@ impl SiteCounts {
             (site.has_access_rules, &mut self.with_access_rules),
             (site.has_rules, &mut self.with_rules),
             (site.to_https.is_some(), &mut self.with_redirect),
-            (site.config.tls.is_some(), &mut self.with_tls),
         ]
         .into_iter()
         .filter_map(|(counts, counter)| counts.then_some(counter))
@@ -133,10 +134,22 @@ impl ServedSites {
             }
             sites[place as usize] = Arc::clone(now);
         }
+        let mut with_tls = self.with_tls.clone();
+        for position in sites.differences(&self.sites) {
+            if sites
+                .get(position)
+                .is_some_and(|site| site.config.tls.is_some())
+            {
+                with_tls.insert(position);
+            } else {
+                with_tls.remove(&position);
+            }
+        }
         ServedSites {
             sites,
             hosts,
             count,
+            with_tls,
             ..ServedSites::default()
         }
     }
@@ -152,6 +165,8 @@ impl ServedSites {
             let present = self.hosts.owner_of(&site.config.hosts);
             positions.extend(present.map(|present| (present, sites.len() as u32)));
             self.count.of(site).for_each(|counter| *counter += 1);
+            self.with_tls
+                .extend(site.config.tls.as_ref().map(|_| sites.len()));
             sites.push(Arc::clone(site));
         }
         let live = Arc::clone(live);
@@ -185,6 +200,7 @@ impl CompiledListeners {
             .eq(&config.listeners);
         let have_new_inputs = self.find_protected(changes, are_same, config)
             || !Arc::ptr_eq(&self.tls.files, &shared.files)
+            || !Arc::ptr_eq(&self.tls.self_signed, &shared.self_signed)
             || self.tls.tickets != shared.tickets
             || self.site_defaults != *config.site_defaults
             || self.has_trial
@@ -250,7 +266,18 @@ impl CompiledListeners {
         if has_same_listeners && !changed.any(|compiled| compiled.site.config.needs_tls()) {
             return false;
         }
-        let protected = config.sites.iter().filter(|site| {
+        let candidates: Vec<&Arc<SiteConfig>> = if has_same_listeners {
+            let former = changes.iter().flat_map(|change| &change.former);
+            let former: BTreeSet<_> = former.map(|former| former.site.name()).collect();
+            let now = changes.iter().flat_map(|change| &change.now);
+            let kept = self.protected.iter();
+            kept.filter(|site| !former.contains(&site.name))
+                .chain(now.map(|now| &now.site.config))
+                .collect()
+        } else {
+            config.sites.iter().collect()
+        };
+        let protected = candidates.into_iter().filter(|site| {
             let mut listeners = config.listeners_of(site);
             site.needs_tls() && listeners.any(|(_, listener)| listener.protocol == Protocol::Http)
         });
@@ -355,7 +382,6 @@ fn listener_at(
     let limits = Arc::clone(&context.registry.client_limits);
     let access = access::of_listener(listener, &limits);
     let protected_hosts = served.protected.iter().flat_map(|site| &site.hosts);
-    let has_own_tls = served.count.with_tls > 0;
     let has_access_rules = access.is_some() || served.count.with_access_rules > 0;
     Listener {
         slot,
@@ -381,9 +407,7 @@ fn listener_at(
             .claim_route(&Arc::default(), &listener.name),
         gate: state.gate,
         tls: listener.tls.as_ref().map(|tls| ServerTls::new(tls, shared)),
-        tls_by_site: has_own_tls
-            .then(|| tls::by_site(listener, &served.sites, shared))
-            .flatten(),
+        tls_by_site: tls::by_site(listener, &served.sites, &served.with_tls, shared),
         https_redirects: (listener.tls.is_none() && served.count.with_redirect > 0)
             .then(|| HttpsRedirects::new(&shared.files)),
         own_paths: OwnPaths::of(listener, &shared.files.challenges),

@@ -50,7 +50,7 @@ pub(super) fn of_shards(
         return PathGuard::Access;
     }
     // Listing the groups of a large rule takes time.
-    if groups.all.replacing_paths.is_empty() {
+    if !groups.all.replace_paths {
         return PathGuard::Off;
     }
     let mut used = config.shards.iter().flat_map(|shard| shard.groups());

@@ -13,7 +13,8 @@ use weir_config::ObjectList;
 /// The objects of one kind in the order of the configuration.
 #[derive(Clone)]
 pub(super) struct CompiledList<C, T> {
-    entries: Vector<ListEntry<C, T>>,
+    /// `None` at vacant positions.
+    entries: Vector<Option<ListEntry<C, T>>>,
     /// The same objects, to find quickly which of the next ones differ.
     source: ObjectList<C>,
 }
@@ -36,8 +37,9 @@ pub(super) struct Outdated<C, T> {
     /// By position, with the former version of each.
     pub(super) changed: BTreeMap<usize, Option<Former<C, T>>>,
     pub(super) removed: Vec<Former<C, T>>,
-    /// True if a position that the last table had now belongs to an object with another name, or
-    /// to none.
+    /// The positions that are vacant now, or have an unchanged object from another position.
+    pub(super) rearranged: Vec<usize>,
+    /// True if an object has another position, or a position has an object with another name.
     pub(super) has_moved: bool,
 }
 
@@ -69,51 +71,50 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
         name: fn(&C) -> &Arc<str>,
     ) -> Outdated<C, T> {
         let source = std::mem::replace(&mut self.source, next.clone());
-        let shifted = source.shifted_end(next);
-        let former_end = source.len() - shifted;
-        let end = next.len() - shifted;
         let differences = source.differences(next);
         let mut outdated = Outdated {
             changed: BTreeMap::new(),
             removed: Vec::new(),
-            has_moved: source.len() > next.len() || shifted > 0,
+            rearranged: Vec::new(),
+            has_moved: false,
         };
         let mut known: BTreeMap<&Arc<str>, ListEntry<C, T>> = differences
             .clone()
-            .take_while(|position| *position < former_end)
-            .map(|position| (name(&source[position]), self.entries[position].clone()))
+            .filter_map(|at| Some((name(source.get(at)?), self.entries[at].take()?)))
             .collect();
-        let rest = (shifted > 0).then(|| self.entries.split_off(former_end));
-        if end < former_end {
-            self.entries.truncate(end);
+        if next.end() < self.entries.len() {
+            self.entries.truncate(next.end());
         }
-        for position in differences.take_while(|position| *position < end) {
-            let config = &next[position];
-            outdated.has_moved |= source
-                .get(position)
-                .is_some_and(|former| name(former) != name(config));
-            let (kept, former) = match known.remove(name(config)) {
+        while self.entries.len() < next.end() {
+            self.entries.push_back(None);
+        }
+        for position in differences {
+            let Some(config) = next.get(position) else {
+                outdated.rearranged.push(position);
+                continue;
+            };
+            let former = known.remove(name(config));
+            let has_moved = match source.get(position) {
+                Some(other) => name(other) != name(config),
+                None => former.is_some(),
+            };
+            outdated.has_moved |= has_moved;
+            let compiled = match former {
                 Some(entry) if Arc::ptr_eq(&entry.config, config) || entry.config == *config => {
-                    (entry.compiled, None)
+                    outdated.rearranged.extend(has_moved.then_some(position));
+                    entry.compiled
                 }
-                entry => (None, entry),
+                former => {
+                    let former = former.and_then(ListEntry::into_former);
+                    outdated.changed.insert(position, former);
+                    None
+                }
             };
-            if kept.is_none() {
-                let former = former.and_then(ListEntry::into_former);
-                outdated.changed.insert(position, former);
-            }
-            let entry = ListEntry {
-                config: Arc::clone(config),
-                compiled: kept,
-            };
-            match self.entries.get_mut(position) {
-                Some(known) => *known = entry,
-                None => self.entries.push_back(entry),
-            }
+            let config = Arc::clone(config);
+            self.entries[position] = Some(ListEntry { config, compiled });
         }
         let removed = known.into_values().filter_map(ListEntry::into_former);
         outdated.removed.extend(removed);
-        self.entries.append(rest.unwrap_or_default());
         outdated
     }
 
@@ -126,17 +127,17 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
     ) {
         let entries = self.entries.iter().enumerate();
         let found: Vec<usize> = entries
-            .filter(|(at, entry)| {
-                let compiled = entry.compiled.as_ref();
-                compiled.is_some_and(|compiled| is_outdated(*at, &entry.config, compiled))
+            .filter_map(|(at, entry)| {
+                let entry = entry.as_ref()?;
+                is_outdated(at, &entry.config, entry.compiled.as_ref()?).then_some(at)
             })
-            .map(|(at, _)| at)
             .collect();
         for at in found {
-            let entry = &mut self.entries[at];
-            let former = entry.compiled.take().map(|compiled| Former {
-                config: Arc::clone(&entry.config),
-                compiled,
+            let former = self.entries[at].as_mut().and_then(|entry| {
+                Some(Former {
+                    config: Arc::clone(&entry.config),
+                    compiled: entry.compiled.take()?,
+                })
             });
             outdated.changed.insert(at, former);
         }
@@ -144,20 +145,20 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
 
     /// Stores what the object at this position was compiled to.
     pub(super) fn set(&mut self, position: usize, compiled: T) {
-        self.entries[position].compiled = Some(compiled);
+        if let Some(entry) = &mut self.entries[position] {
+            entry.compiled = Some(compiled);
+        }
+    }
+
+    /// Returns what the object at this position was compiled to, if there is one.
+    pub(super) fn get(&self, position: usize) -> Option<&T> {
+        self.entries.get(position)?.as_ref()?.compiled.as_ref()
     }
 
     /// Returns the objects that are compiled.
     pub(super) fn compiled(&self) -> impl Iterator<Item = &T> {
-        self.entries
-            .iter()
-            .filter_map(|entry| entry.compiled.as_ref())
-    }
-
-    /// Returns all objects.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&C, Option<&T>)> {
-        let entries = self.entries.iter();
-        entries.map(|entry| (&*entry.config, entry.compiled.as_ref()))
+        let entries = self.entries.iter().flatten();
+        entries.filter_map(|entry| entry.compiled.as_ref())
     }
 }
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::{BodyKey, BodyPlace};
-use weir_balance::route::shard::function::{IntegerRange, KeyFunction, TextRange};
+use weir_balance::route::shard::function::{IntegerRange, KeyFunction, KeyMap, TextRange};
 use weir_balance::route::shard::handover::Handover;
 use weir_balance::route::shard::key::KeySource;
 use weir_balance::route::shard::pointer::Pointer;
 use weir_balance::route::shard::{KeyOutcome, Outcomes, ShardRule, ShardTarget};
 use weir_base::id::ShardIndex;
 use weir_config::{
-    Bound, Config, DestinationRef, GroupRef, KeyRange, ShardConfig, ShardFunction, ShardHash,
-    ShardKey, ShardKeySource, ShardOutcome, ShardRef,
+    Bound, Config, DestinationRef, KeyRange, MapEntry, ObjectList, ShardConfig, ShardFunction,
+    ShardHash, ShardKey, ShardKeySource, ShardMap, ShardOutcome, ShardRef,
 };
 
 use super::reuse::{CompiledList, Outdated};
@@ -59,12 +59,6 @@ impl CompiledShards {
         self.list.follow(&config.shards, |shard| &shard.name)
     }
 
-    /// Returns the labels that rules require of the backends of groups.
-    pub(super) fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>])> {
-        let shards = self.list.iter();
-        shards.flat_map(|(config, _)| config.required_labels())
-    }
-
     /// Compiles the outdated rules, and those for which something else has changed. A rule refers
     /// to groups and other rules by position, and hashes their names.
     pub(super) fn compile(
@@ -75,11 +69,13 @@ impl CompiledShards {
         context: &mut PlanContext<'_>,
     ) {
         let config = context.config;
-        let are_all_outdated =
-            has_moved.whole || outdated.has_moved || self.hash_seed != config.hash_seed;
-        if are_all_outdated || has_moved.subsets {
+        let has_other_seed = self.hash_seed != config.hash_seed;
+        let has_other_names = has_moved.whole || outdated.has_moved;
+        if has_other_seed || has_other_names || has_moved.subsets {
             self.list.outdate(&mut outdated, |_, shard, _| {
-                are_all_outdated || !shard.require.is_empty()
+                has_other_seed
+                    || has_other_names && hashes_names(shard)
+                    || has_moved.subsets && !shard.require.is_empty()
             });
         }
         self.hash_seed = config.hash_seed;
@@ -88,10 +84,17 @@ impl CompiledShards {
         }
         let windows = config.shards.iter().filter_map(|shard| window_of(shard));
         context.registry.keep_handovers(&windows.collect());
-        for position in outdated.changed.keys() {
+        for (position, former) in &outdated.changed {
             let shard = &config.shards[*position];
+            let has_same_targets =
+                !has_other_seed && (shard.require.is_empty() || !has_moved.subsets);
+            let known = former
+                .as_ref()
+                .filter(|former| has_same_targets && former.config.require == shard.require)
+                .and_then(|former| KnownMap::of(&former.config, &former.compiled.rule));
+            let rule = with_handover(shard, known, config, subsets, context.registry);
             let compiled = CompiledShard {
-                rule: Arc::new(with_handover(shard, config, subsets, context.registry)),
+                rule: Arc::new(rule),
                 table_bytes: shard.table_bytes(),
                 has_path_key: shard.key.iter().any(|key| {
                     matches!(
@@ -121,14 +124,39 @@ impl CompiledShards {
     }
 }
 
+/// A map that is compiled already, from which a similar one is made.
+#[derive(Clone, Copy)]
+struct KnownMap<'m> {
+    entries: &'m ObjectList<MapEntry>,
+    keys: &'m KeyMap,
+}
+
+impl<'m> KnownMap<'m> {
+    fn of(shard: &'m ShardConfig, rule: &'m ShardRule) -> Option<KnownMap<'m>> {
+        let KeyFunction::Map(keys) = &rule.function else {
+            return None;
+        };
+        let entries = shard.function.map()?.entries();
+        Some(KnownMap { entries, keys })
+    }
+}
+
+fn hashes_names(shard: &ShardConfig) -> bool {
+    let former = shard.handover.iter().map(|before| &before.function);
+    former
+        .chain([&shard.function])
+        .any(|function| matches!(function, ShardFunction::Hash(_)))
+}
+
 /// Returns a rule, with the former one if its keys are being handed over.
 fn with_handover(
     shard: &ShardConfig,
+    known: Option<KnownMap<'_>>,
     config: &Config,
     subsets: &GroupSubsets,
     registry: &mut Registry,
 ) -> ShardRule {
-    let mut rule = shard_of(shard, config, subsets);
+    let mut rule = shard_of(shard, known, config, subsets);
     rule.handover = shard.handover.as_ref().map(|before| {
         let key = if before.key.is_empty() {
             &shard.key
@@ -145,7 +173,12 @@ fn with_handover(
         Handover {
             since: before.since.0,
             until: before.until(),
-            before: Box::new(shard_of(&former, config, subsets)),
+            before: Box::new(shard_of(
+                &former,
+                KnownMap::of(shard, &rule),
+                config,
+                subsets,
+            )),
             stats: registry.handover(&shard.name, before.since.0),
         }
     });
@@ -158,7 +191,12 @@ fn window_of(shard: &ShardConfig) -> Option<(Arc<str>, Duration)> {
     Some((Arc::clone(&shard.name), before.since.0))
 }
 
-fn shard_of(shard: &ShardConfig, config: &Config, subsets: &GroupSubsets) -> ShardRule {
+fn shard_of(
+    shard: &ShardConfig,
+    known: Option<KnownMap<'_>>,
+    config: &Config,
+    subsets: &GroupSubsets,
+) -> ShardRule {
     let target_of = |destination: DestinationRef| match destination {
         DestinationRef::Group(group) => ShardTarget::Group(subsets.index_of(group, &shard.require)),
         DestinationRef::Shard(rule) => ShardTarget::Rule(index_of(rule)),
@@ -178,7 +216,7 @@ fn shard_of(shard: &ShardConfig, config: &Config, subsets: &GroupSubsets) -> Sha
             several => KeySource::Joined(several.iter().map(source_of).collect()),
         },
         key_bytes_max: shard.key_bytes_max,
-        function: function_of(&shard.function, config, &target_of),
+        function: function_of(&shard.function, known, config, &target_of),
         outcomes: Outcomes {
             compressed: outcome(shard.compressed),
             malformed: outcome(shard.malformed),
@@ -220,27 +258,46 @@ pub(super) fn source_of(key: &ShardKey) -> KeySource {
 /// A function that converts a configured destination of one rule to its target in the table.
 type TargetOf<'f> = dyn Fn(DestinationRef) -> ShardTarget + 'f;
 
-fn function_of(function: &ShardFunction, config: &Config, target_of: &TargetOf<'_>) -> KeyFunction {
+fn function_of(
+    function: &ShardFunction,
+    known: Option<KnownMap<'_>>,
+    config: &Config,
+    target_of: &TargetOf<'_>,
+) -> KeyFunction {
     match function {
         ShardFunction::Hash(hash) => hash_of(hash, config, target_of),
-        ShardFunction::Map(entries) => {
-            let entries = entries
-                .iter()
-                .map(|entry| (&entry.keys[..], entry.destination));
-            KeyFunction::map(keys_of(entries, target_of))
-        }
+        ShardFunction::Map(map) => KeyFunction::Map(map_of(map, known, target_of)),
         ShardFunction::Modulo(targets) => {
             let targets = targets.iter().map(|target| target_of(target.0));
             KeyFunction::modulo(targets.collect(), config.hash_seed)
         }
-        ShardFunction::Prefix(entries) => {
-            let entries = entries
-                .iter()
-                .map(|entry| (&entry.keys[..], entry.destination));
-            KeyFunction::prefix(keys_of(entries, target_of))
-        }
+        ShardFunction::Prefix(entries) => KeyFunction::prefix(entries.iter().flat_map(|entry| {
+            let target = target_of(entry.destination);
+            entry.keys.iter().map(move |key| (&**key, target))
+        })),
         ShardFunction::Ranges(ranges) => ranges_of(ranges, target_of),
     }
+}
+
+/// Compiles the entries in which a map differs from the `known` one.
+fn map_of(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf<'_>) -> KeyMap {
+    let no_entries = ObjectList::new();
+    let former = known.map_or(&no_entries, |known| known.entries);
+    let mut keys = known.map(|known| known.keys.clone()).unwrap_or_default();
+    let changed: Vec<usize> = map.entries().unequal_positions(former).collect();
+    // A key can move from one entry to another, so all are removed before any is added.
+    for entry in changed.iter().filter_map(|at| former.get(*at)) {
+        for key in &entry.keys {
+            keys.set(key, None);
+        }
+    }
+    for entry in changed.iter().filter_map(|at| map.entries().get(*at)) {
+        let target = target_of(entry.destination);
+        for key in &entry.keys {
+            keys.set(key, Some(target));
+        }
+    }
+    keys
 }
 
 fn ranges_of(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
@@ -304,16 +361,6 @@ fn hash_of(hash: &ShardHash, config: &Config, target_of: &TargetOf<'_>) -> KeyFu
         hash.bounded_load,
         config.hash_seed,
     )
-}
-
-fn keys_of<'e>(
-    entries: impl Iterator<Item = (&'e [Arc<str>], DestinationRef)>,
-    target_of: &TargetOf<'_>,
-) -> impl Iterator<Item = (&'e str, ShardTarget)> {
-    entries.flat_map(move |(keys, destination)| {
-        let target = target_of(destination);
-        keys.iter().map(move |key| (&**key, target))
-    })
 }
 
 #[cfg(test)]

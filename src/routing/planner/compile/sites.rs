@@ -9,8 +9,8 @@ use weir_balance::route::site::{Mirror, Route, RouteLimits, RouteResponses, Site
 use weir_balance::rules::MessageRules;
 use weir_balance::rules::redirect::RedirectTarget;
 use weir_config::{
-    Authentication, Config, GroupRef, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig,
-    RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch, is_trial_name,
+    Authentication, Config, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig,
+    RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
@@ -37,8 +37,6 @@ pub(super) struct SiteInputs {
     pub(super) https_port: Option<u16>,
     /// The guard that sites need if they use a shard rule.
     shard_path_guard: PathGuard,
-    /// The groups whose backends get another path than clients have sent.
-    replacing_paths: Vec<usize>,
     identity_headers: SharedIdentityHeaders,
 }
 
@@ -74,15 +72,6 @@ impl CompiledSites {
         self.list.follow(&config.sites, |site| &site.name)
     }
 
-    /// Returns the labels that routes require of the backends of groups.
-    pub(super) fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>])> {
-        let sites = self.list.iter();
-        let requiring = sites.filter(|(_, site)| site.is_none_or(|site| site.requires_labels));
-        requiring
-            .flat_map(|(config, _)| config.required_labels())
-            .map(|(group, labels, _)| (group, labels))
-    }
-
     /// Compiles the outdated sites, and those for which something else has changed.
     pub(super) fn compile(
         &mut self,
@@ -99,7 +88,6 @@ impl CompiledSites {
         let inputs = SiteInputs {
             https_port: https_port(config),
             shard_path_guard: path_guard::of_shards(config, shards, groups),
-            replacing_paths: groups.all.replacing_paths.clone(),
             identity_headers: SharedIdentityHeaders {
                 of_defaults: default_method
                     .flat_map(Authentication::headers)
@@ -108,6 +96,13 @@ impl CompiledSites {
                 of_groups: groups.all.certificate_headers.clone(),
             },
         };
+        let of_shards = inputs.shard_path_guard;
+        let former_guard = std::mem::replace(&mut self.inputs.shard_path_guard, of_shards);
+        if groups.has_other_replacements || former_guard != of_shards {
+            self.list.outdate(&mut outdated, |_, site, compiled| {
+                path_guard::of_site(site, config, of_shards) != compiled.site.path_guard
+            });
+        }
         if inputs != self.inputs {
             self.list.outdate(&mut outdated, |_, _, _| true);
             self.inputs = inputs;
@@ -163,9 +158,10 @@ impl CompiledSites {
 
     /// Returns the versions on trial of the sites that the listener at this position serves.
     pub(super) fn on_trial(&self, listener: usize, config: &Config) -> Vec<&Arc<Site>> {
-        let on_trial = self
-            .compiled()
-            .filter(|compiled| is_trial_name(compiled.site.name()));
+        // They come after all other sites.
+        let count = config.trial.as_ref().map_or(0, |trial| trial.sites.len());
+        let end = config.sites.end();
+        let on_trial = (end - count..end).filter_map(|position| self.list.get(position));
         let served = on_trial.filter_map(|compiled| {
             let mut listeners = config.listeners_of(&compiled.site.config);
             let (_, serving) = listeners.find(|(at, _)| *at == listener)?;
@@ -173,13 +169,6 @@ impl CompiledSites {
         });
         served.collect()
     }
-}
-
-/// Reports whether one of these sites requires labels of backends, or did so before.
-pub(super) fn require_labels(outdated: &OutdatedSites, config: &Config) -> bool {
-    let mut present = outdated.changed.keys().map(|at| &config.sites[*at]);
-    present.any(|site| site.required_labels().next().is_some())
-        || outdated.former().any(|site| site.compiled.requires_labels)
 }
 
 /// Returns the port to which requests without TLS are redirected; `None` without a listener for

@@ -21,10 +21,10 @@ use std::sync::Arc;
 use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group};
 use weir_base::id::GroupIndex;
-use weir_config::{GroupConfig, GroupRef, LabelIndex};
+use weir_config::{Config, GroupConfig, GroupRef, LabelIndex, RequiredLabels};
 
-use super::routes::CompiledShards;
-use super::sites::CompiledSites;
+use super::routes::OutdatedShards;
+use super::sites::OutdatedSites;
 use super::{affinity, policies};
 use crate::registry::Registry;
 
@@ -33,42 +33,61 @@ type IndicesByLabels = BTreeMap<Arc<[Arc<str>]>, GroupIndex>;
 /// The index of each subset in the table, where subsets come after all whole groups.
 #[derive(Clone, Default)]
 pub(super) struct GroupSubsets {
-    indices: BTreeMap<GroupRef, IndicesByLabels>,
+    required: RequiredLabels,
+    indices: Arc<BTreeMap<GroupRef, IndicesByLabels>>,
 }
 
 impl GroupSubsets {
-    /// Returns the subsets of a table with this number of whole groups, given by what rules require
-    /// of the backends of each group.
-    fn of<'r>(required: impl Iterator<Item = (GroupRef, &'r [Arc<str>])>, groups: usize) -> Self {
-        let mut subsets = GroupSubsets::default();
-        for (group, labels) in required {
-            let known = subsets.indices.entry(group).or_default();
-            if !known.contains_key(labels) {
-                known.insert(labels.into(), GroupIndex(0));
-            }
-        }
-        let indices = subsets.indices.values_mut().flat_map(BTreeMap::values_mut);
-        for (position, index) in (groups..).zip(indices) {
-            *index = GroupIndex(u32::try_from(position).unwrap_or(u32::MAX));
-        }
-        subsets
-    }
-
-    /// Does the same for the next table, and reports whether a subset is new, gone or has another
-    /// index.
+    /// Follows what the outdated rules and sites require of the backends of groups. Reports whether
+    /// a subset is new, gone or has another index.
     pub(super) fn follow(
         &mut self,
-        shards: &CompiledShards,
-        sites: &CompiledSites,
-        groups: usize,
+        shards: &OutdatedShards,
+        sites: &OutdatedSites,
+        config: &Config,
     ) -> bool {
-        let required = shards.required_labels().chain(sites.required_labels());
-        let former = std::mem::replace(self, GroupSubsets::of(required, groups));
-        former.indices != self.indices
+        let mut has_changed = !self.come_after(config.groups.end());
+        for at in shards.changed.keys() {
+            for (group, labels) in config.shards[*at].required_labels() {
+                has_changed |= self.required.add(group, labels);
+            }
+        }
+        for at in sites.changed.keys() {
+            for (group, labels, _) in config.sites[*at].required_labels() {
+                has_changed |= self.required.add(group, labels);
+            }
+        }
+        for (group, labels) in shards
+            .former()
+            .flat_map(|shard| shard.config.required_labels())
+        {
+            has_changed |= self.required.remove(group, labels);
+        }
+        for (group, labels, _) in sites
+            .former()
+            .flat_map(|site| site.config.required_labels())
+        {
+            has_changed |= self.required.remove(group, labels);
+        }
+        if has_changed {
+            let mut indices = BTreeMap::<GroupRef, IndicesByLabels>::new();
+            for (position, (group, labels)) in (config.groups.end()..).zip(self.required.iter()) {
+                let index = GroupIndex(u32::try_from(position).unwrap_or(u32::MAX));
+                let of_group = indices.entry(*group).or_default();
+                of_group.insert(Arc::clone(labels), index);
+            }
+            self.indices = Arc::new(indices);
+        }
+        has_changed
     }
 
-    /// Reports whether the indices are right for a table with this number of whole groups.
-    pub(super) fn come_after(&self, groups: usize) -> bool {
+    /// Returns the groups that have subsets.
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupRef> {
+        self.indices.keys().copied()
+    }
+
+    /// Reports whether the indices are right for a table whose whole groups end at this position.
+    fn come_after(&self, groups: usize) -> bool {
         let mut indices = self.indices.values().flat_map(BTreeMap::values);
         indices.next().is_none_or(|first| first.index() == groups)
     }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use imbl::OrdSet;
 use weir_balance::route::handshake::{SiteHandshake, TlsBySite};
 use weir_balance::route::site::Site;
 use weir_balance::rules::redirect::without_port;
@@ -15,48 +16,45 @@ use weir_config::{
 use weir_tls::{ClientTls, ServerTls, SharedTls, VerifiedName};
 
 /// Returns the TLS of the sites of a listener; `None` if all of them have that of the listener.
-/// Sites with equal settings share them.
+/// Sites with equal settings share them. `with_tls` are the positions of the sites with settings.
 pub(super) fn by_site(
     listener: &ListenerConfig,
     sites: &ObjectList<Site>,
+    with_tls: &OrdSet<usize>,
     shared: &SharedTls,
 ) -> Option<TlsBySite> {
     let of_listener = listener.tls.as_ref()?;
     let mut settings = Vec::new();
     let mut known: HashMap<String, SiteHandshake> = HashMap::new();
-    let handshakes: Box<[SiteHandshake]> = sites
-        .iter()
-        .map(|site| {
-            let own = match &site.config.tls {
-                None => return SiteHandshake::OfListener,
-                Some(SiteTls::Passthrough) => return SiteHandshake::Passthrough,
-                Some(SiteTls::Own(own)) => own,
-            };
-            let options = ListenerTls {
-                min_version: own.min_version.unwrap_or(of_listener.min_version),
-                client_auth: site
-                    .config
-                    .client_auth()
-                    .cloned()
-                    .or_else(|| of_listener.client_auth.clone()),
-                ..of_listener.clone()
-            };
-            if options == *of_listener {
-                return SiteHandshake::OfListener;
+    let mut handshakes = None;
+    for position in with_tls.iter().copied() {
+        let site = &sites[position].config;
+        let handshake = match &site.tls {
+            None => continue,
+            Some(SiteTls::Passthrough) => SiteHandshake::Passthrough,
+            Some(SiteTls::Own(own)) => {
+                let client_auth = site.client_auth().or(of_listener.client_auth.as_ref());
+                let options = ListenerTls {
+                    min_version: own.min_version.unwrap_or(of_listener.min_version),
+                    client_auth: client_auth.cloned(),
+                    ..of_listener.clone()
+                };
+                if options == *of_listener {
+                    continue;
+                }
+                let text = format!("{:?} {:?}", options.min_version, options.client_auth);
+                *known.entry(text).or_insert_with(|| {
+                    settings.push(ServerTls::new(&options, shared));
+                    SiteHandshake::Own(settings.len() - 1)
+                })
             }
-            let text = format!("{:?} {:?}", options.min_version, options.client_auth);
-            *known.entry(text).or_insert_with(|| {
-                settings.push(ServerTls::new(&options, shared));
-                SiteHandshake::Own(settings.len() - 1)
-            })
-        })
-        .collect();
-    let has_own = handshakes
-        .iter()
-        .any(|handshake| *handshake != SiteHandshake::OfListener);
-    has_own.then(|| TlsBySite {
+        };
+        let all = handshakes.get_or_insert_with(|| vec![SiteHandshake::OfListener; sites.len()]);
+        all[position] = handshake;
+    }
+    Some(TlsBySite {
+        sites: handshakes?.into(),
         settings: settings.into(),
-        sites: handshakes,
     })
 }
 

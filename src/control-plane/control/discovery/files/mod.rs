@@ -6,9 +6,7 @@
 //! files, because some file systems report no changes.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::future::pending;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use tokio::sync::{mpsc, watch};
@@ -20,12 +18,11 @@ use weir_runtime::files::{READ_WITHIN, read_now, within};
 mod path_watch;
 
 pub use path_watch::{PathWatch, WRITING};
+pub use weir_document::FileVersion;
+pub(crate) use weir_host::config_file::version_of;
 
 /// Maximum size of a file; the same as for a group written through the API.
 const BYTES_MAX: usize = ADMIN_BODY_BYTES_MAX;
-
-/// Device, inode, size and change time of a file, to notice changes; `None` if there is no file.
-pub type FileVersion = Option<(u64, u64, u64, i64, i64)>;
 
 /// The result of reading one file.
 #[derive(Debug)]
@@ -88,12 +85,6 @@ pub(crate) async fn read_all(paths: Vec<PathBuf>) -> Vec<BackendsFile> {
             })
             .collect()
     })
-}
-
-pub(crate) fn version_of(path: &Path) -> FileVersion {
-    let file = fs::metadata(path).ok()?;
-    let changed = (file.ctime(), file.ctime_nsec());
-    Some((file.dev(), file.ino(), file.size(), changed.0, changed.1))
 }
 
 impl WatchedFiles {
@@ -198,6 +189,7 @@ async fn blocking<T: Default + Send + 'static>(work: impl FnOnce() -> T + Send +
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::symlink;
     use std::time::Duration;
 

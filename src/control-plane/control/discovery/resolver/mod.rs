@@ -153,10 +153,17 @@ impl Resolutions {
         Resolutions { answers }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.answers.is_empty()
+    }
+
     /// Returns the results known before, updated by this round.
     #[must_use]
     pub(crate) fn added_to(&self, before: &Resolved) -> Resolved {
         let mut known = before.clone();
+        if self.is_empty() {
+            return known;
+        }
         let names = before.count().max(self.answers.len()).max(1);
         for (question, answer) in &self.answers {
             let answer = answer.as_ref().ok().map(|answer| &answer.found);

@@ -15,6 +15,7 @@ use weir_base::id::{GroupIndex, ShardIndex};
 use weir_hashing::{HashAlgorithm, Member, MemberPlacement, bounded, hash_key};
 
 use super::ShardTarget;
+use crate::route::hosts::NameNode;
 use crate::route::radix::{NONE, Tree};
 
 /// The function of a shard rule.
@@ -29,7 +30,7 @@ pub enum KeyFunction {
     /// The remainder of an integer; of the hash for any other key.
     Modulo(Modulo),
     /// Prefixes of keys; the longest match counts.
-    Prefix(KeyMap),
+    Prefix(PrefixMap),
     /// Ranges of texts.
     Texts(Box<[TextRange]>),
 }
@@ -72,9 +73,13 @@ pub struct Modulo {
     seed: u64,
 }
 
-/// Keys, or prefixes of keys, with the numbers of their targets.
+/// Keys with the numbers of their targets. A clone shares all keys with the original.
+#[derive(Clone, Debug, Default)]
+pub struct KeyMap(NameNode);
+
+/// Prefixes of keys with the numbers of their targets.
 #[derive(Debug, Default)]
-pub struct KeyMap(Tree);
+pub struct PrefixMap(Tree);
 
 /// Distinguishes the number of a rule from that of a group.
 const RULE_BIT: u32 = 1 << 31;
@@ -167,11 +172,13 @@ impl KeyFunction {
     /// Creates a map of single keys; of duplicate keys the first one counts.
     #[must_use]
     pub fn map<'k>(keys: impl Iterator<Item = (&'k str, ShardTarget)>) -> Self {
-        let mut tree = Tree::default();
+        let mut map = KeyMap::default();
         for (key, target) in keys {
-            tree.insert_exact(key.bytes(), target.number());
+            if map.place(key.as_bytes()) == KeyPlacement::Nowhere {
+                map.set(key, Some(target));
+            }
         }
-        KeyFunction::Map(KeyMap(tree))
+        KeyFunction::Map(map)
     }
 
     /// Creates a map of prefixes; of duplicates the first one counts.
@@ -181,7 +188,7 @@ impl KeyFunction {
         for (key, target) in keys {
             tree.insert_prefix(key.bytes(), target.number());
         }
-        KeyFunction::Prefix(KeyMap(tree))
+        KeyFunction::Prefix(PrefixMap(tree))
     }
 
     /// Returns the target of `key`. `load_of` returns the requests in flight of a group, and is
@@ -196,8 +203,9 @@ impl KeyFunction {
                 Integer::None => KeyPlacement::Malformed,
                 Integer::TooLong => KeyPlacement::Nowhere,
             },
-            KeyFunction::Map(keys) | KeyFunction::Prefix(keys) => keys.place(key),
+            KeyFunction::Map(keys) => keys.place(key),
             KeyFunction::Modulo(modulo) => modulo.place(key),
+            KeyFunction::Prefix(prefixes) => prefixes.place(key),
             KeyFunction::Texts(ranges) => place_text(ranges, key),
         }
     }
@@ -258,6 +266,20 @@ impl Modulo {
 }
 
 impl KeyMap {
+    /// Leads a key to a target, or removes the key.
+    pub fn set(&mut self, key: &str, target: Option<ShardTarget>) {
+        self.0.set(key.as_bytes(), target.map(ShardTarget::number));
+    }
+
+    fn place(&self, key: &[u8]) -> KeyPlacement {
+        match self.0.most_specific(key.iter().copied()) {
+            None => KeyPlacement::Nowhere,
+            Some(number) => KeyPlacement::To(ShardTarget::of_number(number)),
+        }
+    }
+}
+
+impl PrefixMap {
     fn place(&self, key: &[u8]) -> KeyPlacement {
         let mut longest = NONE;
         self.0.walk(key.iter().copied(), |number| longest = number);

@@ -538,7 +538,10 @@ const SINGLE_CHANGES: [SingleChange; 5] = [
         site.hosts = vec![HostPattern::Exact(site.name.to_string())];
         config.sites.push(site.into());
     }),
-    ("site removed", |config| config.sites.remove(7)),
+    ("site removed", |config| {
+        let last = config.sites.end() - config.sites.len();
+        config.sites.vacate(100 + last);
+    }),
 ];
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use weir_hashing::hash_key;
 
-use super::{KeyFunction, KeyMap, ShardTarget};
+use super::{KeyFunction, KeyMap, PrefixMap, ShardTarget};
 
 impl KeyFunction {
     /// Returns every target that a key can have, in order.
@@ -16,11 +16,8 @@ impl KeyFunction {
                 open.map(|(target, _)| *target).collect()
             }
             KeyFunction::Integers(ranges) => ranges.iter().map(|range| range.target).collect(),
-            KeyFunction::Map(keys) | KeyFunction::Prefix(keys) => {
-                let keys = keys.0.strings().into_iter();
-                keys.map(|(_, number)| ShardTarget::of_number(number))
-                    .collect()
-            }
+            KeyFunction::Map(keys) => targets_of(keys.0.names()),
+            KeyFunction::Prefix(prefixes) => targets_of(prefixes.0.strings()),
             KeyFunction::Modulo(modulo) => modulo.targets.iter().copied().collect(),
             KeyFunction::Texts(ranges) => ranges.iter().map(|range| range.target).collect(),
         }
@@ -51,8 +48,21 @@ impl KeyFunction {
     }
 }
 
+fn targets_of(listed: Vec<(Vec<u8>, u32)>) -> BTreeSet<ShardTarget> {
+    let numbers = listed.into_iter().map(|(_, number)| number);
+    numbers.map(ShardTarget::of_number).collect()
+}
+
 impl KeyMap {
-    /// Returns every key or prefix, in order.
+    /// Returns every key, in order.
+    #[must_use]
+    pub fn listed(&self) -> BTreeSet<Vec<u8>> {
+        self.0.names().into_iter().map(|(key, _)| key).collect()
+    }
+}
+
+impl PrefixMap {
+    /// Returns every prefix, in order.
     #[must_use]
     pub fn listed(&self) -> BTreeSet<Vec<u8>> {
         self.0.strings().into_iter().map(|(key, _)| key).collect()

@@ -1,0 +1,33 @@
+//! The TLS files that groups need for their backends.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use weir_config::{Config, GroupTls};
+
+use super::cache::Paths;
+use super::paths_of;
+
+fn tls_of_groups(config: &Config) -> impl Iterator<Item = &GroupTls> {
+    let settings = config.groups.iter().flat_map(|group| group.all_tls());
+    settings.map(|(_, tls)| tls)
+}
+
+/// Returns the certificates that weir presents to backends.
+pub(super) fn identities_of(config: &Config) -> BTreeSet<Paths> {
+    tls_of_groups(config)
+        .filter_map(|tls| Some(paths_of(tls.cert_file.as_ref()?, tls.key_file.as_ref())))
+        .collect()
+}
+
+/// Returns the `issuers` together with the authorities by which backends are verified.
+pub(super) fn all_authorities(
+    config: &Config,
+    issuers: &BTreeSet<Option<PathBuf>>,
+) -> BTreeSet<Option<PathBuf>> {
+    tls_of_groups(config)
+        .filter(|tls| !tls.insecure_skip_verify && tls.ca.is_none())
+        .map(|tls| tls.ca_file.clone())
+        .chain(issuers.iter().cloned())
+        .collect()
+}
