@@ -70,20 +70,21 @@ impl HttpUses {
             return BTreeSet::new();
         }
         let mut counts = self.groups.clone();
-        counts.resize(table.groups.len(), 0);
+        counts.resize(table.groups.end(), 0);
         for index in self.groups_behind_shards(table) {
             counts[index.index()] += 1;
         }
         // Subsets come last, and have the name of their group.
         let used_in_part: BTreeSet<&str> = (0..counts.len())
             .rev()
-            .take_while(|at| !table.groups[*at].required.is_empty())
-            .filter(|at| counts[*at] > 0)
-            .map(|at| &*table.groups[at].name)
+            .map_while(|at| Some((at, table.groups.get(at)?)))
+            .take_while(|(_, group)| !group.required.is_empty())
+            .filter(|(at, _)| counts[*at] > 0)
+            .map(|(_, group)| &*group.name)
             .collect();
         (0..counts.len())
             .filter(|at| counts[*at] == 0)
-            .map(|at| &table.groups[at])
+            .filter_map(|at| table.groups.get(at))
             .filter(|group| group.required.is_empty() && !used_in_part.contains(&*group.name))
             .map(|group| group.slot)
             .collect()
