@@ -52,8 +52,8 @@ pub use sections::listener::http3::{AltSvc, Http3};
 pub use sections::listener::tls::{ListenerCertificate, ListenerTls};
 pub use sections::listener::unix_socket::{FileMode, SocketFile};
 pub use sections::listener::{
-    DestinationRef, ForwardedHeaders, ListenerConfig, ListenerLimits, ListenerTimeouts,
-    NodeAddress, Protocol, Steering, TcpKeepalive,
+    DestinationRef, FORMER_NAMES_MAX, ForwardedHeaders, ListenerConfig, ListenerLimits,
+    ListenerTimeouts, NodeAddress, Protocol, Steering, TcpKeepalive,
 };
 pub use sections::node::access_log::{
     AccessLog, AccessLogFormat, Facility, LogDestination, LogReceiver,
@@ -97,7 +97,7 @@ pub use sections::site::mirror::MirrorConfig;
 pub use sections::site::replies::{ErrorPage, FixedResponse, Redirect, Scheme};
 pub use sections::site::route::{
     CertificateCondition, ExcludedRequests, HeaderCondition, HeaderTest, HostPattern,
-    QueryCondition, RouteAction, RouteConfig, RouteTimeouts,
+    QueryCondition, RouteAction, RouteConfig, RouteTimeouts, is_default_route_name,
 };
 pub use sections::site::tls::{SiteTls, SiteTlsSettings};
 pub use sections::site::{SiteConfig, SiteLimits, SiteTimeouts};

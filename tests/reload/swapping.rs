@@ -70,6 +70,42 @@ fn no_request_fails_while_the_file_changes_under_traffic() {
     let (one, two) = (Upstream::named("1"), Upstream::named("2"));
     let settings = Settings::http_to(&[&one]).workers("2");
     let mut proxy = settings.start();
+    let served = twenty_reloads_under_traffic(&mut proxy, |proxy, round| {
+        let mut changed = settings.clone();
+        changed.groups[0].backends = match round % 3 {
+            0 => vec![two.address()],
+            1 => vec![one.address(), two.address()],
+            _ => vec![one.address()],
+        };
+        proxy.reload(changed);
+    });
+    let total = one.request_count() + two.request_count();
+    assert_eq!(total, served, "each request was served exactly once");
+}
+
+#[test]
+fn no_request_fails_while_a_listener_and_a_group_are_renamed() {
+    let upstream = Upstream::named("1");
+    let mut proxy = Settings::http_to(&[&upstream]).workers("2").start();
+    let text = proxy.text();
+    let served = twenty_reloads_under_traffic(&mut proxy, |proxy, round| {
+        let renamed = text
+            .replace("\"web\"", &format!("\"web-{round}\""))
+            .replace("\"app\"", &format!("\"app-{round}\""));
+        proxy.reload_text(&renamed);
+        for line in [
+            format!("groups/app-{round} added"),
+            format!("listener web-{round} serves"),
+        ] {
+            eventually(&line, || proxy.stderr().contains(&line));
+        }
+    });
+    assert_eq!(upstream.request_count(), served);
+}
+
+/// Sends requests on new and kept-alive connections, none of which may fail or be closed. Returns
+/// their number.
+fn twenty_reloads_under_traffic(proxy: &mut Proxy, reload: impl Fn(&mut Proxy, usize)) -> usize {
     let (stop, served) = (AtomicBool::new(false), AtomicUsize::new(0));
     let address = proxy.address();
     std::thread::scope(|scope| {
@@ -90,13 +126,7 @@ fn no_request_fails_while_the_file_changes_under_traffic() {
         }
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for round in 0..20_usize {
-                let mut changed = settings.clone();
-                changed.groups[0].backends = match round % 3 {
-                    0 => vec![two.address()],
-                    1 => vec![one.address(), two.address()],
-                    _ => vec![one.address()],
-                };
-                proxy.reload(changed);
+                reload(proxy, round);
                 let more = served.load(Ordering::Relaxed) + 20;
                 eventually("traffic goes on", || served.load(Ordering::Relaxed) >= more);
             }
@@ -106,12 +136,7 @@ fn no_request_fails_while_the_file_changes_under_traffic() {
             std::panic::resume_unwind(panic);
         }
     });
-    let total = one.request_count() + two.request_count();
-    assert_eq!(
-        total,
-        served.into_inner(),
-        "each request was served exactly once"
-    );
+    served.into_inner()
 }
 
 #[test]

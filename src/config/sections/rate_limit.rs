@@ -46,6 +46,33 @@ impl RateLimit {
         (self.requests, self.per, self.burst) == (other.requests, other.per, other.burst)
             && self.key == other.key
     }
+
+    /// Returns the key of the limit in words, such as "header x-api-key".
+    #[must_use]
+    pub fn counted_by(&self) -> String {
+        match self.key.as_ref().map(|key| &key.source) {
+            Some(ShardKeySource::Header(name)) => format!("header {name}"),
+            Some(ShardKeySource::GrpcMetadata(name)) => format!("gRPC metadata {name}"),
+            Some(ShardKeySource::Cookie(name)) => format!("cookie {name}"),
+            Some(ShardKeySource::Query(name)) => format!("query parameter {name}"),
+            Some(ShardKeySource::PathSegment(number)) => format!("path segment {number}"),
+            Some(ShardKeySource::Path(_)) => "path".to_owned(),
+            Some(ShardKeySource::Url(_)) => "URL".to_owned(),
+            Some(ShardKeySource::Host(_)) => "host".to_owned(),
+            Some(ShardKeySource::ClientCertificate(field)) => {
+                format!("{} of the client's certificate", field.name())
+            }
+            Some(ShardKeySource::Method(_)) => "method".to_owned(),
+            Some(
+                ShardKeySource::ClientAddress(_)
+                | ShardKeySource::Form(_)
+                | ShardKeySource::Json(_)
+                | ShardKeySource::Random(_)
+                | ShardKeySource::Sni(_),
+            )
+            | None => "client address".to_owned(),
+        }
+    }
 }
 
 impl fmt::Display for RateLimit {
@@ -54,29 +81,8 @@ impl fmt::Display for RateLimit {
             requests, burst, ..
         } = self;
         let per = duration_text(&self.per);
-        write!(f, "{requests} requests per {per}, burst {burst}, for each ")?;
-        match self.key.as_ref().map(|key| &key.source) {
-            Some(ShardKeySource::Header(name)) => write!(f, "header {name}"),
-            Some(ShardKeySource::GrpcMetadata(name)) => write!(f, "gRPC metadata {name}"),
-            Some(ShardKeySource::Cookie(name)) => write!(f, "cookie {name}"),
-            Some(ShardKeySource::Query(name)) => write!(f, "query parameter {name}"),
-            Some(ShardKeySource::PathSegment(number)) => write!(f, "path segment {number}"),
-            Some(ShardKeySource::Path(_)) => f.write_str("path"),
-            Some(ShardKeySource::Url(_)) => f.write_str("URL"),
-            Some(ShardKeySource::Host(_)) => f.write_str("host"),
-            Some(ShardKeySource::ClientCertificate(field)) => {
-                write!(f, "{} of the client's certificate", field.name())
-            }
-            Some(ShardKeySource::Method(_)) => f.write_str("method"),
-            Some(
-                ShardKeySource::ClientAddress(_)
-                | ShardKeySource::Form(_)
-                | ShardKeySource::Json(_)
-                | ShardKeySource::Random(_)
-                | ShardKeySource::Sni(_),
-            )
-            | None => f.write_str("client address"),
-        }?;
+        write!(f, "{requests} requests per {per}, burst {burst}, ")?;
+        write!(f, "for each {}", self.counted_by())?;
         match &self.zone {
             Some(zone) => write!(f, ", in zone {zone}"),
             None => Ok(()),

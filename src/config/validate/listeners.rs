@@ -28,10 +28,10 @@ pub(super) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: 
     let written = root.get("listen").map_or(&[][..], Value::items);
     let are_in_store = config.listeners.is_empty();
     for (own, keys) in config.node_addresses.iter().zip(written) {
-        let mut listeners = config.listeners.iter_mut();
-        match listeners.find(|listener| listener.name == own.listener) {
-            Some(listener) => {
-                Arc::make_mut(listener).addresses.clone_from(&own.addresses);
+        match position_of(&own.listener, config) {
+            Some(at) => {
+                let listener = Arc::make_mut(&mut config.listeners[at]);
+                listener.addresses.clone_from(&own.addresses);
             }
             None if are_in_store => {}
             None => {
@@ -40,6 +40,22 @@ pub(super) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: 
             }
         }
     }
+}
+
+/// Returns the listener to which a `listen` with this name applies. A former name counts unless
+/// another `listen` has the listener's current name.
+fn position_of(name: &Arc<str>, config: &Config) -> Option<usize> {
+    let mut listeners = config.listeners.iter();
+    let named = listeners
+        .clone()
+        .position(|listener| listener.name == *name);
+    named.or_else(|| {
+        listeners.position(|listener| {
+            let mut addresses = config.node_addresses.iter();
+            listener.former_names.contains(name)
+                && addresses.all(|own| own.listener != listener.name)
+        })
+    })
 }
 
 /// Checks the addresses of all listeners, their keys, and the shard rules that they use.

@@ -246,9 +246,12 @@ fn put(
     }
     let old = document.entries.get(path);
     let order = old.map_or_else(|| document.next_order(&path.family()), |entry| entry.order);
-    // Clients do not send back the keys that weir itself has written for certificate orders, so
-    // these are kept.
-    let has_records = matches!(path, ObjectPath::Certificate(_) | ObjectPath::Settings);
+    // Clients do not send back the keys that weir itself has written for certificate orders and
+    // renames, so these are kept.
+    let has_records = matches!(
+        path,
+        ObjectPath::Certificate(_) | ObjectPath::Listener(_) | ObjectPath::Settings
+    );
     let complete = old
         .filter(|_| has_records)
         .map(|old| merged(path, value, Some(&old.value), true));

@@ -19,6 +19,7 @@ mod handover;
 mod map_entries;
 mod merge;
 mod path;
+mod renames;
 mod render;
 mod secrets;
 mod shared_map;
@@ -27,6 +28,7 @@ mod stored_maps;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod unnamed;
 mod validate;
 mod whole;
 
@@ -35,14 +37,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value};
 use weir_config::HIDDEN;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::difference::{Difference, ObjectChange};
 use self::file_places::FilePlaces;
+use self::renames::Renames;
 use self::secrets::NONCE_BYTES;
 use self::shared_map::{MAP_KEY, SharedMap, take_map, with_fingerprint};
 use self::stored_maps::ChangedRules;
@@ -56,6 +59,7 @@ pub use file_places::{FileVersion, FileVersions, SetKey, keys_set_by};
 pub use handover::HANDOVER_KEY;
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, KUBERNETES_PREFIX, ObjectPath, is_name};
+pub use renames::FORMER_NAMES_KEY;
 pub use render::{to_movable_toml, to_toml};
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
@@ -115,6 +119,8 @@ pub struct Document {
     places: FilePlaces,
     /// What the document was read from, if it is a file and that is known.
     pub read_from: Option<FileVersions>,
+    /// The routes and certificates that have no name in the file, if the document is one.
+    unnamed: OrdSet<ObjectPath>,
     /// The change on trial, whose objects are not among the entries.
     trial: TrialRecords,
 }
@@ -372,12 +378,13 @@ impl Document {
         apply::apply(self, ops)
     }
 
-    /// Returns the document after `ops` at `now` (since 1970), with drains and handovers recorded.
+    /// Returns the document after `ops` at `now` (since 1970), with drains, handovers and renames
+    /// recorded.
     ///
     /// # Errors
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
-        let changed = self.apply(ops)?.with_drains_since(self, now);
+        let changed = renames::with_state_of(self.apply(ops)?, self).with_drains_since(self, now);
         handover::with_handovers_since(changed, self, ops, now).beside_trial_of(self)
     }
 
@@ -442,12 +449,13 @@ impl Document {
 
     /// Returns the document after a reload, in which `file` replaces the earlier file `before`. The
     /// states that operators have given to backends stay, such as maintenance, unless `file` has a
-    /// new state for the backend.
+    /// new state for the backend. They follow a group that is renamed.
     #[must_use]
     pub fn reloaded(&self, before: &Document, file: &Split) -> Document {
         let mut next = merge::without_states(self);
         next.merge(file, true);
-        next.with_states(&self.states_since(before))
+        let renames = Renames::between(self, &next);
+        next.with_states(&merge::states_since(self, before, &renames))
     }
 
     /// Returns the objects that `file` does not have, without the objects in them.
@@ -460,7 +468,7 @@ impl Document {
     /// was read.
     #[must_use]
     pub fn states_since(&self, file: &Document) -> BackendStates {
-        merge::states_since(self, file)
+        merge::states_since(self, file, &Renames::default())
     }
 
     /// Returns the document with these states. A backend keeps its own `state`, unless that is the

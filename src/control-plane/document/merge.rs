@@ -6,14 +6,17 @@
 //! file gives a listener another address on this node, the document keeps the address that is meant
 //! for all nodes.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
 use super::difference::changed_keys;
 use super::handover::placing;
+use super::renames::{FORMER_NAMES_KEY, Renames};
 use super::{
     DRAIN_KEYS, Document, Entry, Family, HANDOVER_KEY, HEALTH_KEY, ObjectPath, Section, Split,
+    unnamed,
 };
 
 /// The states of backends, by path. A state consists of the keys in [`STATE_KEYS`].
@@ -33,7 +36,11 @@ const NEW: u32 = u32::MAX;
 pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
     let own: Vec<&str> = own_addresses(&file.process).collect();
     let has_kubernetes = file.process.contains_key("kubernetes");
-    let file = &file.document;
+    let file = if prune {
+        Cow::Borrowed(&file.document)
+    } else {
+        unnamed::matched(&file.document, document)
+    };
     if prune {
         let gone: Vec<_> = document
             .entries
@@ -62,8 +69,8 @@ pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
             document.entries.insert(path.clone(), Arc::new(merged));
         }
     }
-    for family in families(file) {
-        arrange(document, &family, file);
+    for family in families(&file) {
+        arrange(document, &family, &file);
     }
 }
 
@@ -82,6 +89,7 @@ pub(super) fn without_states(document: &Document) -> Document {
 }
 
 pub(super) fn missing_in(document: &Document, file: &Document) -> Vec<ObjectPath> {
+    let file = unnamed::matched(file, document);
     let missing = document
         .entries
         .iter()
@@ -93,7 +101,12 @@ pub(super) fn missing_in(document: &Document, file: &Document) -> Vec<ObjectPath
     missing.cloned().collect()
 }
 
-pub(super) fn states_since(document: &Document, file: &Document) -> BackendStates {
+/// Returns the states by the paths that the backends have after these `renames`.
+pub(super) fn states_since(
+    document: &Document,
+    file: &Document,
+    renames: &Renames,
+) -> BackendStates {
     let backends = document.entries.iter().filter_map(|(path, entry)| {
         let ObjectPath::Backend { .. } = path else {
             return None;
@@ -111,7 +124,7 @@ pub(super) fn states_since(document: &Document, file: &Document) -> BackendState
         } else if let Some(in_file) = in_file {
             state.insert(INSTEAD_OF.to_owned(), in_file.clone());
         }
-        (!state.is_empty()).then(|| (path.to_string(), state))
+        (!state.is_empty()).then(|| (renames.path_of(path).to_string(), state))
     });
     backends.collect()
 }
@@ -136,9 +149,10 @@ pub(super) fn with_states(document: &Document, states: &BackendStates) -> Docume
 }
 
 pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -> Vec<ObjectPath> {
+    let renames = Renames::between(document, next);
     let changed = document.differences_from(file);
     let undone = changed.filter(|(path, old, now)| {
-        let is_undone = match (old, now, next.entries.get(*path)) {
+        let is_undone = match (old, now, next.entries.get(renames.path_of(path))) {
             (Some(old), Some(now), Some(next)) => {
                 let mut keys = changed_keys(&old.value, &now.value);
                 keys.any(|key| next.value.get(key) != now.value.get(key))
@@ -222,6 +236,7 @@ pub(super) fn merged(
                 keep(&mut value, old, DRAIN_KEYS);
             }
         }
+        ObjectPath::Listener(_) => keep(&mut value, old, [FORMER_NAMES_KEY]),
         ObjectPath::Settings => {
             if !prune {
                 keep(&mut value, old, old.keys().map(String::as_str));
@@ -238,7 +253,6 @@ pub(super) fn merged(
         }
         ObjectPath::Certificate(_)
         | ObjectPath::Group(_)
-        | ObjectPath::Listener(_)
         | ObjectPath::Route { .. }
         | ObjectPath::Shard(_)
         | ObjectPath::Site(_) => {}

@@ -10,7 +10,7 @@ use weir_config::{SITE_DEFAULTS, Source, default_certificate_name};
 
 use super::file_places::FilePlaces;
 use super::path::ObjectPath;
-use super::{Document, Family, LISTS, Section, apply};
+use super::{Document, Family, LISTS, Section, apply, unnamed};
 
 /// Top-level keys of a file that belong to the process.
 pub const PROCESS_KEYS: [&str; 16] = [
@@ -119,5 +119,7 @@ fn name_of(family: &Family, section: &Section, order: u32) -> Option<String> {
 
 fn put(to: &mut Document, path: &ObjectPath, value: &Section, order: u32) -> Result<(), String> {
     let put = apply::put_at(to, path, value, order);
-    put.map_err(|error| error.to_string())
+    put.map_err(|error| error.to_string())?;
+    unnamed::record(to, path, value);
+    Ok(())
 }

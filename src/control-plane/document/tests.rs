@@ -8,6 +8,7 @@ use super::*;
 
 mod changes;
 mod hostile;
+mod identity;
 
 const FILE: &str = r#"
 workers = 2

@@ -96,9 +96,7 @@ impl TrackedTable {
             let Some(compiled) = change.after else {
                 continue;
             };
-            let old = former
-                .get(&compiled.slot)
-                .filter(|old| old.compiled.name == compiled.name);
+            let old = former.get(&compiled.slot);
             let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_rules_of(old));
@@ -109,6 +107,9 @@ impl TrackedTable {
             );
             self.groups.insert(compiled.slot, group);
             self.changing_groups.insert(compiled.slot);
+            if old.is_some_and(|old| old.compiled.name != compiled.name) {
+                self.rename_group(compiled);
+            }
             self.unjudged
                 .extend((!has_same_rules).then_some(compiled.slot));
             let may_skip = has_same_rules && !self.restated.contains(&compiled.slot);

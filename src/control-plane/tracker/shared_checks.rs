@@ -132,12 +132,16 @@ impl CheckSubscriptions {
         changed.extend(former.into_keys().map(|key| (key, None)));
         self.exchange.adopt(&changed);
         for (key, slot, subject) in new {
-            let agent = table
-                .backends
-                .get(&slot)
-                .and_then(|backend| backend.agent.as_ref());
+            let backend = table.backends.get(&slot);
+            let agent = backend.and_then(|backend| backend.agent.as_ref());
             if let Some(agent) = agent.filter(|_| subject == Subject::Agent) {
                 agent.share_state(&*self.exchange);
+            }
+            // After a rename, a backend stays down until checks under its new key have a result.
+            let failure = backend.and_then(|backend| backend.check_opinion().down_reason());
+            if let (Subject::Backend(_), Some(reason)) = (subject, failure) {
+                self.exchange
+                    .restore(key, Finding::Down((&**reason).into()));
             }
             if let Some(shared) = self.exchange.state(key) {
                 self.apply(table, key, &shared, now);

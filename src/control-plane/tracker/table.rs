@@ -259,6 +259,16 @@ impl TrackedTable {
         }
     }
 
+    /// Moves the backends that stay in a renamed group to its new name.
+    pub(crate) fn rename_group(&mut self, group: &Group) {
+        for backend in &group.backends {
+            if let Some(mut tracked) = self.remove(backend.slot) {
+                tracked.rename_group(&group.name);
+                self.insert(tracked);
+            }
+        }
+    }
+
     /// Adds a backend in place of the previous one in its slot.
     pub(crate) fn insert(&mut self, backend: TrackedBackend) {
         let slot = backend.entry.slot;
@@ -282,15 +292,15 @@ impl TrackedTable {
         self.backends.insert(slot, backend);
     }
 
-    pub(crate) fn remove(&mut self, slot: BackendSlot) {
-        if let Some(backend) = self.backends.remove(&slot) {
-            let checks = backend.next_checks();
-            let entry = backend.entry;
-            self.queue
-                .reschedule(entry.group, checks, NextChecks::default());
-            self.changing.remove(&slot);
-            self.unjudged.insert(entry.group);
-            self.names.remove(&(entry.id, entry.group_name, slot));
-        }
+    pub(crate) fn remove(&mut self, slot: BackendSlot) -> Option<TrackedBackend> {
+        let backend = self.backends.remove(&slot)?;
+        let entry = &backend.entry;
+        self.queue
+            .reschedule(entry.group, backend.next_checks(), NextChecks::default());
+        self.changing.remove(&slot);
+        self.unjudged.insert(entry.group);
+        self.names
+            .remove(&(Arc::clone(&entry.id), Arc::clone(&entry.group_name), slot));
+        Some(backend)
     }
 }

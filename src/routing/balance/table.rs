@@ -52,6 +52,7 @@ use crate::route::path_guard::PathGuard;
 use crate::route::shard::ShardRule;
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 use crate::route::site::{Route, RouteAccount, RoutePosition, Site};
+use crate::route::successors::SiteNames;
 use crate::route::trial::ListenerTrial;
 use crate::rules::MessageRules;
 use crate::rules::path::PathChange;
@@ -136,6 +137,8 @@ pub struct Listener {
     pub sites: ObjectList<Site>,
     /// Finds the site of a request.
     pub hosts: HostMap,
+    /// Finds a site by its name.
+    pub site_names: SiteNames,
     /// The hosts for which its sites may only redirect; `None` if there are none.
     pub withheld_hosts: Option<WithheldHosts>,
     /// The settings for requests that belong to no site.
@@ -300,21 +303,6 @@ impl Listener {
             .map(|route| &route.error_pages[..])
             .filter(|pages| !pages.is_empty())
             .unwrap_or(&site.error_pages)
-    }
-
-    /// Returns the route with this name.
-    #[must_use]
-    pub fn position_of(&self, site: &str, route: &str) -> Option<RoutePosition> {
-        let site_at = self
-            .sites
-            .iter()
-            .position(|known| **known.name() == *site)?;
-        let mut routes = self.sites[site_at].routes.iter();
-        let route_at = routes.position(|known| *known.name == *route)?;
-        Some(RoutePosition {
-            site: site_at as u32,
-            route: route_at as u32,
-        })
     }
 
     /// Reports whether a request to this group is rejected, because the replacements of its path

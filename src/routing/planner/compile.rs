@@ -9,6 +9,7 @@ mod access;
 mod affinity;
 mod backends;
 mod groups;
+mod identities;
 mod listeners;
 mod path_guard;
 mod policies;

@@ -40,12 +40,10 @@ pub fn run(before: &Config, after: &Config, facts: &Discovered, keys: u32) -> Dr
         warnings,
         ..
     } = planned(after, facts);
-    let listening = listeners(&old);
-    let would_listen = listeners(&new);
     DryRun {
         comparison: compare(&old, &new, keys),
-        opens: would_listen.difference(&listening).cloned().collect(),
-        closes: listening.difference(&would_listen).cloned().collect(),
+        opens: listeners_only_in(&new, &old),
+        closes: listeners_only_in(&old, &new),
         unknown_names: unknown(after, facts),
         warnings: warnings
             .into_iter()
@@ -82,9 +80,15 @@ fn unknown(config: &Config, facts: &Discovered) -> Vec<String> {
         .collect()
 }
 
-fn listeners(table: &Table) -> BTreeSet<String> {
+/// Returns the listeners at addresses that the `other` table lacks. A new name opens no socket.
+fn listeners_only_in(table: &Table, other: &Table) -> Vec<String> {
+    let others = other.listeners.iter().flatten();
+    let addresses: BTreeSet<_> = others.map(|listener| &listener.address).collect();
     let listeners = table.listeners.iter().flatten();
-    listeners
+    let mut found: Vec<String> = listeners
+        .filter(|listener| !addresses.contains(&listener.address))
         .map(|listener| format!("{} {}", listener.config.name, listener.address))
-        .collect()
+        .collect();
+    found.sort_unstable();
+    found
 }

@@ -7,3 +7,4 @@ pub mod discovered;
 pub mod dry_run;
 pub mod explain;
 pub mod registry;
+pub mod renames;

@@ -2,10 +2,11 @@
 //!
 //! A slot is assigned when an identity first appears and stays with it across epochs, so counters,
 //! pools and cursors survive every configuration change, even one that removes an object and adds
-//! it again. The identity contains what must be equal for the old state to be valid: name and
-//! address for a listener (another address is another socket); the name for a group, with the
-//! required labels for a subset of a group; group, id and resolved address for a backend, so that a
-//! new weight, state, label or policy does not affect its counters.
+//! it again. The identity contains what must be equal for the old state to be valid: the address
+//! for a listener, because that is its socket; the name for a group, with the required labels for a
+//! subset of a group; the slot of the group, id and resolved address for a backend, so that a new
+//! weight, state, label or policy does not affect its counters. When an object is
+//! [renamed](crate::renames), its slot passes to the new name.
 //!
 //! A slot that is not live keeps its number and counters until [`Registry::release`] confirms that
 //! no worker can refer to it any more; only then may another identity get it, with new counters. If
@@ -28,7 +29,7 @@ use weir_balance::backends::limit::LimitCounter;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::policy::{Policy, PolicySettings};
 use weir_balance::backends::queue::WaitQueue;
-use weir_balance::route::site::{RouteAccount, Site};
+use weir_balance::route::site::RouteAccount;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
@@ -52,17 +53,18 @@ const REMEMBERED_BACKENDS_MAX: usize = 1024;
 /// group may be replaced several times in the life of a connection.
 const FORMER_PER_LIVE_MAX: usize = 4;
 
-/// The identity of a listener: its name and address.
-type ListenerIdentity = (Arc<str>, Address);
+/// The identity of a listener: its address. With port 0 the kernel gives each listener another
+/// port, so the name is part of it.
+type ListenerIdentity = (Address, Option<Arc<str>>);
 
 /// The identity of a backend: its group, id and address.
-type BackendIdentity = (Arc<str>, Arc<str>, Address);
+type BackendIdentity = (GroupSlot, Arc<str>, Address);
 
 /// The identity of a group: its name, and the required labels if it is a subset.
 type GroupIdentity = (Arc<str>, Arc<[Arc<str>]>);
 
-/// The identity of a route: its site, and its name, which is empty for requests that match none of
-/// the site's routes. Requests that belong to no site have no site, and the name of the listener.
+/// The identity of a route: its site, and [`RouteName::identity`]. Requests that belong to no site
+/// have no site, and the name of the listener.
 type RouteIdentity = (Arc<str>, Arc<str>);
 
 /// All slots of a node. A clone shares the counters and all unchanged entries, so a plan can be
@@ -76,7 +78,9 @@ pub struct Registry {
     /// What the newest table was compiled from and to.
     pub(super) compiled: Compiled,
     listeners: SlotMap<ListenerIdentity, ListenerState>,
-    routes: SlotMap<RouteIdentity, RouteAccount>,
+    /// The permits for connections from clients, by the name of the listener.
+    listener_gates: SlotMap<Arc<str>, Arc<LimitCounter>>,
+    routes: SlotMap<RouteIdentity, RouteState>,
     /// The serial number of the newest route.
     last_route: RouteSerial,
     groups: SlotMap<GroupIdentity, GroupState>,
@@ -119,10 +123,33 @@ pub(super) struct GroupState {
 
 #[derive(Clone)]
 pub(super) struct ListenerState {
+    name: Arc<str>,
     pub(super) stats: PerWorker<ListenerStats>,
-    /// The permits for connections from clients.
-    pub(super) gate: Arc<LimitCounter>,
     pub(super) backlog: u32,
+}
+
+#[derive(Clone)]
+struct RouteState {
+    name: Arc<str>,
+    account: RouteAccount,
+}
+
+/// The name of a route. By default it is empty, for requests that match no route of their site.
+#[derive(Clone, Default)]
+pub(super) struct RouteName {
+    /// The name in logs and metrics.
+    pub(super) shown: Arc<str>,
+    /// What its limits and counters belong to: the same, unless the route is named by its position.
+    pub(super) identity: Arc<str>,
+}
+
+impl RouteName {
+    pub(super) fn configured(name: Arc<str>) -> RouteName {
+        RouteName {
+            shown: Arc::clone(&name),
+            identity: name,
+        }
+    }
 }
 
 /// A listener, for metrics and the admin API.
@@ -196,6 +223,7 @@ impl Registry {
             last: Epoch::default(),
             compiled: Compiled::default(),
             listeners: SlotMap::default(),
+            listener_gates: SlotMap::default(),
             routes: SlotMap::default(),
             last_route: RouteSerial(0),
             groups: SlotMap::default(),
@@ -249,20 +277,24 @@ impl Registry {
             .iter()
             .map(|(slot, entry, live)| ListenerEntry {
                 slot: ListenerSlot(slot),
-                name: Arc::clone(&entry.identity.0),
-                address: entry.identity.1.clone(),
+                name: Arc::clone(&entry.state.name),
+                address: entry.identity.0.clone(),
                 stats: entry.state.stats.clone(),
                 live,
             })
     }
 
-    /// Returns every route that has counters.
+    /// Returns every route that has counters. Removed ones that were named by their positions are
+    /// left out, because other routes may have these names now.
     pub fn routes(&self) -> impl Iterator<Item = RouteEntry> + '_ {
-        self.routes.iter().map(|(_, entry, _)| RouteEntry {
-            site: Arc::clone(&entry.identity.0),
-            name: Arc::clone(&entry.identity.1),
-            account: entry.state.clone(),
-        })
+        self.routes
+            .iter()
+            .filter(|(_, entry, live)| *live || entry.state.name == entry.identity.1)
+            .map(|(_, entry, _)| RouteEntry {
+                site: Arc::clone(&entry.identity.0),
+                name: Arc::clone(&entry.state.name),
+                account: entry.state.account.clone(),
+            })
     }
 
     /// Returns every group that has a slot.
@@ -278,11 +310,11 @@ impl Registry {
 
     /// Returns every backend that has a slot.
     pub fn backends(&self) -> impl Iterator<Item = BackendEntry> + '_ {
-        self.backends
-            .iter()
-            .map(|(slot, entry, live)| BackendEntry {
+        self.backends.iter().filter_map(|(slot, entry, live)| {
+            let group = self.groups.get(entry.identity.0.0)?;
+            Some(BackendEntry {
                 slot: BackendSlot(slot),
-                group: Arc::clone(&entry.identity.0),
+                group: Arc::clone(&group.identity.0),
                 id: Arc::clone(&entry.identity.1),
                 address: entry.identity.2.clone(),
                 load: entry.state.load.clone(),
@@ -290,6 +322,7 @@ impl Registry {
                 standing: entry.state.standing.clone(),
                 live,
             })
+        })
     }
 
     /// Returns the memory of loads and slots of groups and backends, without their counters.
@@ -311,6 +344,7 @@ impl Registry {
     pub fn release(&mut self, oldest: Epoch, held: &[Epoch]) {
         let oldest = oldest.min(self.epoch);
         self.listeners.release(oldest, held);
+        self.listener_gates.release(oldest, held);
         self.routes.release(oldest, held);
         self.groups.release(oldest, held);
         self.backends.release(oldest, held);
@@ -349,66 +383,98 @@ impl Registry {
         }
     }
 
-    /// Retires the counters of a site's routes. Those that the next table needs are claimed again.
-    pub(super) fn retire_site(&mut self, site: &Site) {
-        for route in &site.routes {
-            self.retire_route(site.name(), &route.name);
-        }
+    /// Gives the slot of a group, or of a subset of one, to a new name. The slots of its backends
+    /// follow.
+    pub(super) fn rename_group(&mut self, group: &Group, name: &Arc<str>) {
+        let from = (Arc::clone(&group.name), Arc::clone(&group.required));
+        let to = (Arc::clone(name), Arc::clone(&group.required));
+        self.groups.rename(&from, to);
     }
 
-    /// Retires the counters of a route, as [`claim_route`](Self::claim_route) names it.
-    pub(super) fn retire_route(&mut self, site: &Arc<str>, name: &Arc<str>) {
-        let identity = (Arc::clone(site), Arc::clone(name));
+    /// Retires the counters of a route, unless the next table claims them again.
+    pub(super) fn retire_route(&mut self, site: &Arc<str>, route: &RouteName) {
+        let identity = (Arc::clone(site), Arc::clone(&route.identity));
         self.routes.retire_named(&identity, self.last);
     }
 
-    /// Retires the slot of a listener.
+    /// Moves the counters of a route to the new name of its site.
+    pub(super) fn move_route(&mut self, route: &RouteName, from: &Arc<str>, to: &Arc<str>) {
+        let identity = |site| (Arc::clone(site), Arc::clone(&route.identity));
+        self.routes.rename(&identity(from), identity(to));
+    }
+
+    /// Retires the slot of a listener's address.
     pub(super) fn retire_listener(&mut self, slot: ListenerSlot) {
         self.listeners.retire(slot.0, self.last);
     }
 
-    /// Returns the slot and counters of a listener. If the previous epoch had the listener, the
-    /// returned backlog is that of its open sockets.
+    /// Retires what all addresses of a listener share, unless the next table claims it again.
+    pub(super) fn retire_listener_name(&mut self, name: &Arc<str>) {
+        self.listener_gates.retire_named(name, self.last);
+        self.retire_route(&Arc::default(), &RouteName::configured(Arc::clone(name)));
+    }
+
+    /// Gives what all addresses of a listener share to a new name.
+    pub(super) fn rename_listener(&mut self, from: &Arc<str>, to: &Arc<str>) {
+        self.listener_gates.rename(from, Arc::clone(to));
+        let identity = |name| (Arc::default(), Arc::clone(name));
+        self.routes.rename(&identity(from), identity(to));
+    }
+
+    /// Returns the slot and counters of a listener's address. If the previous epoch had the
+    /// address, the returned backlog is that of its open sockets.
     pub(super) fn claim_listener(
         &mut self,
         name: &Arc<str>,
         address: Address,
         backlog: u32,
     ) -> (ListenerSlot, ListenerState) {
-        // The limit on connections applies to all addresses of the listener together.
-        let sibling = self
-            .listeners
-            .iter()
-            .find(|(_, entry, _)| entry.identity.0 == *name);
-        let gate = sibling.map_or_else(Arc::default, |(_, entry, _)| Arc::clone(&entry.state.gate));
-        let identity = (Arc::clone(name), address);
+        let is_any_port = address.socket_addr().is_some_and(|ip| ip.port() == 0);
+        let identity = (address, is_any_port.then(|| Arc::clone(name)));
         let workers = self.workers;
         let (slot, state) = self
             .listeners
             .claim(identity, self.epoch, |_| ListenerState {
+                name: Arc::clone(name),
                 stats: PerWorker::new(workers),
-                gate,
                 backlog,
             });
-        (ListenerSlot(slot), state.clone())
+        let mut state = state.clone();
+        if state.name != *name {
+            state.name = Arc::clone(name);
+            self.listeners.change(slot, |kept| *kept = state.clone());
+        }
+        (ListenerSlot(slot), state)
     }
 
-    /// Returns the counters of a route; with an empty name, those of requests that match no route
-    /// of the site.
-    pub(super) fn claim_route(&mut self, site: &Arc<str>, name: &Arc<str>) -> RouteAccount {
-        let identity = (Arc::clone(site), Arc::clone(name));
+    /// Returns the permits for the connections of a listener, at all of its addresses.
+    pub(super) fn claim_listener_gate(&mut self, name: &Arc<str>) -> Arc<LimitCounter> {
+        let gates = &mut self.listener_gates;
+        let (_, gate) = gates.claim(Arc::clone(name), self.epoch, |_| Arc::default());
+        Arc::clone(gate)
+    }
+
+    /// Returns the counters of a route.
+    pub(super) fn claim_route(&mut self, site: &Arc<str>, name: &RouteName) -> RouteAccount {
+        let identity = (Arc::clone(site), Arc::clone(&name.identity));
         let workers = self.workers;
         let last = &mut self.last_route;
-        self.routes
-            .claim(identity, self.epoch, |_| {
-                last.0 += 1;
-                RouteAccount {
+        let (slot, state) = self.routes.claim(identity, self.epoch, |_| {
+            last.0 += 1;
+            RouteState {
+                name: Arc::clone(&name.shown),
+                account: RouteAccount {
                     serial: *last,
                     unplaced: PerWorker::new(workers),
-                }
-            })
-            .1
-            .clone()
+                },
+            }
+        });
+        let account = state.account.clone();
+        if state.name != name.shown {
+            let shown = Arc::clone(&name.shown);
+            self.routes.change(slot, |state| state.name = shown);
+        }
+        account
     }
 
     /// Records the backlog with which the sockets of a listener are opened.
@@ -451,12 +517,12 @@ impl Registry {
     /// Returns the slot and state of a backend; `queue` is that of its group.
     pub(super) fn claim_backend(
         &mut self,
-        group: &Arc<str>,
+        group: GroupSlot,
         id: &Arc<str>,
         address: Address,
         queue: &WaitQueue,
     ) -> (BackendSlot, RegisteredBackend) {
-        let identity = (Arc::clone(group), Arc::clone(id), address);
+        let identity = (group, Arc::clone(id), address);
         let workers = self.workers;
         let loads = &mut self.backend_loads;
         let standings = &mut self.standings;

@@ -19,7 +19,7 @@ use crate::reader::fields::{Bytes, HOUR, KIB, SECOND};
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ShardRef};
-use crate::reader::text::{header_name, name, pseudonym};
+use crate::reader::text::{self, header_name, pseudonym};
 use crate::reader::value::Value;
 use http2::Http2;
 use http3::Http3;
@@ -30,6 +30,9 @@ use unix_socket::SocketFile;
 /// KiB.
 pub(super) const HEAD_BYTES: std::ops::RangeInclusive<u64> = KIB..=64 * KIB;
 
+/// Maximum length of `former_names`.
+pub const FORMER_NAMES_MAX: usize = 16;
+
 /// Default of `timeouts.idle` for HTTP, as in nginx.
 pub(crate) const IDLE: Duration = Duration::from_secs(75);
 
@@ -38,7 +41,11 @@ section! {
     /// for each listener.
     pub struct ListenerConfig {
         /// Unique; used in metrics and logs.
-        name: Arc<str>, as name, like "web";
+        name: Arc<str>, as text::name, like "web";
+        /// Names that the listener had. `listen` also finds it by these, so a node keeps its own
+        /// address through a rename. weir writes this key when a listener is renamed by the API or
+        /// `weir ctl apply`.
+        former_names: Vec<Arc<str>>, as text::name, distinct 16, like ["www"];
         /// IP address and port, the path of a unix socket such as "unix:/run/web.sock", or a list
         /// of up to 16. "0.0.0.0:80" is every IPv4 address, "[::]:80" every IPv6 address; neither
         /// includes the other. A reload opens sockets for new addresses and leaves the others open.
@@ -121,8 +128,8 @@ section! {
 section! {
     /// The address of a listener on one node.
     pub struct NodeAddress (inline) {
-        /// Name of the listener.
-        listener: Arc<str>, as name, like "web";
+        /// Name of the listener, or one of its former_names.
+        listener: Arc<str>, as text::name, like "web";
         /// Replaces all addresses of the listener.
         addresses["address"]: Vec<Address>, distinct 16, like "10.0.0.2:80";
     }

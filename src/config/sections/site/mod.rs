@@ -164,7 +164,8 @@ impl SiteLimits {
 
 impl SiteConfig {
     /// Returns the hosts of the site; `None` stands for every host that no other site has.
-    pub(crate) fn host_keys(&self) -> Vec<Option<&HostPattern>> {
+    #[must_use]
+    pub fn host_keys(&self) -> Vec<Option<&HostPattern>> {
         match &self.hosts[..] {
             [] => vec![None],
             hosts => hosts.iter().map(Some).collect(),

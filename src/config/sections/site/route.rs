@@ -45,7 +45,8 @@ section! {
     /// omitted condition matches everything. A route that can never match because of earlier ones
     /// is an error, or a warning if one of those has return, as a maintenance page does.
     pub struct RouteConfig {
-        /// Unique in its site; optional.
+        /// Unique in its site. Default: "route-" and its number. A route with such a name keeps its
+        /// rate limits and counters as long as its conditions stay the same, whatever its number.
         name: Option<Arc<str>>, as name, like "api";
         /// A host of the site, or a list, if the route is not for all of them; written like hosts.
         hosts["host"]: Vec<HostPattern>, distinct 4096, like [
@@ -316,6 +317,16 @@ impl RouteConfig {
             && self.methods.is_empty()
             && conditions_of(self).is_empty()
     }
+}
+
+/// Reports whether a route has the kind of name that it gets by its position. An export writes
+/// these names out, so they do not show whether somebody chose them.
+#[must_use]
+pub fn is_default_route_name(name: &str) -> bool {
+    let number = name
+        .strip_prefix("route-")
+        .or_else(|| name.strip_prefix("default-"));
+    number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {

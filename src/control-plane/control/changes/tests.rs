@@ -1,6 +1,9 @@
 //! Tests of changes in progress: which wait, which are refused, and what happens when the store
 //! fails.
 
+mod differential;
+mod random_changes;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Mutex;
@@ -27,8 +30,8 @@ use crate::upgrade::HandedState;
 pub(super) struct Asleep {
     pub(super) control: Control,
     pub(super) state: crate::interfaces::admin_interface::ControlState,
-    _dir: tempfile::TempDir,
-    _workers: Vec<WorkerEnd>,
+    dir: tempfile::TempDir,
+    workers: Vec<WorkerEnd>,
 }
 
 /// Both halves of the control side, which run only while a test waits `beside` them.
@@ -56,15 +59,23 @@ async fn start_with(
     change: impl FnOnce(InitialConfig) -> InitialConfig,
     first: impl FnOnce(&mut Changes),
 ) -> Asleep {
-    let (admin, web) = (free_address(), free_address());
+    let text = text(free_address(), &[("web", free_address())], "");
+    start_from(&text, change, first).await
+}
+
+/// Starts a node with this file, which needs an `[admin]` section.
+async fn start_from(
+    text: &str,
+    change: impl FnOnce(InitialConfig) -> InitialConfig,
+    first: impl FnOnce(&mut Changes),
+) -> Asleep {
     let dir = tempfile::tempdir().unwrap();
-    let text = text(admin, &[("web", web)], "");
-    let config = weir_config::load(&text, "weir.toml").unwrap();
+    let config = weir_config::load(text, "weir.toml").unwrap_or_else(|errors| panic!("{errors}"));
     let initial =
-        bootstrap::load_initial_config(split(&text).unwrap(), &config, &HandedState::default())
+        bootstrap::load_initial_config(split(text).unwrap(), &config, &HandedState::default())
             .await
             .unwrap();
-    let (mut setup, workers) = setup(dir.path(), &text, change(initial));
+    let (mut setup, workers) = setup(dir.path(), text, change(initial));
     let (store, (signals, received)) = (Arc::clone(&setup.initial.store), mpsc::channel(8));
     setup.orders = Some(received);
     let (states, state) = std::sync::mpsc::channel();
@@ -90,8 +101,8 @@ async fn start_with(
     Asleep {
         control,
         state: state.recv().unwrap(),
-        _dir: dir,
-        _workers: workers,
+        dir,
+        workers,
     }
 }
 

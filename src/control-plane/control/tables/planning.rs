@@ -285,7 +285,7 @@ impl TablePlanner {
         refuse_paths(&table, &open, &own, config)?;
         let mut handed = std::mem::take(&mut self.handed);
         for OpenListener { address, .. } in &open {
-            // A path has only one socket, so a listener with a new name takes over the present one.
+            // A path has only one socket, which the workers may still have from a removed listener.
             if let Address::Unix(_) = address {
                 let socket = self.socket_at(address);
                 handed.entry(address.clone()).or_default().extend(socket);

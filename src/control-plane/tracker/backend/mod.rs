@@ -296,6 +296,19 @@ impl TrackedBackend {
         }
     }
 
+    /// Applies a new name of the group. Nodes share their findings under keys that contain it, so
+    /// these must be assigned again.
+    pub(crate) fn rename_group(&mut self, name: &Arc<str>) {
+        self.entry.group_name = Arc::clone(name);
+        if let Some(check) = &mut self.check {
+            check.assignment = None;
+        }
+        if let Some(agent) = &mut self.agent {
+            agent.assignment = None;
+        }
+        self.passive.shared = SharedEjection::default();
+    }
+
     pub(crate) fn configure(&mut self, configured: DeclaredState, context: StepContext<'_>) {
         let before = std::mem::replace(&mut self.configured, configured);
         if before.verdict == self.configured.verdict {

@@ -7,10 +7,11 @@
 //! clients of that listener, so they wait in the backlog. When the process is out of descriptors,
 //! `pressure` sheds connections and accepting resumes soon after.
 //!
-//! The connections of a listener may outlive it, and must still follow every later change of the
-//! access rules. So they are routed by its successor, the listener that has its address now, or not
-//! at all. A listener of the same name at another address is no successor: it may serve what these
-//! clients must not reach.
+//! A slot belongs to an address, so a new name changes nothing here. The connections of a removed
+//! address must still follow every later change of the access rules. So they are routed by its
+//! successor, a listener on the wildcard address that would accept them now, or not at all. A
+//! listener of the same name at another address is no successor: it may serve what these clients
+//! must not reach.
 
 pub(super) mod pressure;
 mod resource_usage;
@@ -23,6 +24,7 @@ use rustix::io::Errno;
 use weir_balance::backends::limit::Permit;
 use weir_balance::backends::queue::{Call, Calls, Ticket, Waiter};
 use weir_balance::route::site::Site;
+use weir_balance::route::successors::SiteSuccessors;
 use weir_balance::table::{Listener, ListenerTimeouts, Protocol, Table};
 use weir_base::address::Address;
 use weir_base::cold::unlikely;
@@ -50,7 +52,7 @@ struct ListenerState {
     ticket: Option<Ticket>,
     /// True if it is no longer in the table: requests in flight finish, nothing new is accepted.
     removed: bool,
-    /// If it was removed, the listener of the latest table that has its address.
+    /// If it was removed, the listener of the latest table that accepts its clients.
     successor: Option<ListenerSlot>,
 }
 
@@ -167,8 +169,8 @@ impl Listeners {
         }
         let has_hosts = !previous.config.hosts.is_empty();
         self.all_current()
-            .flat_map(|listener| listener.sites.iter())
-            .any(|site| site.name() == previous.name() || has_hosts && site.succeeds(previous))
+            .map(|listener| SiteSuccessors::on(listener, previous))
+            .any(|found| found.by_name.is_some() || has_hosts && found.by_hosts.is_some())
     }
 
     /// Returns the last table that contained this listener; `None` if this worker has never had
@@ -443,6 +445,7 @@ impl Listeners {
         &mut self,
         table: &PinnedTable,
         sockets: Vec<ListenSocket>,
+        calls: &Calls,
         driver: &mut impl Driver,
     ) -> Vec<ListenerSlot> {
         self.epoch = table.epoch;
@@ -450,7 +453,7 @@ impl Listeners {
         self.states.resize_with(slots, || None);
         for listener in table.listeners.iter().flatten() {
             if let Some(state) = &mut self.states[listener.slot.index()] {
-                state.table = PinnedTable::clone(table);
+                state.apply_table(table, listener, calls);
             }
         }
         for socket in sockets {
@@ -467,7 +470,7 @@ impl Listeners {
                 removed.push(slot);
             }
             let previous = state.table.listener(slot);
-            state.successor = previous.and_then(|previous| listener_at(&previous.address, table));
+            state.successor = previous.and_then(|previous| successor_of(&previous.address, table));
         }
         removed
     }
@@ -607,21 +610,21 @@ impl Listeners {
     }
 }
 
-/// Finds the listener of `table` that has this address.
-fn listener_at(address: &Address, table: &Table) -> Option<ListenerSlot> {
+/// Finds the listener of `table` whose wildcard address includes a removed address.
+fn successor_of(removed: &Address, table: &Table) -> Option<ListenerSlot> {
     // With port 0, the kernel gives each listener another port.
-    if address
+    let removed = removed
         .socket_addr()
-        .is_some_and(|address| address.port() == 0)
-    {
-        return None;
-    }
+        .filter(|removed| removed.port() != 0)?;
     let mut listeners = table.listeners.iter().flatten();
-    Some(
-        listeners
-            .find(|listener| listener.address == *address)?
-            .slot,
-    )
+    let successor = listeners.find(|listener| {
+        listener.address.socket_addr().is_some_and(|address| {
+            address.ip().is_unspecified()
+                && address.is_ipv4() == removed.is_ipv4()
+                && address.port() == removed.port()
+        })
+    });
+    successor.map(|listener| listener.slot)
 }
 
 impl OpenSocket {
@@ -634,6 +637,17 @@ impl OpenSocket {
 }
 
 impl ListenerState {
+    fn apply_table(&mut self, table: &PinnedTable, listener: &Listener, calls: &Calls) {
+        let previous = self.table.listener(listener.slot);
+        let is_same_limit =
+            previous.is_some_and(|previous| Arc::ptr_eq(&previous.gate, &listener.gate));
+        self.table = PinnedTable::clone(table);
+        // The address has passed to another listener, whose permits are announced in its own queue.
+        if !is_same_limit && self.ticket.take().is_some() {
+            self.wait_for_permit(listener.slot, calls);
+        }
+    }
+
     /// Queues this worker for a permit, behind other workers with waiting clients.
     fn wait_for_permit(&mut self, slot: ListenerSlot, calls: &Calls) {
         if self.ticket.is_none()

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use weir_balance::route::site::{RoutePosition, Site};
+use weir_balance::route::successors::SiteSuccessors;
 use weir_balance::table::{Listener, Table};
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
@@ -144,7 +145,8 @@ impl<'r> RelayedClient<'r> {
         let mut by_name = Vec::new();
         let mut by_hosts = Vec::new();
         for listener in listeners {
-            let position = listener.find_site(|site| site.name() == previous.name());
+            let successors = SiteSuccessors::on(listener, previous);
+            let position = successors.by_name;
             if position.is_some() {
                 by_name.push(Entrance { listener, position });
             }
@@ -155,7 +157,7 @@ impl<'r> RelayedClient<'r> {
             let position = listener
                 .site_of_connection(self.name_bytes())
                 .filter(|at| listener.site(*at).succeeds(previous))
-                .or_else(|| listener.find_site(|site| site.succeeds(previous)));
+                .or(successors.by_hosts);
             if position.is_some() {
                 by_hosts.push(Entrance { listener, position });
             }

@@ -65,6 +65,55 @@ fn idle_clients_of_a_removed_listener_are_closed() {
 }
 
 #[test]
+fn idle_client_is_served_after_its_listener_has_moved_to_the_wildcard_address() {
+    let mut world = World::site(1, "", "");
+    let client = world.connect();
+    world.ask(&client, &request("GET", "/")).unwrap();
+    world.publish(&load(&site(1, "", "").replace(WEB, "0.0.0.0:80")));
+    world.run_for(millis(2000));
+    let response = world.ask(&client, &request("GET", "/")).unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.field("connection"), Some("close"));
+}
+
+#[test]
+fn requests_in_flight_count_for_the_limit_of_a_renamed_group() {
+    let limited = "backend = [{ address = '10.0.0.1:80', requests_max = 1 }]";
+    let mut world = World::site(0, "", limited);
+    world.backend(1, |_, _| vec![Act::Wait(200_000), reply("")]);
+    let first = world.client(WEB, vec![send(&request("GET", "/first"))]);
+    world.run_for(millis(10));
+    world.publish(&load(&site(0, "", limited).replace("\"app\"", "\"shop\"")));
+    world.run_for(millis(10));
+    assert_eq!(&*world.tables[1].1.groups[0].name, "shop");
+    let second = world.client(WEB, vec![send(&request("GET", "/second"))]);
+    world.run_for(millis(100));
+    assert_eq!(world.seen_by(1).len(), 1);
+    for client in [first, second] {
+        assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
+    }
+}
+
+#[test]
+fn client_that_waits_for_a_permit_follows_its_address_to_another_listener() {
+    let with_two = |first: &str, second: &str| {
+        let other = format!("[[listener]]\nname = '{second}'\naddress = '192.0.2.1:81'\n");
+        let text = site(1, "connections_max = 1", "") + &other;
+        load(&text.replace("\"web\"", &format!("'{first}'")))
+    };
+    let mut world = World::site(1, "", "");
+    world.publish(&with_two("web", "api"));
+    world.run_for(millis(10));
+    let _open = world.connect();
+    let waiting = world.connect();
+    world.go_on(&waiting, vec![send(&request("GET", "/"))]);
+    world.run_for(millis(10));
+    assert!(world.seen_by(1).is_empty());
+    world.publish(&with_two("api", "web"));
+    assert_eq!(world.wait_for(&waiting, 0).unwrap().status(), 200);
+}
+
+#[test]
 fn drain_finishes_requests_and_announces_the_end() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| vec![Act::Wait(20_000), reply("done")]);

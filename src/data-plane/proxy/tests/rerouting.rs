@@ -442,7 +442,7 @@ fn request_follows_the_address_of_its_listener_and_not_the_name() {
             let (response, seen) = wait_through(wait, &before, &with_listener(&after, name, port));
             let backend = seen.map(|(number, _)| number);
             assert_eq!((response.status(), backend), expected, "{wait:?} {name}");
-            assert_eq!(response.field("connection"), Some("close"));
+            assert_eq!(response.field("connection") == Some("close"), port == 81);
         }
     }
 }
@@ -473,6 +473,6 @@ fn head_that_is_completed_after_its_listener_has_gone_is_routed_by_the_latest_ta
         world.run_for(millis(10));
         let response = world.ask(&client, "Host: a\r\n\r\n").unwrap();
         assert_eq!(response.status(), status, "{name}");
-        assert_eq!(response.field("connection"), Some("close"));
+        assert_eq!(response.field("connection") == Some("close"), status == 503);
     }
 }

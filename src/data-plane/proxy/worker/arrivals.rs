@@ -76,7 +76,7 @@ impl<D: Driver> DataPlane<D> {
             return self.reject(slot, socket);
         }
         self.parts.listeners.opened(slot, permit);
-        // The listener may have been renamed while the client waited for its permit.
+        // The listener may have been replaced while the client waited for its permit.
         let current = self.parts.listeners.current(slot);
         let proxies = &current
             .map_or(&**listener, |(_, current)| current)

@@ -122,7 +122,8 @@ impl<D: Driver> Worker<D> {
             .into_iter()
             .partition(|socket| socket.quic.is_some());
         let driver = &mut parts.conns.driver;
-        for slot in parts.listeners.apply_table(&table, sockets, driver) {
+        let calls = &parts.upstreams.calls;
+        for slot in parts.listeners.apply_table(&table, sockets, calls, driver) {
             self.data_plane.stop_accepting(Some(slot));
             if self.data_plane.parts.listeners.current(slot).is_none() {
                 self.data_plane.close_idle_clients(Some(slot));

@@ -9,6 +9,9 @@
 
 use std::collections::HashMap;
 
+use weir_balance::route::site::RoutePosition;
+use weir_balance::route::successors::SiteSuccessors;
+use weir_balance::table::Listener;
 use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
@@ -104,9 +107,7 @@ fn move_exchange(exchange: &mut Exchange, present: &mut Present<'_>) {
         return;
     };
     let before = exchange.listener().zip(exchange.info().route);
-    let route = before.and_then(|(before, at)| {
-        listener.position_of(before.site(at).name(), &before.route(at).name)
-    });
+    let route = before.and_then(|(before, at)| same_route(before, at, listener));
     if route.is_some() == exchange.info().route.is_some() && present.take(exchange.placement_mut())
     {
         exchange.set_route(route);
@@ -134,9 +135,9 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
             };
             let before = relay.placement.table.listener(relay.listener);
             let former = name.as_ref().and_then(|name| name.site);
-            let site = before.zip(former).and_then(|(before, at)| {
-                listener.position_of(before.site(at).name(), &before.route(at).name)
-            });
+            let site = before
+                .zip(former)
+                .and_then(|(before, at)| same_route(before, at, listener));
             let names = [
                 shard_name(&relay.placement.table, relay.listener, former),
                 shard_name(present.table, relay.listener, site),
@@ -151,6 +152,11 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
         }
         Origin::Queued(_) | Origin::Unrouted(_) => {}
     }
+}
+
+/// Returns the position that a route of the listener `before` has `now`.
+fn same_route(before: &Listener, at: RoutePosition, now: &Listener) -> Option<RoutePosition> {
+    SiteSuccessors::on(now, before.site(at)).route(now, before.route(at))
 }
 
 /// The present table, with the positions of its groups and of the backends looked up so far.

@@ -139,7 +139,7 @@ impl AccessRules {
 
 /// A rate limit.
 pub struct ClientRate {
-    /// Identifies the limit in all tables, and for operators.
+    /// Identifies the limit for operators.
     pub name: Box<str>,
     /// The rate in words.
     pub rule: Box<str>,
@@ -171,6 +171,13 @@ impl ClientRate {
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
+    }
+
+    /// Shows the limit to operators under another name, which may differ between tables.
+    #[must_use]
+    pub fn shown_as(self, name: &str) -> ClientRate {
+        let name = name.into();
+        ClientRate { name, ..self }
     }
 
     /// Reports whether the limit applies to a client.

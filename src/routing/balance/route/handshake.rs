@@ -10,7 +10,7 @@ use weir_tls::{ClientHandshake, ServerTls, Verification};
 
 use crate::admission::access::Denial;
 use crate::route::hosts::HostMap;
-use crate::route::site::{RoutePosition, Site};
+use crate::route::site::RoutePosition;
 use crate::table::{Listener, Protocol};
 
 /// Default idle timeout of connections that an http listener relays undecrypted. It is the one of a
@@ -82,14 +82,6 @@ impl Listener {
         let site = self.hosts.site_of(name)?;
         // The routes of the defaults are for requests.
         let route = self.sites[site as usize].rest;
-        Some(RoutePosition { site, route })
-    }
-
-    /// Returns the first site that has a property. This goes through all sites.
-    pub fn find_site(&self, is_wanted: impl Fn(&Site) -> bool) -> Option<RoutePosition> {
-        let mut sites = (0..).zip(self.sites.iter());
-        let (site, found) = sites.find(|(_, site)| is_wanted(site))?;
-        let route = found.rest;
         Some(RoutePosition { site, route })
     }
 

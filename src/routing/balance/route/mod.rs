@@ -13,4 +13,5 @@ mod radix;
 pub mod shard;
 pub mod site;
 pub mod sni;
+pub mod successors;
 pub mod trial;

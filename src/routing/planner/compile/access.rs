@@ -5,12 +5,15 @@ use std::sync::Arc;
 use weir_balance::admission::access::{AccessRules, ClientConnections, ClientRate};
 use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::rules::{FieldChanges, RequestChanges};
+use weir_base::id::RouteSerial;
 use weir_config::{
     Authentication, DestinationRef, GroupRef, HeaderLine, ListenerConfig, RateLimit, RequestRules,
     RouteAction, RouteConfig, SiteConfig, TemplatePart, Variable,
 };
 
+use super::identities;
 use super::routes::source_of;
+use crate::registry::RouteName;
 
 pub(super) fn of_listener(
     listener: &ListenerConfig,
@@ -18,23 +21,24 @@ pub(super) fn of_listener(
 ) -> Option<AccessRules> {
     // No site has a colon in its name.
     let scope = format!("listener:{}", listener.name);
-    let rates = rates_of(&listener.rate_limits, &scope, limits);
+    let rates = rates_of(&listener.rate_limits, &scope, &scope, limits);
     AccessRules::new(&listener.allow, &listener.deny, rates)
 }
 
 pub(super) fn of_site(site: &SiteConfig, limits: &Arc<ClientLimits>) -> Option<AccessRules> {
-    let rates = rates_of(&site.rate_limits, &site.name, limits);
+    let rates = rates_of(&site.rate_limits, &site.name, &site.name, limits);
     AccessRules::new(&site.allow, &site.deny, rates)
 }
 
 pub(super) fn of_route(
     site: &SiteConfig,
     route: &RouteConfig,
-    name: &str,
+    name: &RouteName,
     limits: &Arc<ClientLimits>,
 ) -> Option<AccessRules> {
-    let scope = format!("{}/{name}", site.name);
-    let rates = rates_of(&route.rate_limits, &scope, limits);
+    let scope = format!("{}/{}", site.name, name.identity);
+    let shown_scope = format!("{}/{}", site.name, name.shown);
+    let rates = rates_of(&route.rate_limits, &scope, &shown_scope, limits);
     AccessRules::new(&route.allow, &route.deny, rates)
 }
 
@@ -102,28 +106,31 @@ fn has_certificate(line: &HeaderLine) -> bool {
     })
 }
 
-/// Returns the limit on the connections of each client.
+/// Returns the limit on the connections of each client. It is identified by the `serial` of the
+/// listener's counters, which stays through a rename, as its connections do.
 pub(super) fn connections(
     listener: &ListenerConfig,
+    serial: RouteSerial,
     limits: &Arc<ClientLimits>,
 ) -> Option<ClientConnections> {
     let max = listener.connections_max_per_client?;
-    Some(ClientConnections::new(max, &listener.name, limits))
+    Some(ClientConnections::new(max, &serial.0.to_string(), limits))
 }
 
 /// Compiles rate limits. Each keeps its state while its zone stays the same or, if it has none, its
-/// position in its listener, site or route, the `scope`.
+/// identity within the `scope`: its listener, site or route. Operators know it by its position.
 fn rates_of<'r>(
     rates: &'r [RateLimit],
     scope: &'r str,
+    shown_scope: &'r str,
     limits: &'r Arc<ClientLimits>,
 ) -> impl Iterator<Item = ClientRate> + 'r {
     rates.iter().enumerate().map(move |(at, rate)| {
         let key = rate.key.as_ref().map(source_of);
-        let name = match &rate.zone {
-            Some(zone) => format!("zone {zone}"),
-            None => format!("{scope}/{at}"),
-        };
-        ClientRate::new(rate, key, &name, limits)
+        if let Some(zone) = &rate.zone {
+            return ClientRate::new(rate, key, &format!("zone {zone}"), limits);
+        }
+        let identity = format!("{scope}/{}", identities::of_rate(rates, at));
+        ClientRate::new(rate, key, &identity, limits).shown_as(&format!("{shown_scope}/{at}"))
     })
 }

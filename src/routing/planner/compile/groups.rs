@@ -12,9 +12,10 @@ use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::rules::MessageRules;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
+use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, ObjectList, OwnInterfaces, TableSpace,
+    HostAddress, ObjectList, OwnInterfaces, TableSpace, is_trial_name,
 };
 use weir_hashing::hash_key;
 
@@ -24,6 +25,7 @@ use super::reuse::{CompiledList, Outdated};
 use super::subsets::{self, GroupSubsets};
 use super::tls::TlsOfGroup;
 use super::{MovedGroups, PlanContext, PlanWarning, Resolved, affinity, policies, routes};
+use crate::renames;
 
 /// Number of backends after which long work pauses.
 const PAUSE_EVERY: usize = 64;
@@ -124,6 +126,7 @@ impl CompiledGroups {
                 context.registry.retire_group(subset);
             }
         }
+        follow_renames(&outdated, context);
         for group in members {
             let position = group.at.0;
             let compiled = plan_group(group, subsets, context);
@@ -378,6 +381,27 @@ impl<'c> GroupMembers<'c> {
     }
 }
 
+/// Gives the slots of each renamed group to its new name.
+fn follow_renames(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
+    let mut removed: Vec<_> = outdated.removed.iter().collect();
+    removed.retain(|former| !is_trial_name(&former.config.name));
+    // Groups that share all backends are paired in the order in which they were added.
+    removed.sort_by_key(|former| former.compiled.whole.slot);
+    let configs: Vec<_> = removed.iter().map(|former| &former.config).collect();
+    let mut added = outdated.added(&context.config.groups);
+    added.retain(|group| !is_trial_name(&group.name));
+    let pairs = renames::find(&configs, &added, |group| {
+        let backends = group.backends.iter();
+        backends.map(|backend| &backend.address).collect()
+    });
+    for (old, new) in pairs {
+        let compiled = &removed[old].compiled;
+        for group in compiled.subsets.iter().chain([&compiled.whole]) {
+            context.registry.rename_group(group, &added[new].name);
+        }
+    }
+}
+
 fn plan_group(
     members: GroupMembers<'_>,
     subsets: &GroupSubsets,
@@ -388,7 +412,7 @@ fn plan_group(
     let hash_seed = context.config.hash_seed;
     let required: Arc<[Arc<str>]> = Arc::default();
     let (slot, state) = context.registry.claim_group(&group.name, &required);
-    let backends = backends_of(group, &state.waiting, members.backends, context);
+    let backends = backends_of(group, slot, &state.waiting, members.backends, context);
     let registry = &mut *context.registry;
     let policy = policies::of(group, &backends, registry);
     if policy.has_scaled_weights() {
@@ -449,6 +473,7 @@ fn plan_group(
 
 fn backends_of(
     group: &GroupConfig,
+    group_slot: GroupSlot,
     queue: &WaitQueue,
     members: Vec<AddressedBackend<'_>>,
     context: &mut PlanContext<'_>,
@@ -466,7 +491,7 @@ fn backends_of(
         let address = member.address.clone();
         let (slot, kept) = context
             .registry
-            .claim_backend(&group.name, &member.id, address, queue);
+            .claim_backend(group_slot, &member.id, address, queue);
         // Records of two services may have the same target.
         if !seen.insert(slot) {
             continue;

@@ -1,6 +1,6 @@
 //! Compiles listeners, and finds the sockets that must be opened or closed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use imbl::OrdSet;
@@ -8,6 +8,7 @@ use weir_balance::admission::network_set::NetworkSet;
 use weir_balance::route::handshake::WithheldHosts;
 use weir_balance::route::hosts::HostMap;
 use weir_balance::route::site::Site;
+use weir_balance::route::successors::SiteNames;
 use weir_balance::route::trial::ListenerTrial;
 use weir_balance::rules::redirect::HttpsRedirects;
 use weir_balance::table::{Listener, OwnPaths};
@@ -20,7 +21,8 @@ use weir_trial::LiveTrial;
 use super::sites::{CompiledSites, SiteChange};
 use super::subsets::GroupSubsets;
 use super::{OpenListener, PlanContext, PlanWarning, access, routes, tls};
-use crate::registry::ListenerState;
+use crate::registry::{ListenerState, Registry, RouteName};
+use crate::renames;
 
 /// The listeners of the last table.
 #[derive(Clone, Default)]
@@ -53,6 +55,7 @@ pub(super) struct ListenerChanges {
 struct ServedSites {
     sites: ObjectList<Site>,
     hosts: HostMap,
+    names: SiteNames,
     count: SiteCounts,
     /// The positions of the sites with TLS settings of their own.
     with_tls: OrdSet<usize>,
@@ -90,6 +93,7 @@ impl ServedSites {
     /// the last one takes the place of a site that is removed.
     fn after(&self, changes: &[ServedChange<'_>]) -> ServedSites {
         let mut hosts = self.hosts.clone();
+        let mut names = self.names.clone();
         let mut count = self.count;
         let mut sites = self.sites.clone();
         for (former, now) in changes {
@@ -106,9 +110,11 @@ impl ServedSites {
                 && let Some(place) = hosts.owner_of(&former.config.hosts)
             {
                 hosts.remove(&former.config.hosts);
+                names.remove(former.name());
                 sites.swap_remove(place as usize);
                 if let Some(moved) = sites.get(place as usize) {
                     hosts.insert(&moved.config.hosts, place);
+                    names.insert(Arc::clone(moved.name()), place);
                 }
             }
         }
@@ -126,6 +132,7 @@ impl ServedSites {
         for ((former, now), place) in changes.iter().zip(places) {
             let Some(now) = now else { continue };
             let place = place.unwrap_or_else(|| {
+                names.insert(Arc::clone(now.name()), sites.len() as u32);
                 sites.push(Arc::clone(now));
                 sites.len() as u32 - 1
             });
@@ -148,6 +155,7 @@ impl ServedSites {
         ServedSites {
             sites,
             hosts,
+            names,
             count,
             with_tls,
             ..ServedSites::default()
@@ -210,10 +218,11 @@ impl CompiledListeners {
         self.site_defaults = Arc::clone(&config.site_defaults);
         let mut all = Vec::new();
         if !are_same {
-            for former in self.list.drain(..) {
-                let name = &former.config.name;
-                context.registry.retire_route(&Arc::default(), name);
+            let previous: Vec<_> = self.list.drain(..).map(|former| former.config).collect();
+            for listener in &previous {
+                context.registry.retire_listener_name(&listener.name);
             }
+            follow_renames(&previous, config, context.registry);
             all.extend(sites.compiled().map(|site| SiteChange {
                 former: None,
                 now: Some(site.clone()),
@@ -303,6 +312,24 @@ impl CompiledListeners {
     }
 }
 
+/// Gives the connection limit and the counters of each renamed listener to its new name.
+fn follow_renames(previous: &[Arc<ListenerConfig>], config: &Config, registry: &mut Registry) {
+    let names_before: HashSet<_> = previous.iter().map(|listener| &listener.name).collect();
+    let current = config.listeners.iter();
+    let names: HashSet<_> = current.clone().map(|listener| &listener.name).collect();
+    let removed: Vec<_> = previous
+        .iter()
+        .filter(|listener| !names.contains(&listener.name))
+        .collect();
+    let added: Vec<_> = current
+        .filter(|listener| !names_before.contains(&listener.name))
+        .collect();
+    let pairs = renames::find(&removed, &added, |listener| listener.addresses.clone());
+    for (old, new) in pairs {
+        registry.rename_listener(&removed[old].name, &added[new].name);
+    }
+}
+
 /// Returns the changes of the sites that each listener serves, without those on trial.
 fn by_listener<'c>(config: &Config, changes: &'c [SiteChange]) -> Vec<Vec<ServedChange<'c>>> {
     let mut by_listener = vec![Vec::new(); config.listeners.len()];
@@ -383,11 +410,14 @@ fn listener_at(
     let access = access::of_listener(listener, &limits);
     let protected_hosts = served.protected.iter().flat_map(|site| &site.hosts);
     let has_access_rules = access.is_some() || served.count.with_access_rules > 0;
+    let name = RouteName::configured(Arc::clone(&listener.name));
+    let rest_account = context.registry.claim_route(&Arc::default(), &name);
     Listener {
         slot,
         address: address.clone(),
         config: Arc::clone(listener),
         hosts: served.hosts.clone(),
+        site_names: served.names.clone(),
         withheld_hosts: (listener.protocol == Protocol::Http)
             .then(|| WithheldHosts::new(&served.hosts, protected_hosts))
             .flatten(),
@@ -401,11 +431,9 @@ fn listener_at(
         looks_at_clients: has_access_rules || served.trial.is_some(),
         has_rules: served.count.with_rules > 0,
         access,
-        client_connections: access::connections(listener, &limits),
-        rest_account: context
-            .registry
-            .claim_route(&Arc::default(), &listener.name),
-        gate: state.gate,
+        client_connections: access::connections(listener, rest_account.serial, &limits),
+        rest_account,
+        gate: context.registry.claim_listener_gate(&listener.name),
         tls: listener.tls.as_ref().map(|tls| ServerTls::new(tls, shared)),
         tls_by_site: tls::by_site(listener, &served.sites, &served.with_tls, shared),
         https_redirects: (listener.tls.is_none() && served.count.with_redirect > 0)

@@ -58,6 +58,12 @@ impl<C, T> Outdated<C, T> {
         self.changed.values().flatten().chain(&self.removed)
     }
 
+    /// Returns the objects of the `next` configuration whose names are new.
+    pub(super) fn added<'n>(&self, next: &'n ObjectList<C>) -> Vec<&'n Arc<C>> {
+        let added = self.changed.iter().filter(|(_, former)| former.is_none());
+        added.map(|(position, _)| &next[*position]).collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.changed.is_empty() && self.removed.is_empty()
     }

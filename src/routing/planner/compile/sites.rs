@@ -20,8 +20,9 @@ use super::groups::CompiledGroups;
 use super::reuse::{CompiledList, Outdated};
 use super::routes::{CompiledShards, destination_of};
 use super::subsets::GroupSubsets;
-use super::{PlanContext, access, path_guard};
-use crate::registry::Registry;
+use super::{PlanContext, access, identities, path_guard};
+use crate::registry::{Registry, RouteName};
+use crate::renames;
 
 /// The sites of the last table.
 #[derive(Clone, Default)]
@@ -118,8 +119,11 @@ impl CompiledSites {
             self.files = Arc::clone(files);
         }
         for former in outdated.former() {
-            context.registry.retire_site(&former.compiled.site);
+            for route in counted_routes(&former.config) {
+                context.registry.retire_route(&former.config.name, &route);
+            }
         }
+        follow_renames(&outdated, config, context.registry);
         let changed = outdated.changed.into_iter().map(|(position, former)| {
             let site = &config.sites[position];
             // An operator who names a listener without TLS wants it to serve the site.
@@ -169,6 +173,25 @@ impl CompiledSites {
         });
         served.collect()
     }
+}
+
+/// Moves the counters of each renamed site to its new name.
+fn follow_renames(outdated: &OutdatedSites, config: &Config, registry: &mut Registry) {
+    let mut removed: Vec<_> = outdated.removed.iter().map(|site| &site.config).collect();
+    removed.retain(|site| !is_trial_name(&site.name));
+    let mut added = outdated.added(&config.sites);
+    added.retain(|site| !is_trial_name(&site.name));
+    for (old, new) in renames::find(&removed, &added, |site| site.host_keys()) {
+        for route in counted_routes(removed[old]) {
+            registry.move_route(&route, &removed[old].name, &added[new].name);
+        }
+    }
+}
+
+/// Returns the routes of a site that have counters, including the one for all other requests.
+fn counted_routes(site: &SiteConfig) -> impl Iterator<Item = RouteName> {
+    let configured = identities::of_routes(site).into_iter();
+    configured.chain([RouteName::default()])
 }
 
 /// Returns the port to which requests without TLS are redirected; `None` without a listener for
@@ -248,11 +271,7 @@ fn site_of(
     let rest = RouteConfig::default();
     let mut rules: Vec<RouteRule> = Vec::new();
     let mut routes = Vec::new();
-    for (number, route) in (1..).zip(&site.routes) {
-        let name = match &route.name {
-            Some(name) => Arc::clone(name),
-            None => format!("route-{number}").into(),
-        };
+    for (route, name) in site.routes.iter().zip(identities::of_routes(site)) {
         let action = site.action_of(route);
         rules.push(rule_of(route, action, subsets));
         routes.push(route_of(site, route, name, action, subsets, registry));
@@ -261,7 +280,7 @@ fn site_of(
     routes.push(route_of(
         site,
         &rest,
-        Arc::default(),
+        RouteName::default(),
         action,
         subsets,
         registry,
@@ -272,7 +291,7 @@ fn site_of(
         routes.push(route_of(
             site,
             &rest,
-            Arc::default(),
+            RouteName::default(),
             None,
             subsets,
             registry,
@@ -327,7 +346,7 @@ fn https_redirect(
         ..Redirect::default()
     });
     let route = RouteConfig::default();
-    let name = Arc::default();
+    let name = RouteName::default();
     Route {
         redirect: Some(RedirectTarget::to_https(port)),
         // Passwords must not be asked for without TLS.
@@ -340,7 +359,7 @@ fn https_redirect(
 fn route_of(
     site: &SiteConfig,
     route: &RouteConfig,
-    name: Arc<str>,
+    name: RouteName,
     action: Option<&RouteAction>,
     subsets: &GroupSubsets,
     registry: &mut Registry,
@@ -385,7 +404,7 @@ fn route_of(
         access: access::of_route(site, route, &name, shared),
         authentication: authentication.map(|method| Arc::new(AuthRules::new(method, shared))),
         account: registry.claim_route(&site.name, &name),
-        name,
+        name: name.shown,
     }
 }
 

@@ -14,6 +14,7 @@ use weir_config::PolicyKind;
 use super::*;
 use crate::registry::FORMER_BACKENDS_MAX;
 
+mod identity;
 mod sharing;
 
 fn load(text: &str) -> Config {

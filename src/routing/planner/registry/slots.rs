@@ -72,6 +72,29 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
         slot
     }
 
+    /// Gives the slot of `from`, if it has one, to the identity `to`, which must not be in the
+    /// newest table. A slot that `to` had earlier stays reserved for old tables, but is hidden.
+    pub(super) fn rename(&mut self, from: &K, to: K) {
+        let Some(slot) = self.by_identity.remove(from) else {
+            return;
+        };
+        self.by_identity.insert(to.clone(), slot);
+        if let Some(entry) = &mut self.entries[slot as usize] {
+            Arc::make_mut(entry).identity = to;
+        }
+    }
+
+    /// Returns the entry in a slot, unless it is free or hidden.
+    pub(super) fn get(&self, slot: u32) -> Option<&SlotEntry<K, T>> {
+        let entry = self.entries.get(slot as usize)?.as_deref()?;
+        (!self.is_hidden(slot, entry)).then_some(entry)
+    }
+
+    /// Reports whether a renamed slot has taken the identity of this one.
+    fn is_hidden(&self, slot: u32, entry: &SlotEntry<K, T>) -> bool {
+        self.former.contains_key(&slot) && self.by_identity.get(&entry.identity) != Some(&slot)
+    }
+
     /// Changes the state of a slot; copies of the map keep theirs.
     pub(super) fn change(&mut self, slot: u32, change: impl FnOnce(&mut T)) {
         if let Some(Some(entry)) = self.entries.get_mut(slot as usize) {
@@ -107,7 +130,9 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
         for slot in &unused {
             self.former.remove(slot);
             if let Some(entry) = self.entries[*slot as usize].take() {
-                self.by_identity.remove(&entry.identity);
+                if self.by_identity.get(&entry.identity) == Some(slot) {
+                    self.by_identity.remove(&entry.identity);
+                }
                 self.free.push(*slot);
             }
         }
@@ -116,19 +141,20 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
         }
     }
 
-    /// Returns every used slot, and whether the newest table contains it.
+    /// Returns every used slot that is not hidden, and whether the newest table contains it.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &SlotEntry<K, T>, bool)> {
         let places = (0_u32..).zip(&self.entries);
         places.filter_map(|(slot, place)| {
             let is_live = !self.former.contains_key(&slot);
-            Some((slot, &**place.as_ref()?, is_live))
+            let entry = place.as_deref()?;
+            (is_live || !self.is_hidden(slot, entry)).then_some((slot, entry, is_live))
         })
     }
 
     /// Returns the number of slots in the newest table, and of other used ones.
     pub(super) fn count(&self) -> (usize, usize) {
         let former = self.former.len();
-        (self.by_identity.len() - former, former)
+        (self.entries.len() - self.free.len() - former, former)
     }
 
     /// Estimates the memory; the overhead of the tree and the hash map is not included.
@@ -174,6 +200,21 @@ mod tests {
         assert_eq!(names(&first), [(0, "a", 0), (1, "b", 10)]);
         assert_eq!(names(&second), [(1, "b", 10), (2, "c", 20)]);
         assert_eq!((first.count(), second.count()), ((2, 0), (2, 0)));
+    }
+
+    #[test]
+    fn renamed_slot_hides_an_earlier_one_with_its_new_name() {
+        let mut slots = SlotMap::default();
+        claim(&mut slots, "a", 1);
+        claim(&mut slots, "b", 1);
+        slots.retire_named(&"a", Epoch::of(1));
+        slots.rename(&"b", "a");
+        assert_eq!(names(&slots), [(1, "a", 10)]);
+        assert_eq!(claim(&mut slots, "b", 2), 2);
+        assert_eq!(slots.count(), (2, 1));
+        slots.release(Epoch::of(2), &[]);
+        assert_eq!(claim(&mut slots, "a", 3), 1);
+        assert_eq!(slots.count(), (2, 0));
     }
 
     #[test]

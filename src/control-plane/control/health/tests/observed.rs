@@ -155,6 +155,17 @@ fn backend_checked_by_other_nodes_is_known_without_a_check() {
 }
 
 #[test]
+fn renamed_group_shares_checks_with_a_node_that_has_just_started() {
+    let (mut world, _) = World::sharing(3);
+    let mut fresh = World::sharing_of(3, "backends = '127.0.0.1:1'").0;
+    let text = format!("{LISTENER}[[group]]\nname = \"app\"\n{THREE}{CHECK}");
+    for node in [&mut world, &mut fresh] {
+        node.publish_text(&text.replace("\"app\"", "\"shop\""), |_, _| ());
+    }
+    assert_eq!(world.keys(), fresh.keys());
+}
+
+#[test]
 fn check_verdict_survives_a_takeover() {
     let (mut world, _) = World::sharing(3);
     world.pass(3 * SECOND, |address| !is_second(address));

@@ -223,3 +223,24 @@ fn state_for_this_node_applies_to_a_new_address_of_the_backend() {
     world.publish(&at(1));
     assert_eq!(world.status(0), HealthStatus::Up);
 }
+
+#[test]
+fn health_and_node_state_follow_a_renamed_group() {
+    let group = format!("{THREE}{TCP}");
+    for mut world in [World::new(&group), World::sharing_of(3, &group).0] {
+        let maint = OperatorState::Maint;
+        let id = "127.0.0.1:9003";
+        world.tracker.set_node_state("app", id, maint, world.now);
+        world.pass(10 * SECOND, |address| !is_second(address));
+        let text = format!("{LISTENER}[[group]]\nname = \"app\"\n{group}");
+        world.publish_text(&text.replace("\"app\"", "\"shop\""), |_, _| ());
+        for _ in 0..2 {
+            let expected = [HealthStatus::Up, HealthStatus::Down, HealthStatus::Maint];
+            assert_eq!([0, 1, 2].map(|at| world.status(at)), expected);
+            world.pass(SECOND, |address| !is_second(address));
+        }
+        assert_eq!(world.tracker.table.local_state("shop", id).state, maint);
+        world.pass(40 * SECOND, |_| true);
+        assert_eq!(world.status(1), HealthStatus::Up, "it is still checked");
+    }
+}

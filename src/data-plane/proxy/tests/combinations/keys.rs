@@ -20,7 +20,8 @@ const OUTSIDE: [(&str, &str); 7] = [
     (
         "they configure sockets",
         "listener.unix_socket listener.backlog listener.share_port listener.steering \
-         listener.timeouts.tcp_keepalive group.timeouts.tcp_keepalive group.source",
+         listener.former_names listener.timeouts.tcp_keepalive group.timeouts.tcp_keepalive \
+         group.source",
     ),
     (
         "they decide which backends exist, and which are healthy",

@@ -110,13 +110,13 @@ fn reload_keeps_connections_and_removing_http3_finishes_them() {
 }
 
 #[test]
-fn renamed_listener_takes_over_the_socket() {
+fn renamed_listener_keeps_its_socket_and_its_connections() {
     let mut world = world();
     let caller = QuicCaller::connect(&mut world);
     caller.download(&mut world, 10);
     world.publish(&load(&site(1, HTTP3, "").replace("\"web\"", "\"other\"")));
+    world.run_for(millis(2000));
     caller.download(&mut world, 10);
-    assert_eq!(caller.closing_code(&mut world), NO_ERROR);
     QuicCaller::connect(&mut world).download(&mut world, 10);
     assert_eq!(socket_count(&mut world), 1);
 }

@@ -1,0 +1,166 @@
+//! Lets the state that a document keeps follow a rename: the states of a group's backends, and the
+//! addresses that nodes have given to a listener.
+//!
+//! [`weir_planner::renames`] defines a rename. Objects from Kubernetes are left out, because all of
+//! their keys come from there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+use weir_config::FORMER_NAMES_MAX;
+use weir_planner::renames;
+
+use super::merge::merged;
+use super::{Document, Entry, Family, ObjectPath};
+
+/// The key of a listener that lists the names it had, oldest first.
+pub const FORMER_NAMES_KEY: &str = "former_names";
+
+/// The objects that a change renames, each by its old path.
+#[derive(Default)]
+pub(super) struct Renames {
+    /// The backends of renamed groups that keep their ids and addresses.
+    backends: BTreeMap<ObjectPath, ObjectPath>,
+    listeners: BTreeMap<ObjectPath, ObjectPath>,
+}
+
+/// An object that exists in only one of two documents.
+struct Candidate<'d> {
+    document: &'d Document,
+    path: &'d ObjectPath,
+    entry: &'d Entry,
+}
+
+impl Renames {
+    /// Finds the renames by looking at the objects that differ.
+    pub(super) fn between(before: &Document, after: &Document) -> Renames {
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
+        for (path, old, new) in after.differences_from(before) {
+            let (list, document, entry) = match (old, new) {
+                (Some(old), None) => (&mut removed, before, old),
+                (None, Some(new)) => (&mut added, after, new),
+                _ => continue,
+            };
+            let is_followed = matches!(path, ObjectPath::Group(_) | ObjectPath::Listener(_));
+            if is_followed && !path.is_from_kubernetes() {
+                list.push(Candidate {
+                    document,
+                    path,
+                    entry,
+                });
+            }
+        }
+        removed.sort_by_key(|candidate| candidate.entry.order);
+        added.sort_by_key(|candidate| candidate.entry.order);
+
+        let mut found = Renames::default();
+        for (old, new) in renames::find(&removed, &added, Candidate::addresses) {
+            match (removed[old].path, added[new].path) {
+                (ObjectPath::Group(old), ObjectPath::Group(new)) => {
+                    found
+                        .backends
+                        .extend(same_backends(before, old, after, new));
+                }
+                (old, new) => {
+                    found.listeners.insert(old.clone(), new.clone());
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the path that a backend has after the change.
+    pub(super) fn path_of<'p>(&'p self, backend: &'p ObjectPath) -> &'p ObjectPath {
+        self.backends.get(backend).unwrap_or(backend)
+    }
+}
+
+impl<'d> Candidate<'d> {
+    /// Returns the addresses of a listener or of a group's backends, each with the kind of object.
+    fn addresses(&self) -> Vec<(Family, &'d str)> {
+        let addresses: Vec<&Value> = match (self.path, self.entry.value.get("address")) {
+            (ObjectPath::Group(name), _) => {
+                let backends = self.document.sorted(&Family::Backends(Arc::clone(name)));
+                let entries = backends.into_iter().map(|(_, entry)| entry);
+                entries.filter_map(address_of).collect()
+            }
+            (_, Some(Value::Array(addresses))) => addresses.iter().collect(),
+            (_, address) => address.into_iter().collect(),
+        };
+        let texts = addresses.into_iter().filter_map(Value::as_str);
+        texts.map(|text| (self.path.family(), text)).collect()
+    }
+}
+
+/// Returns `document` with the state that its renamed objects had in `before`.
+pub(super) fn with_state_of(mut document: Document, before: &Document) -> Document {
+    let renames = Renames::between(before, &document);
+    for (old, new) in &renames.backends {
+        if let Some(entry) = document.entries.get_mut(new) {
+            let value = merged(new, &entry.value, before.value(old), true);
+            Arc::make_mut(entry).value = value;
+        }
+    }
+    for (old, new) in &renames.listeners {
+        if let Some(entry) = document.entries.get_mut(new) {
+            let names = former_names(before, old, new);
+            let value = &mut Arc::make_mut(entry).value;
+            value.insert(FORMER_NAMES_KEY.to_owned(), names.into());
+        }
+    }
+    document
+}
+
+/// Returns the former names of the listener that had the path `old`.
+fn former_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<String> {
+    let listed = before
+        .value(old)
+        .and_then(|keys| keys.get(FORMER_NAMES_KEY));
+    let listed = match listed {
+        Some(Value::Array(names)) => &names[..],
+        Some(name) => std::slice::from_ref(name),
+        None => &[],
+    };
+    let mut names: Vec<String> = listed
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|name| {
+            [old, new]
+                .iter()
+                .all(|path| path.family().member(name) != **path)
+        })
+        .chain(old.name().map(|name| &**name))
+        .map(str::to_owned)
+        .collect();
+    if names.len() > FORMER_NAMES_MAX {
+        // A file that was never updated has the first name.
+        names.remove(1);
+    }
+    names
+}
+
+/// Returns the old and the new path of each backend that two groups have in common.
+fn same_backends(
+    before: &Document,
+    old_group: &Arc<str>,
+    after: &Document,
+    new_group: &Arc<str>,
+) -> Vec<(ObjectPath, ObjectPath)> {
+    let old_family = Family::Backends(Arc::clone(old_group));
+    let new_family = Family::Backends(Arc::clone(new_group));
+    before
+        .entries_of(&old_family)
+        .filter_map(|(old, entry)| {
+            let new = new_family.member(old.name()?);
+            let is_same = address_of(after.entries.get(&new)?) == address_of(entry);
+            is_same.then(|| (old.clone(), new))
+        })
+        .collect()
+}
+
+fn address_of(backend: &Entry) -> Option<&Value> {
+    let keys = &backend.value;
+    keys.get("address").or_else(|| keys.get("srv"))
+}
