@@ -104,6 +104,10 @@ fn written_paths(config: &Config) -> Vec<PathBuf> {
     if sites.any(|site| matches!(site.access_log, Some(SiteAccessLog::File(_)))) {
         paths.push(config.log.site_directory.clone());
     }
+    let mut listeners = config.listeners.iter();
+    if listeners.any(|listener| listener.http3.is_some()) {
+        paths.push(admin_paths::directory());
+    }
     paths
 }
 

@@ -2,9 +2,20 @@
 
 use std::net::UdpSocket;
 use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
+use weir_quic::client::{Http3Client, client_config};
 
 use super::Certificates;
 use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+
+/// Starts a proxy on a port that is also free for UDP; it is reserved only for TCP.
+fn start_on_free_port(settings: &Settings) -> Proxy {
+    let mut started = (0..5).map(|_| settings.start());
+    let proxy = started.find(|proxy| UdpSocket::bind(proxy.address()).is_ok());
+    proxy.unwrap()
+}
 
 fn wait_for_requests(proxy: &Proxy) {
     eventually("the newest process serves HTTP/3", || {
@@ -19,11 +30,7 @@ fn reload_and_upgrades_fail_no_request() {
     let upstream = Upstream::http(|_| Answer::text("here"));
     let certificates = Certificates::of(&["a.test"]);
     let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
-    // The port is reserved only for TCP.
-    let mut started = (0..5).map(|_| settings.start());
-    let mut proxy = started
-        .find(|it| UdpSocket::bind(it.address()).is_ok())
-        .unwrap();
+    let mut proxy = start_on_free_port(&settings);
     // A reload opens the UDP port.
     let mut settings = settings.with("http3", "{}");
     proxy.reload(settings.clone());
@@ -69,4 +76,53 @@ fn reload_and_upgrades_fail_no_request() {
         "{report}"
     );
     assert!(report["requests"]["sent"].as_u64() > Some(100), "{report}");
+}
+
+#[test]
+fn client_gets_a_stateless_reset_after_a_crash() {
+    let upstream = Upstream::http(|_| Answer::text("here"));
+    let certificates = Certificates::of(&["a.test"]);
+    let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
+    let mut proxy = start_on_free_port(&settings);
+    let settings = settings.with("http3", "{}");
+    proxy.reload(settings.clone());
+    let address = proxy.address();
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let config = client_config(certificates.authority.clients()).unwrap();
+    let mut client = Http3Client::connect(config, address, "a.test", Instant::now()).unwrap();
+    eventually("the handshake is complete", || {
+        exchange_datagrams(&mut client, &socket);
+        !client.control.is_empty()
+    });
+
+    proxy.rewrite(settings.workers("1"));
+    proxy.kill_and_launch(|| {
+        eventually("the UDP port is free", || UdpSocket::bind(address).is_ok());
+    });
+    proxy.wait_until_ready();
+    eventually("the connection has ended", || {
+        client.connection.ping();
+        exchange_datagrams(&mut client, &socket);
+        client.error.is_some()
+    });
+    assert_eq!(client.error.unwrap().to_string(), "reset by peer");
+}
+
+fn exchange_datagrams(client: &mut Http3Client, socket: &UdpSocket) {
+    let now = Instant::now();
+    let mut bytes = [0; 2048];
+    while let Ok((length, remote)) = socket.recv_from(&mut bytes) {
+        let path = DatagramPath {
+            remote,
+            local: None,
+            ecn: 0,
+        };
+        client.receive(now, path, &bytes[..length]);
+    }
+    client.advance(now);
+    let mut out = OutgoingDatagrams::default();
+    while client.transmit(now, 1, &mut out) {
+        socket.send_to(&out.bytes, out.path.remote).unwrap();
+    }
 }

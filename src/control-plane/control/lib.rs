@@ -14,6 +14,7 @@ pub mod interfaces;
 pub mod monitor;
 pub mod process;
 mod quic_ports;
+mod quic_secret;
 pub mod reload;
 pub mod startup;
 mod supervisor;

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 
 use serde::{Deserialize, Serialize};
 use weir_balance::table::{Listener, Table};
-use weir_base::connection_id::{PortSecret, SocketIdentity};
+use weir_base::connection_id::{PortSecret, SETS, SocketIdentity};
 use weir_base::id::ListenerSlot;
 use weir_host::listen::ListenError;
 use weir_link::{ListenSocket, QuicAssignment};
@@ -22,10 +22,7 @@ use weir_runtime::datagrams;
 use weir_runtime::reuseport::{self, PacketSteering};
 
 use crate::cluster::random_bytes;
-
-/// Number of processes that can have connections on one address at the same time. A further one
-/// takes the sockets of the oldest.
-const SETS: u32 = 4;
+use crate::quic_secret::secret_of;
 
 type SocketGroup = [Arc<OwnedFd>];
 
@@ -248,7 +245,7 @@ impl QuicPorts {
             .collect::<io::Result<Arc<SocketGroup>>>()?;
         let layout = PortLayout {
             address,
-            secret: random_bytes(),
+            secret: secret_of(address),
             sets,
             set: 0,
         };

@@ -8,10 +8,16 @@
 
 use std::fmt;
 
+use crate::limits::WORKERS_MAX;
+
 pub const ID_BYTES: usize = 8;
 
 /// The bits in the second half of an id that hold the number of the socket.
 pub const NUMBER_MASK: u32 = 0x00ff_ffff;
+
+/// Number of sets of sockets for an address, and so of processes that can have connections on it at
+/// the same time. A further one takes the sockets of the oldest.
+pub const SETS: u32 = 4;
 
 /// The secret that all workers and processes of one address share.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,6 +34,16 @@ pub struct SocketIdentity {
     /// True if the kernel obeys the ids. The id of another socket then arrives only if the process
     /// that read this other socket has ended.
     pub is_steered: bool,
+}
+
+impl SocketIdentity {
+    /// Reports whether an id that names another socket, and has arrived at this one, certainly
+    /// belongs to a process that has ended. That process may have had more sockets.
+    #[must_use]
+    pub fn is_orphan(&self, number: u32) -> bool {
+        let is_possible = number < SETS * WORKERS_MAX as u32;
+        is_possible && (self.is_steered || number >= self.sockets)
+    }
 }
 
 impl fmt::Debug for PortSecret {
