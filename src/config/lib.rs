@@ -48,7 +48,7 @@ pub use sections::group::{
     GroupConfig, GroupLimits, GroupTimeouts, OnDown, ProxyProtocol, RETRIES_MAX, Reuse,
 };
 pub use sections::listener::http2::Http2;
-pub use sections::listener::http3::{AltSvc, Http3};
+pub use sections::listener::http3::{AltSvc, CongestionControl, Http3};
 pub use sections::listener::tls::{ListenerCertificate, ListenerTls};
 pub use sections::listener::unix_socket::{FileMode, SocketFile};
 pub use sections::listener::{

@@ -86,6 +86,7 @@ site.timeouts.body: client_body_timeout
 site.tls.client_auth: ssl_verify_client, verify
 listener.http3: h3, quic
 listener.public_port: advertised_port, external_port, https_port
+listener.http3.congestion_control: quic-cc-algo
 listener.timeouts.head: client_header_timeout, timeout http-request
 listener.timeouts.idle: client, timeout
 listener.timeouts.idle: idle_timeout, keepalive_timeout, timeout client, timeout http-keep-alive

@@ -7,18 +7,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quinn_proto::{
-    Connection, ConnectionError, ConnectionHandle, Dir, Event, ReadError, Side, StreamEvent,
-    StreamId, Transmit,
+    Connection, ConnectionError, ConnectionEvent, ConnectionHandle, Dir, Event, ReadError, Side,
+    StreamEvent, StreamId, Transmit,
 };
 use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
 use weir_base::slab::Key;
-use weir_http::h2::{AbuseCounts, Room};
+use weir_config::ListenerConfig;
+use weir_http::h2::{AbuseCounts, Room, WindowPool};
 use weir_http::h3::{Http3Code, Http3Error, Http3Session, RequestContext, UnidirectionalReader};
 use weir_telemetry::stats::WorkerStats;
 
 use crate::event::{QuicClient, QuicEvent, ReadProgress, WriteProgress};
+use crate::receive_window::{QuicReceiveWindow, ReadSummary};
 use crate::request_stream::{RequestStream, varint};
+use crate::send_window::QuicSendWindow;
 
 /// Time after a first GOAWAY in which requests are still accepted, because they may have been on
 /// their way.
@@ -49,6 +52,7 @@ pub(crate) struct EndpointContext {
     pub(crate) micros: u64,
     pub(crate) events: VecDeque<QuicEvent>,
     pub(crate) room: Room,
+    pub(crate) windows: WindowPool,
     pub(crate) stats: Arc<WorkerStats>,
     pub(crate) unfinished: FairQueue<UnfinishedHandshake>,
 }
@@ -97,6 +101,8 @@ pub(crate) struct Http3Connection {
     /// Its entry among the unfinished handshakes.
     ticket: QueueTicket,
     session: Http3Session,
+    receive_window: QuicReceiveWindow,
+    send_window: QuicSendWindow,
     /// The last address at which the client has proved to receive packets.
     address: SocketAddr,
     /// The time at which it has all of [`NEW_ADDRESS_BURST`] again, if it has used any.
@@ -130,10 +136,13 @@ impl Http3Connection {
         key: Key,
         handle: ConnectionHandle,
         quic: Connection,
-        head_bytes: usize,
+        listener: &ListenerConfig,
         deadline: Instant,
         ticket: QueueTicket,
+        context: &EndpointContext,
     ) -> Http3Connection {
+        let head_bytes = listener.limits.head_bytes.size();
+        let limits = listener.http3.unwrap_or_default();
         let mut control_bytes = Vec::new();
         Http3Connection {
             key,
@@ -145,6 +154,12 @@ impl Http3Connection {
             phase: ConnectionPhase::Handshake(deadline),
             ticket,
             session: Http3Session::new(head_bytes, &mut control_bytes),
+            receive_window: QuicReceiveWindow::new(
+                &limits,
+                context.windows.clone(),
+                context.micros,
+            ),
+            send_window: QuicSendWindow::new(context.windows.clone()),
             control: None,
             control_bytes,
             unidirectional: Vec::new(),
@@ -171,6 +186,12 @@ impl Http3Connection {
             self.burst_restored_at = Some(restored_at);
         }
         is_admitted
+    }
+
+    /// Passes a datagram of `bytes` bytes to quinn-proto.
+    pub(crate) fn receive(&mut self, datagram: ConnectionEvent, bytes: usize, now: Instant) {
+        self.quic.handle_event(datagram);
+        self.receive_window.received(bytes, now);
     }
 
     /// Handles the events of quinn-proto.
@@ -243,7 +264,16 @@ impl Http3Connection {
             now_micros: context.micros,
             out,
         };
-        let read = request.read(self.quic.recv_stream(request_id(index)), &mut input);
+        let mut summary = ReadSummary::default();
+        let stream = self.quic.recv_stream(request_id(index));
+        let read = request.read(stream, &mut input, &mut summary);
+        self.receive_window.after_read(
+            &mut request.upload,
+            &summary,
+            &mut self.quic,
+            context.now,
+            context.micros,
+        );
         let result = match read {
             Ok(ReadProgress::Failed) => self.cancel(index, context),
             Ok(_) => Ok(()),
@@ -257,17 +287,21 @@ impl Http3Connection {
         read.unwrap_or(ReadProgress::Failed)
     }
 
-    pub(crate) fn write(&mut self, index: u64, bytes: &[u8]) -> WriteProgress {
+    pub(crate) fn write(&mut self, index: u64, bytes: &[u8], now: Instant) -> WriteProgress {
         let request = self.requests.get_mut(&index);
         let Some(request) = request.filter(|request| request.error.is_none()) else {
             return WriteProgress::default();
         };
         let progress = request.write(self.quic.send_stream(request_id(index)), bytes);
         if progress.has_moved {
+            self.send_window.wrote(progress.used);
             self.blocked.retain(|blocked| *blocked != index);
         }
-        if progress.used < bytes.len() && !self.blocked.contains(&index) {
-            self.blocked.push_back(index);
+        if progress.used < bytes.len() {
+            self.send_window.blocked(&mut self.quic, now);
+            if !self.blocked.contains(&index) {
+                self.blocked.push_back(index);
+            }
         }
         progress
     }
@@ -275,9 +309,11 @@ impl Http3Connection {
     /// Ends a request; its stream is reset unless it has the whole response. Only then does the
     /// client get the place of the stream back, so resets make no room for more work.
     pub(crate) fn close_request(&mut self, index: u64, context: &mut EndpointContext) {
-        let Some(request) = self.requests.remove(&index) else {
+        let Some(mut request) = self.requests.remove(&index) else {
             return;
         };
+        self.receive_window
+            .remove(&mut request.upload, &mut self.quic);
         self.blocked.retain(|blocked| *blocked != index);
         let id = request_id(index);
         let code = request.closing_code();
@@ -320,7 +356,12 @@ impl Http3Connection {
             (_, GoAwayState::Announced(at)) => Some(at),
             _ => (!self.requests.is_empty()).then_some(self.ping_at),
         };
-        own.into_iter().chain(self.quic.poll_timeout()).min()
+        let reviews = [
+            self.receive_window.review_at(),
+            self.send_window.review_at(),
+        ];
+        let others = [own, self.quic.poll_timeout()];
+        reviews.into_iter().chain(others).flatten().min()
     }
 
     /// Does what is due; returns false if the connection must be dropped.
@@ -328,6 +369,7 @@ impl Http3Connection {
         let now = context.now;
         self.quic.handle_timeout(now);
         self.count_lost(context);
+        self.review_windows(context);
         if matches!(self.go_away, GoAwayState::Announced(at) if at <= now) {
             self.reject_further_requests();
         }
@@ -440,10 +482,11 @@ impl Http3Connection {
             }
             StreamEvent::Readable { id } => match self.quic.recv_stream(id).received_reset() {
                 Ok(Some(_)) => self.cancel(id.index(), context)?,
-                _ => context
-                    .events
-                    .push_back(QuicEvent::Readable(self.key, id.index())),
+                _ => self.readable(id.index(), context),
             },
+            StreamEvent::Finished { .. } if self.is_flushed() => {
+                self.send_window.flushed(&mut self.quic);
+            }
             StreamEvent::Stopped { id, .. } if id.dir() == Dir::Uni => {
                 return Err(Http3Code::ClosedCriticalStream);
             }
@@ -480,6 +523,37 @@ impl Http3Connection {
         let event = QuicEvent::Opened(self.key, id.index());
         context.events.push_back(event);
         Ok(())
+    }
+
+    fn readable(&mut self, index: u64, context: &mut EndpointContext) {
+        if let Some(request) = self.requests.get_mut(&index) {
+            request.upload.readable(context.now);
+        }
+        let event = QuicEvent::Readable(self.key, index);
+        context.events.push_back(event);
+    }
+
+    fn review_windows(&mut self, context: &mut EndpointContext) {
+        let now = context.now;
+        if self.receive_window.review_at().is_some_and(|at| at <= now) {
+            let requests = self.requests.values();
+            let stalled = requests.map(|request| request.upload.stalled_claim(now));
+            let is_usable = self
+                .receive_window
+                .review(stalled.sum(), &mut self.quic, now);
+            if !is_usable && self.go_away == GoAwayState::NotSent {
+                let event = QuicEvent::WindowExhausted(self.key);
+                context.events.push_back(event);
+            }
+        }
+        if self.send_window.review_at().is_some_and(|at| at <= now)
+            && self.send_window.review(&mut self.quic, now)
+            && self.control_bytes.is_empty()
+        {
+            // quinn-proto does not report how much it holds, and the responses may be paused.
+            Http3Session::write_padding(&mut self.control_bytes);
+            self.write_control();
+        }
     }
 
     /// Handles a request that its client has cancelled.
@@ -564,6 +638,7 @@ impl Http3Connection {
             && let Ok(count) = self.quic.send_stream(control).write(&self.control_bytes)
         {
             self.control_bytes.drain(..count);
+            self.send_window.wrote(count);
         }
     }
 

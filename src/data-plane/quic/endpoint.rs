@@ -16,7 +16,7 @@ use weir_base::connection_id::{SocketIdentity, destination_id};
 use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
 use weir_base::fault::Fault;
 use weir_base::slab::{Key, Slab};
-use weir_http::h2::Room;
+use weir_http::h2::{Room, WindowPool};
 use weir_http::h3::Http3Code;
 use weir_telemetry::stats::WorkerStats;
 
@@ -38,6 +38,11 @@ const DISPLACED: &str = "too many handshakes are unfinished, so an old one was d
 
 /// Maximum number of waiting replies that belong to no connection.
 const REPLIES_MAX: usize = 256;
+
+/// Maximum number of stateless resets in an interval. After a crash every client needs one, and
+/// each is shorter than the packet that causes it.
+const RESETS_MAX: u32 = 100;
+const RESET_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Minimum length of a datagram that opens a connection (RFC 9000 section 14.1).
 const FIRST_DATAGRAM_BYTES: usize = 1200;
@@ -62,6 +67,9 @@ pub struct QuicEndpoint {
     timers: BTreeSet<(Instant, Key)>,
     backlog: HandshakeBacklog,
     replies: VecDeque<OutgoingDatagrams>,
+    /// Number of stateless resets since `resets_since`.
+    resets: u32,
+    resets_since: Instant,
 }
 
 impl QuicEndpoint {
@@ -69,6 +77,7 @@ impl QuicEndpoint {
     pub fn new(
         listener: &Arc<Listener>,
         identity: SocketIdentity,
+        windows: WindowPool,
         stats: Arc<WorkerStats>,
         now: Instant,
     ) -> QuicEndpoint {
@@ -87,6 +96,7 @@ impl QuicEndpoint {
                 micros: 0,
                 events: VecDeque::new(),
                 room: Room::default(),
+                windows,
                 stats,
                 unfinished: FairQueue::new(UNFINISHED_MAX),
             },
@@ -97,6 +107,8 @@ impl QuicEndpoint {
             timers: BTreeSet::new(),
             backlog: HandshakeBacklog::new(),
             replies: VecDeque::new(),
+            resets: 0,
+            resets_since: now,
         };
         endpoint.configure(listener);
         endpoint
@@ -142,8 +154,7 @@ impl QuicEndpoint {
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
         // quinn-proto answers an unknown id with a stateless reset, which the client believes. So
         // it must not see the packets of another socket whose reader may be alive.
-        let is_orphan =
-            identity.is_steered && number.is_some_and(|number| number < identity.sockets);
+        let is_orphan = number.is_some_and(|number| identity.is_orphan(number));
         if is_ours || is_orphan && !has_long_header {
             let Some(incoming) = self.handle(path, bytes.into()) else {
                 return;
@@ -240,7 +251,7 @@ impl QuicEndpoint {
         self.touch(key);
         let connection = self.connections.find_mut(key);
         connection.map_or_else(WriteProgress::default, |connection| {
-            connection.write(stream, bytes)
+            connection.write(stream, bytes, self.context.now)
         })
     }
 
@@ -320,7 +331,8 @@ impl QuicEndpoint {
     /// Passes a datagram to quinn-proto; returns the client if it is a new one.
     fn handle(&mut self, path: DatagramPath, bytes: BytesMut) -> Option<Incoming> {
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
-        let is_short = bytes.len() < FIRST_DATAGRAM_BYTES;
+        let length = bytes.len();
+        let is_short = length < FIRST_DATAGRAM_BYTES;
         let now = self.context.now;
         let ecn = EcnCodepoint::from_bits(path.ecn);
         let mut reply = Vec::new();
@@ -329,14 +341,18 @@ impl QuicEndpoint {
             .handle(now, path.remote, path.local, ecn, bytes, &mut reply);
         match event? {
             DatagramEvent::NewConnection(incoming) => return Some(incoming),
-            DatagramEvent::Response(transmit) => self.reply(&transmit, reply),
+            DatagramEvent::Response(transmit) => {
+                if has_long_header || self.admits_reset() {
+                    self.reply(&transmit, reply);
+                }
+            }
             DatagramEvent::ConnectionEvent(handle, event) => {
                 let key = (*self.by_handle.get(handle.0)?)?;
                 let connection = self.connections.find_mut(key)?;
                 if is_short && !connection.admits_short_datagram(path.remote, now) {
                     return None;
                 }
-                connection.quic.handle_event(event);
+                connection.receive(event, length, now);
                 self.touch(key);
                 if has_long_header {
                     self.report_failure(path.remote);
@@ -367,7 +383,6 @@ impl QuicEndpoint {
             }
         };
         let listener = Arc::clone(&self.shared.state().listener);
-        let head_bytes = listener.config.limits.head_bytes.size();
         let timeout = listener.tls.as_ref().map(|tls| tls.handshake_timeout);
         let deadline = now + timeout.map_or(Duration::ZERO, |timeout| timeout.duration());
         let mut displaced = None;
@@ -381,7 +396,13 @@ impl QuicEndpoint {
             let (ticket, oldest) = self.context.unfinished.push(counted_for, handshake);
             displaced = oldest;
             Box::new(Http3Connection::new(
-                key, handle, quic, head_bytes, deadline, ticket,
+                key,
+                handle,
+                quic,
+                &listener.config,
+                deadline,
+                ticket,
+                &self.context,
             ))
         });
         if self.by_handle.len() <= handle.0 {
@@ -409,6 +430,16 @@ impl QuicEndpoint {
                 name,
             });
         }
+    }
+
+    /// Counts a stateless reset, and reports whether it may be sent.
+    fn admits_reset(&mut self) -> bool {
+        if self.context.now >= self.resets_since + RESET_INTERVAL {
+            self.resets_since = self.context.now;
+            self.resets = 0;
+        }
+        self.resets = self.resets.saturating_add(1);
+        self.resets <= RESETS_MAX
     }
 
     fn reply(&mut self, transmit: &Transmit, bytes: Vec<u8>) {

@@ -26,6 +26,9 @@ pub enum QuicEvent {
     Cancelled(Key, u64),
     /// The client has used up its abuse budget, and was asked to send no more requests.
     Exceeded(Key),
+    /// Stalled or cancelled uploads have used up the window of the connection. The client should be
+    /// asked to send further requests on another one.
+    WindowExhausted(Key),
     /// The connection has ended, and all its streams with it.
     Closed(Key),
 }

@@ -3,12 +3,15 @@
 
 mod backlog;
 pub mod client;
+mod congestion;
 mod connection;
 mod endpoint;
 mod event;
 mod guard;
 mod handshake;
+mod receive_window;
 mod request_stream;
+mod send_window;
 mod settings;
 
 pub use endpoint::QuicEndpoint;

@@ -8,6 +8,7 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_http::h3::{Http3Code, Http3Error, RequestContext, RequestReader, ResponseWriter};
 
 use crate::event::{ReadProgress, WriteProgress};
+use crate::receive_window::{ReadSummary, UploadState};
 
 /// Number of bytes after which a read ends. With one more packet they still fit into a block.
 const READ_BYTES: usize = BUFFER_BYTES - 2048;
@@ -18,6 +19,7 @@ const HEAD_BYTES: usize = 512;
 #[derive(Default)]
 pub(crate) struct RequestStream {
     pub(crate) opened_micros: u64,
+    pub(crate) upload: UploadState,
     reader: RequestReader,
     writer: ResponseWriter,
     /// Frames that the stream has not taken yet.
@@ -46,21 +48,27 @@ impl RequestStream {
         &mut self,
         mut stream: RecvStream<'_>,
         context: &mut RequestContext<'_>,
+        summary: &mut ReadSummary,
     ) -> Result<ReadProgress, Http3Error> {
         let Ok(mut chunks) = stream.read(true) else {
             return Ok(ReadProgress::Open);
         };
         while context.out.len() < READ_BYTES {
             match chunks.next(READ_BYTES) {
-                Ok(Some(chunk)) => self.reader.read(&chunk.bytes, context)?,
+                Ok(Some(chunk)) => {
+                    summary.bytes += chunk.bytes.len() as u32;
+                    self.reader.read(&chunk.bytes, context)?;
+                }
                 Ok(None) => return self.reader.finish(context).map(|()| ReadProgress::Complete),
                 Err(ReadError::Blocked) => {
+                    summary.is_drained = true;
                     self.reader.pause(context)?;
                     break;
                 }
                 Err(ReadError::Reset(_)) => return Ok(ReadProgress::Failed),
             }
         }
+        summary.body_left = self.reader.body_left();
         Ok(ReadProgress::Open)
     }
 

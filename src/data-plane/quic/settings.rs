@@ -13,8 +13,8 @@ use sha2::{Digest as _, Sha256};
 use weir_base::connection_id::{ID_BYTES, PortSecret, SocketIdentity};
 use weir_config::{Bytes, ListenerConfig};
 
-/// Number of bytes of responses that a connection holds, in flight or waiting.
-const SEND_WINDOW: u64 = 512 * 1024;
+use crate::congestion::controller_factory;
+use crate::send_window::INITIAL_SEND_WINDOW;
 
 /// The three streams that a client needs, and some of reserved kinds, with which clients test that
 /// servers ignore them.
@@ -30,6 +30,8 @@ pub(crate) fn endpoint_config(identity: SocketIdentity) -> EndpointConfig {
     config
         .cid_generator(move || Box::new(IdGenerator(identity)))
         .supported_versions(vec![1])
+        // The endpoint has its own limit, which permits bursts.
+        .min_reset_interval(Duration::ZERO)
         // Firewalls and load balancers in front recognise QUIC by this bit.
         .grease_quic_bit(false);
     config
@@ -46,9 +48,10 @@ pub(crate) fn transport_config(listener: &ListenerConfig) -> TransportConfig {
     config
         .max_concurrent_bidi_streams(http3.concurrent_streams_max.into())
         .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS.into())
-        .stream_receive_window(window(http3.initial_window))
+        .stream_receive_window(window(http3.stream_window))
         .receive_window(window(http3.connection_window))
-        .send_window(SEND_WINDOW)
+        .send_window(INITIAL_SEND_WINDOW.into())
+        .congestion_controller_factory(controller_factory(http3.congestion_control))
         .max_idle_timeout(idle.try_into().ok())
         .datagram_receive_buffer_size(None)
         .allow_spin(false);

@@ -15,16 +15,27 @@ section! {
         /// Maximum number of requests in progress on one connection; the client holds further ones
         /// back.
         concurrent_streams_max: u32 = 100, in 1..=10_000;
-        /// How much of a request body a client may send before the backend has taken it. It does
-        /// not grow, so an upload moves at most this much in each round trip: 5 MB/s at 50 ms by
-        /// default. Keep it well below connection_window, or one stalled upload blocks the other
-        /// requests of its connection.
-        initial_window: Bytes = Bytes(256 * KIB), in 16 * KIB..=16 * MIB;
-        /// The same for all requests of a connection together.
+        /// How much of all request bodies a client may send before the backends have taken them.
+        /// Grows while bodies are taken as fast as they come, and to make room beside uploads that
+        /// are not read.
         connection_window: Bytes = Bytes(MIB), in 64 * KIB..=64 * MIB;
+        /// How much of that window one request may use. An upload moves at most this much in each
+        /// round trip, and a stalled upload holds at most this much memory.
+        stream_window: Bytes = Bytes(2 * MIB), in 16 * KIB..=16 * MIB;
+        /// How the rate of responses adapts to the network.
+        congestion_control: CongestionControl = CongestionControl::Tolerant;
         /// The Alt-Svc header, from which browsers learn of HTTP/3. A response that has one from
         /// its backend keeps it.
         alt_svc: AltSvc = AltSvc::H3;
+    }
+}
+
+choices! {
+    pub enum CongestionControl {
+        /// Cubic, but it ignores up to 2 % of lost packets while no queue builds up on the path.
+        Tolerant = "tolerant",
+        /// Slow down after every lost packet, as TCP does by default on Linux.
+        Cubic = "cubic",
     }
 }
 

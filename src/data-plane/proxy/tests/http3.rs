@@ -8,6 +8,7 @@ mod interop;
 mod lifecycle;
 mod raw_client;
 mod requests;
+mod windows;
 
 use std::cell::RefCell;
 use std::rc::Rc;

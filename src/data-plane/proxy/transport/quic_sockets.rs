@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use weir_balance::table::Listener;
+use weir_base::connection_id::SocketIdentity;
 use weir_base::datagram::OutgoingDatagrams;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::{Key, Slab};
@@ -19,10 +20,10 @@ use weir_quic::{GuardedEndpoint, QuicEndpoint};
 use weir_runtime::datagrams::{DatagramBatch, DatagramSocket};
 use weir_runtime::driver::{Driver, Readiness};
 
-use super::Connections;
 use super::conn::{Conn, Transport};
 use super::quic::QuicRole;
 use super::role::Role;
+use super::{Connections, streams};
 
 /// Maximum number of batches that a socket receives in one iteration: 128 datagrams.
 pub(crate) const RECEIVES_MAX: usize = 4;
@@ -104,9 +105,7 @@ pub(crate) fn open<D: Driver>(
     let features = conns.driver.prepare_datagrams(fd.as_fd())?;
     // The driver closes what it has waited for, and the original must stay open with its group.
     let own = conns.driver.duplicate(&fd)?;
-    let stats = Arc::clone(&conns.stats);
-    let now = conns.clock.instant();
-    let endpoint = QuicEndpoint::new(listener, assignment.identity, stats, now);
+    let endpoint = new_endpoint(conns, listener, assignment.identity);
     let key = conns.quic.sockets.insert_with(|key| {
         let role = Role::Quic(QuicRole::Socket(key));
         QuicSocket {
@@ -117,7 +116,7 @@ pub(crate) fn open<D: Driver>(
             fd,
             assignment,
             features,
-            endpoint: GuardedEndpoint::new(endpoint),
+            endpoint,
             listener: Some(listener.slot),
             port: listener.address.port(),
             service: SocketService::Accepting,
@@ -129,6 +128,17 @@ pub(crate) fn open<D: Driver>(
     });
     conns.quic.open.push(key);
     Ok(())
+}
+
+pub(crate) fn new_endpoint<D>(
+    conns: &Connections<D>,
+    listener: &Arc<Listener>,
+    identity: SocketIdentity,
+) -> GuardedEndpoint {
+    let windows = streams::window_pool(conns);
+    let stats = Arc::clone(&conns.stats);
+    let now = conns.clock.instant();
+    GuardedEndpoint::new(QuicEndpoint::new(listener, identity, windows, stats, now))
 }
 
 /// Records the end of a wait for a socket.

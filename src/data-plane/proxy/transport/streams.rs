@@ -406,6 +406,11 @@ pub(crate) fn limit_windows<D>(conns: &Connections<D>, is_overloaded: bool) {
     conns.streams.windows.set_closed(is_overloaded);
 }
 
+/// Returns the memory by which the windows of this worker may grow.
+pub(crate) fn window_pool<D>(conns: &Connections<D>) -> WindowPool {
+    conns.streams.windows.clone()
+}
+
 /// Returns whether streams have events or carriers have frames to send.
 #[inline]
 pub(crate) fn has_work<D>(conns: &Connections<D>) -> bool {

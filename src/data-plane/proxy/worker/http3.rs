@@ -18,7 +18,7 @@ use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_http::h3::Http3Code;
 use weir_link::ListenSocket;
-use weir_quic::{GuardedEndpoint, QuicClient, QuicEndpoint, QuicEvent};
+use weir_quic::{QuicClient, QuicEvent};
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
@@ -259,6 +259,10 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             refused.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, "");
             quic::leave(&mut parts.conns, carrier);
         }
+        QuicEvent::WindowExhausted(connection) => {
+            let carrier = carrier_of(parts, connection)?;
+            quic::leave(&mut parts.conns, carrier);
+        }
         QuicEvent::Closed(connection) => parts.close_client(carrier_of(parts, connection)?, None),
     }
     Some(())
@@ -355,12 +359,13 @@ fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
     }
     let table =
         listener_of(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
-    let stats = Arc::clone(&parts.conns.stats);
-    let now = parts.conns.clock.instant();
-    match (table, parts.conns.quic.sockets.find_mut(key)) {
-        (Some(listener), Some(socket)) if socket.service == SocketService::Accepting => {
-            let endpoint = QuicEndpoint::new(listener, socket.assignment.identity, stats, now);
-            socket.endpoint = GuardedEndpoint::new(endpoint);
+    let socket = parts.conns.quic.sockets.find(key);
+    let endpoint = table.zip(socket).map(|(listener, socket)| {
+        quic_sockets::new_endpoint(&parts.conns, listener, socket.assignment.identity)
+    });
+    match (endpoint, parts.conns.quic.sockets.find_mut(key)) {
+        (Some(endpoint), Some(socket)) if socket.service == SocketService::Accepting => {
+            socket.endpoint = endpoint;
         }
         _ => quic_sockets::close(&mut parts.conns, key),
     }

@@ -4,7 +4,7 @@
 //! a whole window is forwarded within [`ROUND_TRIPS`], and the window of the connection grows by as
 //! much, which leaves the other streams as much room as before. If the receiver then stalls, all of
 //! a window may arrive and wait here. That is why windows grow out of a [`WindowPool`], which all
-//! connections of a worker share.
+//! connections of a worker share, also those of HTTP/3.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -124,7 +124,7 @@ const SHARE: u32 = 8;
 
 /// Measures how fast the bytes of a stream are forwarded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ForwardingRate {
+pub struct ForwardingRate {
     since_micros: u64,
     bytes: u32,
 }
@@ -134,7 +134,8 @@ pub(super) struct ForwardingRate {
 const ROUND_TRIPS: u64 = 2;
 
 impl ForwardingRate {
-    pub(super) fn new(now_micros: u64) -> Self {
+    #[must_use]
+    pub fn new(now_micros: u64) -> Self {
         Self {
             since_micros: now_micros,
             bytes: 0,
@@ -142,7 +143,7 @@ impl ForwardingRate {
     }
 
     /// Counts forwarded bytes. Returns whether a larger window may make the peer faster.
-    pub(super) fn outgrows(
+    pub fn outgrows(
         &mut self,
         window: u32,
         bytes: u32,
@@ -185,7 +186,7 @@ impl WindowPool {
 
 /// What a connection has taken from a pool, and returns when dropped.
 #[derive(Debug, Default)]
-pub(super) struct WindowGrowth {
+pub struct WindowGrowth {
     pool: Option<WindowPool>,
     taken: u32,
     /// Bytes by which the window of the connection is too large, because the streams for which it
@@ -194,7 +195,8 @@ pub(super) struct WindowGrowth {
 }
 
 impl WindowGrowth {
-    pub(super) fn new(pool: WindowPool) -> Self {
+    #[must_use]
+    pub fn new(pool: WindowPool) -> Self {
         Self {
             pool: Some(pool),
             ..Self::default()
@@ -202,7 +204,29 @@ impl WindowGrowth {
     }
 
     /// Takes up to `wanted` bytes for a stream; returns how many.
-    pub(super) fn take(&mut self, wanted: u32) -> u32 {
+    pub fn take(&mut self, wanted: u32) -> u32 {
+        self.take_up_to(wanted, 0)
+    }
+
+    /// Takes up to `wanted` bytes to make room beside stalled streams; returns how many. That may
+    /// exceed the share of a connection, as long as half of the pool remains for others.
+    pub fn take_for_stalled(&mut self, wanted: u32) -> u32 {
+        self.take_up_to(wanted, POOL_BYTES / 2)
+    }
+
+    #[must_use]
+    pub fn taken(&self) -> u32 {
+        self.taken
+    }
+
+    /// Reports whether the bytes that no stream needs exceed the largest share of a connection.
+    #[must_use]
+    pub fn has_large_surplus(&self) -> bool {
+        self.surplus > POOL_BYTES / SHARE
+    }
+
+    /// Takes the share of a connection, or more until `level` bytes of the pool are taken.
+    fn take_up_to(&mut self, wanted: u32, level: u32) -> u32 {
         let Some(WindowPool(pool)) = &self.pool else {
             return 0;
         };
@@ -210,21 +234,23 @@ impl WindowGrowth {
             return 0;
         }
         let share = (POOL_BYTES - pool.taken.get()) / SHARE;
-        let granted = share.saturating_sub(self.taken).min(wanted);
+        let below_level = level.saturating_sub(pool.taken.get());
+        let available = share.saturating_sub(self.taken).max(below_level);
+        let granted = available.min(wanted);
         pool.taken.set(pool.taken.get() + granted);
         self.taken += granted;
         granted
     }
 
     /// Records that a stream no longer needs what it has taken.
-    pub(super) fn release(&mut self, bytes: u32) {
+    pub fn release(&mut self, bytes: u32) {
         self.surplus += bytes;
     }
 
     /// Returns by how much the window of the connection shrinks now that `forwarded` bytes were
     /// forwarded.
     #[inline]
-    pub(super) fn reclaim(&mut self, forwarded: u32) -> u32 {
+    pub fn reclaim(&mut self, forwarded: u32) -> u32 {
         let bytes = self.surplus.min(forwarded);
         if bytes > 0 {
             self.surplus -= bytes;
@@ -288,6 +314,16 @@ mod tests {
         assert!(parts.clone().min() > Some(150_000) && parts.max() < Some(1_000_000));
         pool.set_closed(true);
         assert_eq!(WindowGrowth::new(pool).take(1), 0);
+    }
+
+    #[test]
+    fn stalled_streams_get_only_a_share_of_the_second_half() {
+        let pool = WindowPool::default();
+        let mut first = WindowGrowth::new(pool.clone());
+        assert_eq!(first.take_for_stalled(u32::MAX), POOL_BYTES / 2);
+        assert_eq!(first.take_for_stalled(1), 0);
+        let mut second = WindowGrowth::new(pool);
+        assert_eq!(second.take_for_stalled(u32::MAX), POOL_BYTES / 2 / SHARE);
     }
 
     #[test]

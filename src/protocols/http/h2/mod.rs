@@ -29,7 +29,7 @@ pub(crate) mod to_http1;
 pub use abuse_budget::AbuseCounts;
 pub use connection::{Connection, PREFACE};
 pub use event::StreamEvent;
-pub use flow_control::WindowPool;
+pub use flow_control::{ForwardingRate, WindowGrowth, WindowPool};
 pub use frame::ErrorCode;
 pub use sending::head_end;
 pub use settings::Http2Settings;

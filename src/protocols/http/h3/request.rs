@@ -135,6 +135,16 @@ impl RequestReader {
         matches!(self.part, RequestPart::Body(_) | RequestPart::Trailers(_))
     }
 
+    /// Returns the most that may follow of the body; 0 before the head is complete.
+    #[must_use]
+    pub fn body_left(&self) -> u64 {
+        match self.part {
+            RequestPart::Body(Incoming::Length(left)) => left,
+            RequestPart::Body(Incoming::Chunked) => u64::MAX,
+            _ => 0,
+        }
+    }
+
     fn begin(
         &mut self,
         kind: u64,

@@ -7,6 +7,9 @@ use crate::h2::abuse_budget::{AbuseBudget, Cost};
 /// The setting for the maximum size of a field section.
 const MAX_FIELD_SECTION_SIZE: u64 = 6;
 
+/// A frame type that has no meaning (RFC 9114 section 7.2.8).
+const RESERVED: u64 = 0x21;
+
 /// The server's side of an HTTP/3 connection. Methods that charge for something return an error if
 /// the connection has used up its last points.
 #[derive(Debug)]
@@ -39,6 +42,11 @@ impl Http3Session {
     /// Appends a GOAWAY: requests on this stream and later ones are not processed.
     pub fn write_go_away(stream: u64, control: &mut Vec<u8>) {
         write_frame(control, GOAWAY, |out| write_varint(out, stream));
+    }
+
+    /// Appends a frame that the client ignores.
+    pub fn write_padding(control: &mut Vec<u8>) {
+        write_frame(control, RESERVED, |_| {});
     }
 
     /// Records that the client has opened a request stream.

@@ -390,7 +390,8 @@ fn listeners() -> Vec<Feature> {
             http2.initial_window = '65535B'
             http2.connection_window = '65535B'
             http3.concurrent_streams_max = 2
-            http3.initial_window = '16KiB'
+            http3.stream_window = '16KiB'
+            http3.congestion_control = 'cubic'
             http3.connection_window = '64KiB'",
         ),
         Feature::new("proxies in front")

@@ -131,7 +131,7 @@ fn datagrams_that_permit_no_reply_are_dropped_on_arrival() {
 }
 
 #[test]
-fn stateless_resets_are_rare_and_short_and_strangers_get_none() {
+fn stateless_resets_are_limited_and_short_and_strangers_get_none() {
     struct Repeater(Vec<Vec<u8>>);
     impl UdpPeer for Repeater {
         fn receive(&mut self, _: Instant, _: DatagramPath, _: &[u8]) {}
@@ -143,19 +143,19 @@ fn stateless_resets_are_rare_and_short_and_strangers_get_none() {
         }
     }
     let mut world = world();
-    // Our socket, one of a process that has ended, and none at all.
-    for (number, is_answered) in [(0, true), (3, true), (4, false)] {
+    // Our socket, one of a process that has ended, one of a process with more workers, and none.
+    for (number, resets) in [(0, 100), (3, 100), (1023, 100), (1024, 0)] {
         let packet = [&[0x40][..], &udp::SECRET.encode([9; 8], number), &[0; 51]].concat();
-        let peer = Rc::new(RefCell::new(Repeater(vec![packet; 100])));
+        let peer = Rc::new(RefCell::new(Repeater(vec![packet; 300])));
         let at = udp::join(&mut world.network(), peer);
         world.run_for(millis(30));
         let received = world.network().udp.peers[at].bytes.1;
         assert!(
-            received < 60 && (received > 0) == is_answered,
+            (41 * resets..=59 * resets).contains(&received),
             "{received} bytes"
         );
     }
-    assert_eq!(stats(&world).dropped_as_foreign.read(), 100);
+    assert_eq!(stats(&world).dropped_as_foreign.read(), 300);
 }
 
 #[test]
@@ -243,12 +243,12 @@ fn uploads_to_a_stalled_backend_stop_at_the_windows() {
     world.serve("10.0.0.1:80", Service::Early, stall);
     let caller = QuicCaller::connect(&mut world);
     let head = request_frame("POST", "a.test", "/", &[]);
-    let upload = [head, data_frame(&vec![b'x'; 2_000_000])].concat();
+    let upload = [head, data_frame(&vec![b'x'; 4_000_000])].concat();
     caller.open(&mut world, Dir::Bi, &upload, true);
     world.run_for(millis(1000));
     let sent = world.network().udp.peers[caller.at].bytes.0;
     // The kernels on both sides of the backend's connection hold what exceeds the window.
-    assert!((256 << 10..800 << 10).contains(&sent), "{sent} bytes");
+    assert!((2048 << 10..2700 << 10).contains(&sent), "{sent} bytes");
     assert!(world.buffers() <= 8, "{}", world.buffers());
 }
 
