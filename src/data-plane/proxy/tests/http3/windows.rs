@@ -171,14 +171,23 @@ fn connection_does_not_keep_the_credit_of_cancelled_uploads() {
 }
 
 #[test]
-fn random_loss_slows_cubic_down_but_not_the_default() {
-    let [default, cubic] =
-        [HTTP3, "tls = {}\nhttp3.congestion_control = 'cubic'"].map(|listener| {
-            let mut world = distant_world(listener);
-            let caller = QuicCaller::connect(&mut world);
-            world.network().udp.rule.loss_percent = 1;
-            caller.download(&mut world, 1_500_000);
-            world.micros()
-        });
+fn loss_without_a_queue_slows_cubic_down_but_not_the_default() {
+    let default = micros_for_download_after_loss(HTTP3);
+    let cubic = micros_for_download_after_loss("tls = {}\nhttp3.congestion_control = 'cubic'");
     assert!(2 * default < cubic, "{default} and {cubic} us");
+}
+
+fn micros_for_download_after_loss(listener: &str) -> u64 {
+    let mut world = distant_world(listener);
+    let caller = QuicCaller::connect(&mut world);
+    world.run_for(millis(1000));
+    // The three packets of this response are lost once.
+    let id = caller.request(&mut world, "/bytes/3000");
+    world.network().udp.rule.loss_percent = 100;
+    world.run_for(millis(60));
+    world.network().udp.rule.loss_percent = 0;
+    caller.response(&mut world, id);
+    let began = world.micros();
+    caller.download(&mut world, 1_000_000);
+    world.micros() - began
 }
