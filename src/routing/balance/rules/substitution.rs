@@ -50,7 +50,7 @@ impl Substitution {
     /// Replaces a URL. The result begins with `//` only if the configured replacement does;
     /// otherwise a path such as `//evil.test/` would become a host name.
     pub(super) fn apply_to_url(&self, url: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
-        let new = self.apply(url, variables)?;
+        let new = self.replace(url, true, variables)?;
         if matches!(new[..], [b'/' | b'\\', ..]) && !self.with.starts_with("//") {
             return Some(with_single_root(&new));
         }
@@ -59,12 +59,17 @@ impl Substitution {
 
     /// Returns the new text; `None` if the replacement does not match.
     pub(super) fn apply(&self, text: &[u8], variables: &Variables<'_>) -> Option<Vec<u8>> {
+        let is_url = matches!(&self.from, TextPart::Prefix(prefix) if prefix.contains('/'));
+        self.replace(text, is_url, variables)
+    }
+
+    fn replace(&self, text: &[u8], is_url: bool, variables: &Variables<'_>) -> Option<Vec<u8>> {
         let with = &self.with;
         if let TextPart::Prefix(prefix) = &self.from {
             let rest = text.strip_prefix(prefix.as_bytes())?;
             let mut out = expand(with, variables, |text, out| out.extend(text.bytes()));
             // The rest of a path must not become a part of the host: "/app@evil.test".
-            let continues_path = has_path(prefix.as_bytes()) && !has_path(&out);
+            let continues_path = is_url && has_path(prefix.as_bytes()) && !has_path(&out);
             if continues_path && !matches!(rest, [] | [b'/' | b'?' | b'#', ..]) {
                 out.push(b'/');
             }

@@ -243,21 +243,62 @@ fn values_are_replaced_after_the_other_changes_of_their_level() {
     assert_eq!(edited([site, "", group]), wanted);
 }
 
-/// Returns a field of a WebDAV request as the backend of a site with these rules gets it.
-fn moved(rules: &str, field: &str) -> String {
+#[test]
+fn replaced_prefix_gets_a_slash_only_if_it_is_a_path() {
+    for (prefix, wanted) in [("a", "https://b.testb"), ("/", "https://b.test/b")] {
+        let rules = format!(
+            "request.set_header = 'X-A: {prefix}b'\n\
+             request.replace_header = {{ name = 'x-a', prefix = '{prefix}', \
+             with = 'https://b.test' }}"
+        );
+        let head = edited([&rules, "", ""]);
+        assert!(head.contains(&format!("X-A: {wanted}\r\n")), "{head}");
+    }
+}
+
+/// Returns the last field of a WebDAV request as the backend of a site with these rules gets it.
+fn last_field(rules: &str, start: &str, fields: &str) -> String {
     let text = format!("[[site]]\nname = 's'\nbackends = '[::1]:2'\n{rules}");
     let config = load(&text, "test").unwrap_or_else(|errors| panic!("{errors}"));
     let site = &config.sites[0];
     let rules = MessageRules::new(&site.request, &site.response).unwrap();
-    let head = format!("MOVE /dav/a HTTP/1.1\r\nHost: a\r\n{field}\r\n\r\n").into_bytes();
+    let head = format!("{start} HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n").into_bytes();
     let head = webdav::edit_request(&head, &[&rules]).unwrap_or(head);
     let text = String::from_utf8(head).unwrap();
-    text.lines().nth(2).unwrap().to_owned()
+    text.trim_end().lines().last().unwrap().to_owned()
+}
+
+#[test]
+fn copy_and_move_cannot_write_outside_the_replaced_prefix() {
+    let rules = "request.replace_path = { prefix = '/dav/', with = '/alice/' }";
+    for start in ["MOVE /dav/a", "COPY /dav/a", "move /dav/a"] {
+        for sent in [
+            "/bob/b",
+            "bob/b",
+            "http://a/bob/b",
+            "http://a:1/dav/b",
+            "http://a.other/dav/b",
+            "//a/dav/b",
+            "/dav/%2e%2e/bob/b",
+            "/dav/.\t./bob/b",
+            "/dav/..#",
+        ] {
+            let field = last_field(rules, start, &format!("Destination: {sent}"));
+            assert_eq!(field, "Host: a", "{start} {sent}");
+        }
+        let field = last_field(rules, start, "Destination: https://a/dav/b");
+        assert_eq!(field, "Destination: https://a/alice/b");
+    }
+    let tags = format!("If: {}\r\nDestination: /dav/b", "</> ".repeat(64));
+    assert!(last_field(rules, "MOVE /dav/a", &tags).starts_with("If: "));
+    let field = last_field(rules, "MOVE /bob/a", "Destination: /bob/b");
+    assert_eq!(field, "Destination: /bob/b");
 }
 
 #[test]
 fn webdav_addresses_of_the_site_follow_path_and_host() {
     let rules = "request = { replace_path = { prefix = '/dav/', with = '/f/' }, host = 'in:81' }";
+    let moved = |rules: &str, field: &str| last_field(rules, "PUT /dav/a", field);
     for (sent, wanted) in [
         ("https://A:443/dav/b%2Fc?d", "https://in:81/f/b%2Fc?d"),
         ("/dav/b", "/f/b"),

@@ -4,6 +4,10 @@
 //! They refer to resources as the client knows them, so they get the same path and Host as a
 //! request for them would. Addresses on other hosts stay as they are, and so do paths that no
 //! replacement matches. Bodies, such as that of a 207 response, are not changed.
+//!
+//! COPY and MOVE write to their `Destination`. Unchanged, it would name a file outside the
+//! directory that a replacement has chosen, so it is removed, and the backend rejects the request.
+//! This includes other hosts, because many servers ignore the host there.
 
 use super::MessageRules;
 use super::addresses::{follow_request, is_same_name, port_of, split_url};
@@ -32,8 +36,15 @@ pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Option<Vec<u8>> {
         outer_host: head.value("host").unwrap_or_default(),
         left: ADDRESSES_MAX,
     };
+    let writes_there = [b"COPY ", b"MOVE "].iter().any(|method| {
+        let start = head.0.get(..method.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(*method))
+    });
     Some(head.edit(|name, value| {
         match name {
+            b"destination" if writes_there && addresses.escapes(head.target(), value) => {
+                FieldEdit::Remove
+            }
             b"destination" => addresses
                 .change(value)
                 .map_or(FieldEdit::Keep, FieldEdit::Replace),
@@ -81,6 +92,34 @@ impl RequestAddresses<'_> {
         }
         out.extend_from_slice(rest);
         out
+    }
+
+    /// Reports whether a replacement changes the `target` of the request, but would not take `url`
+    /// along.
+    fn escapes(&self, target: &[u8], url: &[u8]) -> bool {
+        let path = match split_url(url) {
+            _ if self.left == 0 => None,
+            // Some URL parsers drop tabs and fragments, and then find a ".." segment.
+            _ if memchr::memchr2(b'\t', b'#', url).is_some() => None,
+            None => Some(url),
+            // Some servers take "//host" for a directory.
+            Some((scheme, authority, path)) => {
+                (scheme != "//" && self.is_outer(authority)).then_some(path)
+            }
+        };
+        let mut target = target.to_vec();
+        let mut path = path.map(<[u8]>::to_vec);
+        for change in self.levels.iter().filter_map(|level| level.request.path()) {
+            let new_path = path.as_deref().and_then(|path| change.apply(path));
+            if let Some(new_target) = change.apply(&target) {
+                if new_path.is_none() {
+                    return true;
+                }
+                target = new_target;
+            }
+            path = new_path.or(path);
+        }
+        false
     }
 
     /// Returns a URL or an absolute path as the backend gets it; `None` if it is not of this site.
