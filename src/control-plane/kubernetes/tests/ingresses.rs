@@ -93,6 +93,22 @@ fn annotations_become_keys_that_the_node_accepts() {
 }
 
 #[test]
+fn empty_attributes_of_the_cookie_are_left_out() {
+    let mut cluster = TestCluster::with_gateway();
+    let annotations = [
+        "affinity: cookie",
+        "session-cookie-path: ''",
+        "session-cookie-domain: ''",
+        "session-cookie-samesite: ''",
+    ];
+    cluster.apply(&ingress("i", "/", &annotations, ""));
+    let route = &cluster.site(80, "a.test")["route"][0];
+    let group = cluster.destination(route);
+    let sticky = group["sticky"].as_object().unwrap();
+    assert_eq!(sticky.len(), 2, "{sticky:?}");
+}
+
+#[test]
 fn ingress_whose_protection_weir_lacks_reaches_no_backend() {
     let mut cluster = TestCluster::new("");
     let manifests = [

@@ -138,17 +138,22 @@ impl<'a> UnreadAnnotations<'a> {
             .and_then(|seconds| seconds.parse::<u64>().ok())
             .filter(|seconds| *seconds > 0)
             .map(|seconds| format!("{}s", seconds.min(COOKIE_TTL_MAX.as_secs())));
-        let same_site = self
-            .take("session-cookie-samesite")
-            .map(str::to_ascii_lowercase);
+        // Charts often write empty values, which must not make the Ingress invalid.
+        let [same_site, path, domain] = [
+            "session-cookie-samesite",
+            "session-cookie-path",
+            "session-cookie-domain",
+        ]
+        .map(|name| self.take(name).filter(|value| !value.is_empty()));
+        let same_site = same_site.map(str::to_ascii_lowercase);
         // Browsers reject SameSite=None without Secure.
         let is_secure = self.take("session-cookie-secure") == Some("true")
             || same_site.as_deref() == Some("none");
         let keys = section(json!({
             "cookie": name,
             "ttl": ttl,
-            "path": self.take("session-cookie-path"),
-            "domain": self.take("session-cookie-domain"),
+            "path": path,
+            "domain": domain,
             "secure": is_secure.then_some(true),
             "same_site": same_site,
         }));
