@@ -512,6 +512,7 @@ impl Upstreams {
             return;
         }
         if group.http2.is_some() {
+            while exceeds && self.close_oldest(conns, backend.slot) {}
             return self.close_unused_http2(backend.slot, conns);
         }
         let needs_new = waiting.has_line((group.slot, true, None)) || backend.tls.is_some();

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use weir_balance::backends::limit::Limited;
 use weir_fixtures::certificates::rustls::ServerConnection;
 
 use super::certificates::CERTIFICATES;
@@ -131,6 +132,19 @@ fn idle_connection_gives_its_permit_to_another_name() {
         for host in ["a.test", "b.test", "a.test"] {
             assert_eq!(get(&mut world, host), (200, host.to_owned()), "{protocol}");
         }
+    }
+}
+
+#[test]
+fn idle_connection_gives_its_permit_to_another_process() {
+    for protocol in PROTOCOLS {
+        let mut world = world(1, protocol, "", "connections_max = 1");
+        assert_eq!(get(&mut world, "a.test").0, 200);
+        assert_eq!(world.open_links(), 1, "{protocol}");
+        let gate = &world.tables[0].1.groups[0].backends[0].gate;
+        gate.set_part(Limited::Connections, 0);
+        world.run_for(millis(3000));
+        assert_eq!(world.open_links(), 0, "{protocol}");
     }
 }
 
