@@ -39,7 +39,7 @@ pub use sections::group::http2::{GroupHttp2, GroupProtocol};
 pub use sections::group::outlier::Outlier;
 pub use sections::group::policy::{Adaptive, PolicyKind};
 pub use sections::group::probe::LoadProbe;
-pub use sections::group::queue::Queue;
+pub use sections::group::queue::{Priority, Queue, QueueOrder};
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};
 pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, StickyConfig};

@@ -91,16 +91,8 @@ impl fmt::Display for RateLimit {
 }
 
 fn check(limit: &mut RateLimit, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    let source = limit.key.as_ref().map(|key| &key.source);
-    if let (
-        Some(
-            ShardKeySource::Form(_)
-            | ShardKeySource::Json(_)
-            | ShardKeySource::Random(_)
-            | ShardKeySource::Sni(_),
-        ),
-        Some(written),
-    ) = (source, keys.get("key"))
+    if let (Some(key), Some(written)) = (&limit.key, keys.get("key"))
+        && !key.identifies_clients()
     {
         let fix = "use a header, a cookie or a query parameter";
         reader.error(

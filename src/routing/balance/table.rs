@@ -290,6 +290,12 @@ impl Listener {
         }
     }
 
+    /// Returns the priority of a route in the queue of its group.
+    #[must_use]
+    pub fn priority(&self, at: Option<RoutePosition>) -> Priority {
+        at.map_or(self.site_defaults.priority, |at| self.route(at).priority)
+    }
+
     /// Returns the pages for the errors of a route.
     #[must_use]
     pub fn error_pages(&self, at: Option<RoutePosition>) -> &[ErrorPage] {

@@ -93,6 +93,20 @@ section! {
     then check_key
 }
 
+impl ShardKey {
+    /// Reports whether the key can stand for a client: it is in the head of a request, and is not
+    /// random.
+    pub(crate) fn identifies_clients(&self) -> bool {
+        !matches!(
+            self.source,
+            ShardKeySource::Form(_)
+                | ShardKeySource::Json(_)
+                | ShardKeySource::Random(_)
+                | ShardKeySource::Sni(_)
+        )
+    }
+}
+
 one_of! {
     pub enum ShardKeySource {
         /// The value of this header. If there are two different values, the key is malformed,

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use weir_base::ticks::Timeout;
 
+use super::group::queue::Priority;
 use super::listener::{ListenerConfig, Protocol};
 use super::node::buffer::BufferLimit;
 use super::rate_limit::RateLimit;
@@ -85,6 +86,10 @@ section! {
         /// left: for webhooks whose senders do not wait. With false, weir closes the connection to
         /// the backend and logs 499.
         ignore_client_abort: bool = false;
+        /// The priority of the site's requests and connections while they wait in the queue of a
+        /// group. Every tenth free place goes to a lower priority, which is therefore slow but not
+        /// cut off.
+        priority: Priority = Priority::Normal;
         /// Addresses or networks of the clients that may use the site; others get 403. Without this
         /// key, all clients may use it.
         allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];

@@ -29,6 +29,7 @@ use crate::reader::text::{
 use crate::reader::units::Refusal;
 use crate::reader::value::Value;
 use crate::sections::group::RETRIES_MAX;
+use crate::sections::group::queue::Priority;
 use crate::sections::listener::DestinationRef;
 use crate::sections::node::buffer::BufferLimit;
 use crate::sections::rate_limit::RateLimit;
@@ -127,6 +128,8 @@ section! {
         mirror: Vec<MirrorConfig>, distinct 16, like { group = "staging" };
         /// As for a site.
         ignore_client_abort: Option<bool>, like true;
+        /// The priority in the queue of the group, instead of that of the site.
+        priority: Option<Priority>, like "low";
         /// Use only backends of the group that have these labels, as for shard rules below.
         require: Vec<Arc<str>>, as label, distinct 32, like ["gpu", "zone=eu"];
         request: RequestRules;

@@ -67,7 +67,7 @@ fn a_queue_has_a_bound_and_a_time() {
         (queue.requests_max, queue.timeout),
         (7, Duration::from_millis(250))
     );
-    let default = sound(&format!("{LISTENER}{GROUP}")).groups[0].queue;
+    let default = sound(&format!("{LISTENER}{GROUP}")).groups[0].queue.clone();
     assert_eq!(
         (default.requests_max, default.timeout),
         (1024, Duration::from_secs(5))

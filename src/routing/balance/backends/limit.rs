@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use weir_config::Queue;
 
-use super::queue::WaitQueue;
+use super::claim::Fairness;
+use super::queue::{Capacity, WaitQueue};
 
 /// The kind of use that is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,6 +206,17 @@ impl LimitCounter {
         })
     }
 
+    /// Returns what a returned permit offers to waiting requests.
+    fn capacity(&self, what: Limited) -> Capacity {
+        let is_of_group = self.rejects_requests;
+        match (what, is_of_group) {
+            (Limited::Connections, false) => Capacity::Connection,
+            (Limited::Connections, true) => Capacity::GroupConnection,
+            (Limited::Requests | Limited::Retries, false) => Capacity::Request,
+            (Limited::Requests | Limited::Retries, true) => Capacity::GroupRequest,
+        }
+    }
+
     /// Records that the limit prevented a worker from opening a connection. Other workers may have
     /// idle connections that they can close.
     pub(crate) fn set_starved(&self) {
@@ -253,7 +265,7 @@ impl Drop for Permit {
             Limited::Retries => false,
         };
         if is_awaited && self.is_offered {
-            self.gate.queue.release();
+            self.gate.queue.release(self.gate.capacity(self.what));
         }
     }
 }
@@ -264,9 +276,18 @@ pub struct QueueLimit {
     pub limits: Queue,
     /// The waiting requests; outlives every table.
     pub waiting: WaitQueue,
+    pub fairness: Fairness,
 }
 
 impl QueueLimit {
+    /// Returns whether new requests need a claim. Without a configured limit they need one only
+    /// while others wait: for a limit that was set at run time, or for a restart.
+    #[inline]
+    #[must_use]
+    pub fn needs_claims(&self) -> bool {
+        self.fairness.is_limited() || !self.waiting.is_empty()
+    }
+
     /// Returns the number of waiting requests.
     #[must_use]
     pub fn waiting(&self) -> u32 {

@@ -1,76 +1,62 @@
-//! The queue of a group: requests and connections that wait for capacity, on all workers of a node,
-//! in order of arrival.
+//! The queue of a group: requests and connections that wait for capacity, on all workers of a node.
 //!
-//! Each waiting request or connection holds a [`Ticket`] in one of the *lines* of the queue. When
-//! capacity is released, the oldest ticket of each line is *called*: its worker is woken and looks
-//! for a backend again. New requests do not overtake, because they queue up as long as there is a
-//! ticket in their line. While the queue is empty, a request only reads the number of tickets, and
-//! takes no lock.
+//! Each waiting request or connection holds a [`Ticket`] in one of the [`lines`](super::lines) of
+//! the queue. When capacity is released, a ticket is *called*: its worker is woken and looks for a
+//! backend again. New requests do not overtake, because they queue up as long as there is a ticket
+//! in their line. While the queue is empty, a request takes no lock.
 //!
-//! **Every released unit of capacity is offered.** In each line it goes to the oldest ticket that
-//! was not called. If there is none, the unit is *spare*, and the next new ticket is called at
-//! once. Releases are not counted while nothing waits. So the first ticket of a line is called at
-//! once, because there may be free capacity, and so are the next ones until a call finds no
-//! capacity. Such a call is repeated if capacity was released after it was made.
+//! A free place goes to the highest priority that waits, except that every tenth goes to a lower
+//! one. Within a priority it goes to the key with the fewest requests in flight (`fair_order.rs`),
+//! and there to the oldest request, or to the newest while clients give up (`losses.rs`).
 //!
-//! **There are several lines**, so that a request never waits behind others for capacity that only
-//! it could use. The requests to each subset of a group have a line of their own, and so do those
-//! that need a new connection: retries and relayed connections. For backends with HTTP/2 the
-//! requests of each worker have their own line, too, because only that worker can open streams on
-//! its connections.
+//! Releases are not counted while nothing waits. So the first ticket of a line is called at once,
+//! because there may be free capacity, and so are the next ones until a call finds none.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::{Debug, Formatter};
 use std::sync::PoisonError;
+use std::sync::atomic::AtomicU64;
 use std::task::Waker;
 
-use weir_base::id::{GroupSlot, ListenerSlot, WorkerId};
+use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
+use weir_config::{Priority, QueueOrder};
 
-use super::limit::LimitReached;
 use super::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
 use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
-
-/// The value of [`Line::spare`] while the free capacity is unknown.
-const UNKNOWN: u32 = u32::MAX;
+use crate::backends::claim::{Claim, KeyIndex};
+use crate::backends::limit::LimitReached;
+pub use crate::backends::lines::{Capacity, Congestion, LineId};
+use crate::backends::lines::{Entry, KeyLoads, Lines};
 
 /// The number of the next ticket. All queues share it, because a call can arrive after its waiter
 /// has moved to another queue, and must not be taken for one from there.
-static NEXT_TICKET: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
+static NEXT_TICKET: AtomicU64 = AtomicU64::new(1);
 
 /// The queue of one group; outlives every table. A clone is the same queue.
 #[derive(Clone, Default)]
 pub struct WaitQueue(Arc<Queue>);
 
-#[derive(Default)]
 struct Queue {
-    /// The number of tickets.
+    /// The number of tickets; changed only while `lines` is locked.
     tickets: AtomicU32,
-    lines: Mutex<Lines>,
+    lines: Mutex<Lines<TicketHolder>>,
+    loads: std::sync::Arc<KeyLoads>,
+    /// The requests that were refused for lack of capacity, by priority.
+    refused: [AtomicU64; Priority::ALL.len()],
 }
 
-/// Identifies a line of a queue: its group or subset, whether its requests need a new connection,
-/// and for backends with HTTP/2 the worker of its requests.
-pub type LineId = (GroupSlot, bool, Option<WorkerId>);
-
-#[derive(Default)]
-struct Lines {
-    lines: BTreeMap<LineId, Line>,
-}
-
-/// Tickets that wait for the same capacity.
-#[derive(Default)]
-struct Line {
-    /// The tickets that were not called, by number.
-    waiting: BTreeMap<u64, TicketHolder>,
-    /// The number of tickets that were called.
-    called: u32,
-    /// Units of capacity that were released while there was no ticket to call; [`UNKNOWN`] if there
-    /// may be any number.
-    spare: u32,
-    /// Counts releases of capacity.
-    releases: u64,
+/// A request for a ticket.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    pub line: LineId,
+    pub waiter: Waiter,
+    pub claim: Claim,
+    /// The order of its line.
+    pub order: QueueOrder,
+    /// The time, on a clock that all workers share.
+    pub now_micros: u64,
 }
 
 /// The owner of a ticket.
@@ -95,8 +81,22 @@ pub struct Call {
     pub waiter: Waiter,
     /// The number of the ticket.
     pub ticket: u64,
+    /// True if instead the ticket has lost its place in a full queue, and its holder must give up.
+    pub is_displaced: bool,
     /// The number of releases before the call.
     releases: u64,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        let loads = std::sync::Arc::default();
+        Queue {
+            tickets: AtomicU32::new(0),
+            lines: Mutex::new(Lines::new(std::sync::Arc::clone(&loads))),
+            loads,
+            refused: Default::default(),
+        }
+    }
 }
 
 impl WaitQueue {
@@ -118,59 +118,64 @@ impl WaitQueue {
     #[cold]
     #[must_use]
     pub fn has_line(&self, line: LineId) -> bool {
-        self.lock().lines.contains_key(&line)
+        self.lock().contains(line)
     }
 
-    /// Adds a ticket at the end of a line, unless there are `max` in the queue.
+    /// Adds a ticket. If there are `max` in the queue, it may displace another one.
     ///
     /// # Errors
-    /// If the queue is full.
-    pub fn enter(
-        &self,
-        line: LineId,
-        waiter: Waiter,
-        calls: &Calls,
-        max: u32,
-    ) -> Result<Ticket, LimitReached> {
-        if self
-            .0
-            .tickets
-            .fetch_update(SeqCst, Relaxed, |tickets| {
-                (tickets < max).then_some(tickets + 1)
-            })
-            .is_err()
-        {
-            return Err(LimitReached);
-        }
+    /// If the queue is full, and no ticket has to give way.
+    pub fn enter(&self, arrival: Arrival, calls: &Calls, max: u32) -> Result<Ticket, LimitReached> {
+        let mut lines = self.lock();
+        let is_full = self.len() >= max;
+        lines.count_arrival(is_full, arrival.now_micros);
+        let displaced = if is_full {
+            let displaced = lines.displaced_by(&arrival.claim, arrival.order);
+            Some(displaced.ok_or(LimitReached)?.clone())
+        } else {
+            self.0.tickets.fetch_add(1, SeqCst);
+            None
+        };
         // Together with the fence in `release`, this ensures that the worker that releases capacity
         // sees this ticket, or the holder of the ticket sees the capacity.
         fence(SeqCst);
-        let mut lines = self.lock();
-        let number = NEXT_TICKET.fetch_add(1, Relaxed);
-        let holder = TicketHolder {
-            waiter,
-            calls: calls.clone(),
+        let entry = Entry {
+            line: arrival.line,
+            number: NEXT_TICKET.fetch_add(1, Relaxed),
+            claim: arrival.claim,
+            holder: TicketHolder {
+                waiter: arrival.waiter,
+                calls: calls.clone(),
+            },
         };
-        let entry = lines.lines.entry(line).or_insert_with(|| Line {
-            spare: UNKNOWN,
-            ..Line::default()
-        });
-        entry.add(number, holder.clone());
+        lines.push(entry.clone(), arrival.order);
+        if let Some(displaced) = displaced {
+            lines.remove(&displaced);
+            displaced.holder.calls.push(Call {
+                is_displaced: true,
+                ..call_for(&displaced, &lines)
+            });
+        }
+        make_calls(&mut lines);
         Ok(Ticket {
             queue: self.clone(),
-            line,
-            number,
-            holder,
-            served: false,
+            entry,
+            served_micros: None,
         })
     }
 
     /// Offers a unit of capacity that has become free.
     #[inline]
-    pub fn release(&self) {
+    pub fn release(&self, capacity: Capacity) {
+        self.release_many(capacity, 1);
+    }
+
+    /// Offers several units of capacity.
+    #[inline]
+    pub fn release_many(&self, capacity: Capacity, units: u32) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.release_waiting(Line::release);
+            self.change(|lines| lines.release(capacity, units));
         }
     }
 
@@ -178,16 +183,65 @@ impl WaitQueue {
     pub fn open(&self) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.release_waiting(Line::open);
+            self.change(Lines::open);
+        }
+    }
+
+    /// Counts a request as in flight for its key, until the result is dropped.
+    #[must_use]
+    pub fn count_in_flight(&self, claim: &Claim) -> InFlight {
+        let key = claim.key();
+        self.0.loads.up(key);
+        self.rank_again(key);
+        InFlight {
+            queue: self.clone(),
+            key,
+        }
+    }
+
+    /// Records that a client has left before its response began, whether its request waited or was
+    /// in flight.
+    pub fn client_left(&self, now_micros: u64) {
+        if !self.is_empty() {
+            self.lock().count_loss(now_micros);
+        }
+    }
+
+    /// Counts a request that has found the queue full, was displaced, or has waited too long.
+    pub fn count_refused(&self, priority: Priority) {
+        self.0.refused[priority as usize].fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of refused requests of a priority.
+    #[must_use]
+    pub fn refused(&self, priority: Priority) -> u64 {
+        self.0.refused[priority as usize].load(Relaxed)
+    }
+
+    /// Returns the state of the queue, if it has not been empty for half a second.
+    #[must_use]
+    pub fn congestion(&self, now_micros: u64) -> Option<Congestion> {
+        if self.is_empty() {
+            return None;
+        }
+        self.lock().congestion(now_micros)
+    }
+
+    fn rank_again(&self, key: KeyIndex) {
+        // Either this sees a new ticket of the key, or `enter` sees the new count.
+        if self.0.tickets.load(SeqCst) > 0 {
+            self.lock().rank_again(key);
         }
     }
 
     #[cold]
-    fn release_waiting(&self, release: fn(&mut Line)) {
-        self.lock().lines.values_mut().for_each(release);
+    fn change(&self, change: impl FnOnce(&mut Lines<TicketHolder>)) {
+        let mut lines = self.lock();
+        change(&mut lines);
+        make_calls(&mut lines);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Lines> {
+    fn lock(&self) -> MutexGuard<'_, Lines<TicketHolder>> {
         // No code panics while it holds the lock, so poisoning can be ignored.
         self.0.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -199,99 +253,86 @@ impl Debug for WaitQueue {
     }
 }
 
-impl Line {
-    /// Adds a ticket, and calls it if there may be capacity for it.
-    fn add(&mut self, number: u64, holder: TicketHolder) {
-        match self.spare {
-            0 => {
-                self.waiting.insert(number, holder);
-                return;
-            }
-            UNKNOWN => {}
-            _ => self.spare -= 1,
-        }
-        self.call(number, &holder);
+/// Calls all tickets for which there may be a place.
+fn make_calls(lines: &mut Lines<TicketHolder>) {
+    while let Some(entry) = lines.next_call() {
+        entry.holder.calls.push(call_for(&entry, lines));
     }
+}
 
-    fn call(&mut self, number: u64, holder: &TicketHolder) {
-        self.called += 1;
-        holder.calls.push(Call {
-            waiter: holder.waiter,
-            ticket: number,
-            releases: self.releases,
-        });
-    }
-
-    fn release(&mut self) {
-        self.releases += 1;
-        match self.waiting.pop_first() {
-            Some((number, holder)) => self.call(number, &holder),
-            None => self.spare = self.spare.saturating_add(1),
-        }
-    }
-
-    fn open(&mut self) {
-        self.releases += 1;
-        self.spare = UNKNOWN;
-        while let Some((number, holder)) = self.waiting.pop_first() {
-            self.call(number, &holder);
-        }
+fn call_for(entry: &Entry<TicketHolder>, lines: &Lines<TicketHolder>) -> Call {
+    Call {
+        waiter: entry.holder.waiter,
+        ticket: entry.number,
+        is_displaced: false,
+        releases: lines.releases(),
     }
 }
 
 /// A place in a [`WaitQueue`]; dropping it leaves the queue.
 pub struct Ticket {
     queue: WaitQueue,
-    line: LineId,
-    number: u64,
-    holder: TicketHolder,
-    served: bool,
+    entry: Entry<TicketHolder>,
+    served_micros: Option<u64>,
 }
 
 impl Ticket {
     /// Returns whether `call` is for this ticket.
     #[must_use]
     pub fn is_called(&self, call: &Call) -> bool {
-        self.number == call.ticket
+        self.entry.number == call.ticket
     }
 
     /// Leaves the queue, because the call found capacity. If the ticket is only dropped, the next
     /// ticket is called instead.
-    pub fn served(mut self) {
-        self.served = true;
+    pub fn served(mut self, now_micros: u64) {
+        self.served_micros = Some(now_micros);
     }
 
     /// Puts the ticket back in its place, because `call` found no capacity.
     pub fn wait_again(&self, call: &Call) {
-        let mut lines = self.queue.lock();
-        let Some(line) = lines.lines.get_mut(&self.line) else {
-            return;
-        };
-        line.called -= 1;
-        if line.releases == call.releases {
-            line.spare = 0;
-            line.waiting.insert(self.number, self.holder.clone());
-        } else {
-            line.call(self.number, &self.holder);
+        let entry = self.entry.clone();
+        self.queue
+            .change(|lines| lines.put_back(entry, call.releases));
+    }
+
+    /// Gives the ticket another key or priority. It keeps its age.
+    pub fn set_claim(&mut self, claim: Claim) {
+        if self.entry.claim != claim {
+            let old = self.entry.clone();
+            self.entry.claim = claim;
+            let new = self.entry.clone();
+            self.queue.change(|lines| lines.replace(&old, new));
         }
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut lines = self.queue.lock();
-        if let Some(line) = lines.lines.get_mut(&self.line) {
-            if line.waiting.remove(&self.number).is_none() {
-                line.called -= 1;
-                if !self.served {
-                    line.release();
-                }
+        self.queue.change(|lines| {
+            match self.served_micros {
+                Some(now_micros) => lines.count_served(&self.entry.claim, now_micros),
+                None => lines.pass_on_call(&self.entry),
             }
-            if line.called == 0 && line.waiting.is_empty() {
-                lines.lines.remove(&self.line);
+            // The place of a displaced ticket belongs to another one.
+            if lines.remove(&self.entry) {
+                self.queue.0.tickets.fetch_sub(1, SeqCst);
             }
-        }
-        self.queue.0.tickets.fetch_sub(1, SeqCst);
+        });
+    }
+}
+
+/// A request that counts as in flight for its key. Drop it before the permits of the request, so
+/// that its place is given out by the new count.
+pub struct InFlight {
+    queue: WaitQueue,
+    key: KeyIndex,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.queue.0.loads.down(self.key);
+        self.queue.rank_again(self.key);
     }
 }
 

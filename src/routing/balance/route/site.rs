@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_base::id::{GroupIndex, RouteSerial};
 use weir_base::ticks::Timeout;
 use weir_config::{
-    BufferLimit, Compression, Cors, MirrorConfig, RouteAction, RouteTimeouts, SiteConfig,
+    BufferLimit, Compression, Cors, MirrorConfig, Priority, RouteAction, RouteTimeouts, SiteConfig,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_telemetry::stats::{PerWorker, StatusCounts};
@@ -68,6 +68,8 @@ pub struct Route {
     pub mirrors: Box<[Mirror]>,
     /// True if a complete request goes on after its client has left.
     pub ignores_client_abort: bool,
+    /// The priority of its requests in the queue of their group.
+    pub priority: Priority,
     /// Maximum size of a request body.
     pub body_bytes_max: u64,
     /// Longest pause in the body of a message, on the side of the client.

@@ -1,0 +1,435 @@
+//! The state of a queue, which decides whose turn it is. It has no locks and reads no clock;
+//! [`queue`](super::queue) shares it between workers.
+//!
+//! **There are several lines**, so that a request never waits behind others for capacity that only
+//! it could use. The requests to each subset of a group have a line of their own, and so do those
+//! that need a new connection: retries and relayed connections. For backends with HTTP/2 the
+//! requests of each worker have their own line, too, because only that worker can open streams on
+//! its connections.
+//!
+//! **One call is made for each free place**, to the next ticket of all lines. More calls would race
+//! for the place, and the worker that has freed it would win whatever the order says. A line whose
+//! call finds no capacity is *blocked* until the next release, and the place goes to another line.
+//!
+//! **No place is lost.** A request that ends releases several kinds of [`Capacity`], which usually
+//! make one place together. Whenever there may be more places than were counted, further tickets
+//! are called one at a time, until all lines are blocked.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use weir_base::id::{GroupSlot, WorkerId};
+use weir_config::{Priority, QueueOrder};
+
+use super::claim::{Claim, KEYS, KeyIndex};
+use super::fair_order::{FairOrder, Longest, Rank, Turn};
+use super::losses::Losses;
+
+const PRIORITIES: usize = Priority::ALL.len();
+/// Number of places that a priority gets for each place of the lower ones.
+const PLACES_BEFORE_LOWER: u32 = 9;
+
+/// Identifies a line of a queue: its group or subset, whether its requests need a new connection,
+/// and for backends with HTTP/2 the worker of its requests.
+pub type LineId = (GroupSlot, bool, Option<WorkerId>);
+
+/// Something that waiting requests may need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Capacity {
+    /// Room for a request at a backend.
+    Request,
+    /// An idle connection to a backend, a stream, or room for a connection.
+    Connection,
+    /// Room for a request within the limit of the group.
+    GroupRequest,
+    /// Room for a connection within the limit of the group.
+    GroupConnection,
+}
+
+/// The state of a queue that has not been empty for half a second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Congestion {
+    pub lasted: Duration,
+    pub is_newest_first: bool,
+    /// The claim of a request of the key with the most waiting requests.
+    pub longest: Claim,
+    /// The number of waiting requests with that key.
+    pub waiting: u32,
+    /// The number of requests in flight with that key.
+    pub in_flight: u32,
+}
+
+/// The number of requests in flight for each key; called tickets count as well. The counters are
+/// allocated at their first use.
+#[derive(Default)]
+pub(super) struct KeyLoads(OnceLock<Box<[AtomicU32; KEYS]>>);
+
+/// A ticket, as the lines know it. `H` is the means to call its holder.
+#[derive(Clone)]
+pub(super) struct Entry<H> {
+    pub(super) line: LineId,
+    pub(super) number: u64,
+    pub(super) claim: Claim,
+    pub(super) holder: H,
+}
+
+pub(super) struct Lines<H> {
+    lines: BTreeMap<LineId, Line<H>>,
+    loads: Arc<KeyLoads>,
+    /// The tickets that were called, with the turn that their key had.
+    called: BTreeMap<u64, Turn>,
+    called_by_priority: [u32; PRIORITIES],
+    /// Released units that no ticket has used yet, for each kind of [`Capacity`].
+    free: [u32; 4],
+    /// True if there may be more places than `free` shows.
+    may_have_more: bool,
+    /// Counts releases of capacity.
+    releases: u64,
+    /// Counts the turns that were given out.
+    steps: u64,
+    /// For each priority, the places that it got while a lower one waited, and has not made up for.
+    lead: [u32; PRIORITIES],
+    losses: Losses,
+    clients_give_up: bool,
+}
+
+/// Tickets that wait for the same capacity.
+struct Line<H> {
+    /// The tickets that were not called, by priority.
+    waiting: [FairOrder<Entry<H>>; PRIORITIES],
+    called: u32,
+    state: LineState,
+    order: QueueOrder,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LineState {
+    /// The free capacity is unknown, so every ticket is called at once.
+    Open,
+    /// Tickets are called for the places that are free.
+    Ready,
+    /// A call has found no capacity, and none was released since.
+    Blocked,
+}
+
+impl KeyLoads {
+    pub(super) fn up(&self, key: KeyIndex) {
+        self.counter(key).fetch_add(1, SeqCst);
+    }
+
+    pub(super) fn down(&self, key: KeyIndex) {
+        self.counter(key).fetch_sub(1, SeqCst);
+    }
+
+    fn get(&self, key: KeyIndex) -> u32 {
+        self.counter(key).load(SeqCst)
+    }
+
+    fn counter(&self, key: KeyIndex) -> &AtomicU32 {
+        let create = || Box::new([const { AtomicU32::new(0) }; KEYS]);
+        &self.0.get_or_init(create)[key.index()]
+    }
+}
+
+impl<H> Lines<H> {
+    pub(super) fn new(loads: Arc<KeyLoads>) -> Lines<H> {
+        Lines {
+            lines: BTreeMap::new(),
+            loads,
+            called: BTreeMap::new(),
+            called_by_priority: [0; PRIORITIES],
+            free: [0; 4],
+            may_have_more: false,
+            releases: 0,
+            steps: 0,
+            lead: [0; PRIORITIES],
+            losses: Losses::default(),
+            clients_give_up: false,
+        }
+    }
+
+    pub(super) fn contains(&self, line: LineId) -> bool {
+        self.lines.contains_key(&line)
+    }
+
+    pub(super) fn releases(&self) -> u64 {
+        self.releases
+    }
+
+    /// Counts a request that wants a ticket. If the queue `is_full`, it or another one is lost.
+    pub(super) fn count_arrival(&mut self, is_full: bool, now_micros: u64) {
+        if self.lines.is_empty() {
+            self.losses = Losses::new(now_micros);
+        }
+        self.losses.count_arrival(now_micros);
+        if is_full {
+            self.losses.count_loss(now_micros);
+        }
+        self.update_order(now_micros);
+    }
+
+    /// Counts a request whose client has left.
+    pub(super) fn count_loss(&mut self, now_micros: u64) {
+        self.losses.count_loss(now_micros);
+        self.update_order(now_micros);
+    }
+
+    /// Returns the ticket whose place in a full queue goes to `newcomer`: the oldest of the longest
+    /// key in the lowest priority. Returns `None` if that would not be fairer than to refuse the
+    /// newcomer, whose client has not waited yet.
+    pub(super) fn displaced_by(&self, newcomer: &Claim, order: QueueOrder) -> Option<&Entry<H>> {
+        let own_priority = newcomer.priority() as usize;
+        let longest = (own_priority..PRIORITIES)
+            .rev()
+            .find_map(|priority| self.longest(priority))?;
+        let gives_way = longest.oldest.claim.priority() != newcomer.priority()
+            || self.is_newest_first(order)
+            || longest.length > self.length_of(newcomer.key(), own_priority) + 1;
+        gives_way.then_some(longest.oldest)
+    }
+
+    /// Adds a ticket. Its line uses `order` from now on.
+    pub(super) fn push(&mut self, entry: Entry<H>, order: QueueOrder) {
+        self.steps += 1;
+        let turn = if self.is_newest_first(order) {
+            Turn::Newest(Reverse(self.steps))
+        } else {
+            Turn::Since {
+                step: self.steps,
+                was_served: false,
+            }
+        };
+        let key = entry.claim.key();
+        let in_flight = self.loads.get(key);
+        let line = self.lines.entry(entry.line).or_insert_with(|| {
+            // Releases are not counted for a line that does not exist.
+            self.may_have_more = true;
+            Line {
+                waiting: Default::default(),
+                called: 0,
+                state: LineState::Open,
+                order,
+            }
+        });
+        line.order = order;
+        let waiting = &mut line.waiting[entry.claim.priority() as usize];
+        waiting.push(key, Rank { in_flight, turn }, entry.number, entry);
+    }
+
+    /// Returns the next ticket to call, if there may be a place for it.
+    pub(super) fn next_call(&mut self) -> Option<Entry<H>> {
+        let counted = self.free.into_iter().max().unwrap_or(0);
+        let has_place = self.called.len() < counted.max(self.may_have_more.into()) as usize;
+        let next_of = |priority: usize| {
+            let callable = self.lines.iter().filter(|(_, line)| match line.state {
+                LineState::Open => true,
+                LineState::Ready => has_place,
+                LineState::Blocked => false,
+            });
+            let ranks =
+                callable.filter_map(|(id, line)| Some((line.waiting[priority].next_rank()?, id)));
+            ranks.min().map(|(_, id)| (priority, *id))
+        };
+        let mut next = None;
+        for (priority, line) in (0..PRIORITIES).filter_map(next_of) {
+            next = Some((priority, line));
+            if !self.yields_to_lower(priority) {
+                break;
+            }
+        }
+        let (priority, id) = next?;
+        let is_newest_first = self.is_newest_first(self.lines.get(&id)?.order);
+        let line = self.lines.get_mut(&id)?;
+        self.steps += 1;
+        let (number, entry, turn) = line.waiting[priority].pop(is_newest_first, self.steps)?;
+        line.called += 1;
+        self.called.insert(number, turn);
+        self.called_by_priority[priority] += 1;
+        // Otherwise one key would get all places that become free together.
+        self.loads.up(entry.claim.key());
+        self.rank_again(entry.claim.key());
+        Some(entry)
+    }
+
+    /// Puts a ticket back after a call that has found no capacity. `releases` is the number of
+    /// releases before that call.
+    pub(super) fn put_back(&mut self, entry: Entry<H>, releases: u64) {
+        let Some(turn) = self.end_call(&entry) else {
+            return;
+        };
+        let key = entry.claim.key();
+        let in_flight = self.loads.get(key);
+        if let Some(line) = self.lines.get_mut(&entry.line) {
+            if releases == self.releases {
+                line.state = LineState::Blocked;
+            }
+            let waiting = &mut line.waiting[entry.claim.priority() as usize];
+            waiting.put_back(key, Rank { in_flight, turn }, entry.number, entry);
+        }
+        self.forget_useless_capacity();
+    }
+
+    /// Records that a ticket has got a place. It must be removed next.
+    pub(super) fn count_served(&mut self, claim: &Claim, now_micros: u64) {
+        // Units of different kinds may have belonged to different places.
+        self.may_have_more |= self.free.iter().filter(|units| **units > 0).count() > 1;
+        self.free = self.free.map(|units| units.saturating_sub(1));
+
+        let priority = claim.priority() as usize;
+        for lead in &mut self.lead[..priority] {
+            *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
+        }
+        let is_lower_waiting = (priority + 1..PRIORITIES).any(|lower| {
+            self.called_by_priority[lower] > 0 || self.longest(lower).is_some()
+        });
+        // The cap matters if the lower priority waits in a line that cannot use these places.
+        let lead = (self.lead[priority] + 1).min(2 * PLACES_BEFORE_LOWER);
+        self.lead[priority] = if is_lower_waiting { lead } else { 0 };
+        self.update_order(now_micros);
+    }
+
+    /// Passes on the call of a ticket that leaves without having looked for capacity.
+    pub(super) fn pass_on_call(&mut self, entry: &Entry<H>) {
+        if self.called.contains_key(&entry.number)
+            && let Some(line) = self.lines.get_mut(&entry.line)
+        {
+            line.unblock();
+            self.may_have_more = true;
+        }
+    }
+
+    /// Removes a ticket. Returns false if it has already been removed.
+    pub(super) fn remove(&mut self, entry: &Entry<H>) -> bool {
+        let was_present = self.take_out(entry);
+        let line = self.lines.get(&entry.line);
+        if line.is_some_and(|line| line.called == 0 && line.waiting.iter().all(FairOrder::is_empty))
+        {
+            self.lines.remove(&entry.line);
+        }
+        self.forget_useless_capacity();
+        was_present
+    }
+
+    /// Replaces a ticket by the same one with another claim, unless it has been removed.
+    pub(super) fn replace(&mut self, old: &Entry<H>, new: Entry<H>) {
+        self.pass_on_call(old);
+        if self.take_out(old)
+            && let Some(line) = self.lines.get(&old.line)
+        {
+            self.push(new, line.order);
+        }
+    }
+
+    pub(super) fn release(&mut self, capacity: Capacity, units: u32) {
+        self.releases += 1;
+        let free = &mut self.free[capacity as usize];
+        *free = free.saturating_add(units);
+        self.lines.values_mut().for_each(Line::unblock);
+    }
+
+    pub(super) fn open(&mut self) {
+        self.releases += 1;
+        self.may_have_more = true;
+        for line in self.lines.values_mut() {
+            line.state = LineState::Open;
+        }
+    }
+
+    /// Updates the rank of a key whose number of requests in flight has changed.
+    pub(super) fn rank_again(&mut self, key: KeyIndex) {
+        let in_flight = self.loads.get(key);
+        for waiting in self.lines.values_mut().flat_map(|line| &mut line.waiting) {
+            waiting.set_in_flight(key, in_flight);
+        }
+    }
+
+    pub(super) fn congestion(&self, now_micros: u64) -> Option<Congestion> {
+        let lasted = self.losses.congested_for(now_micros)?;
+        let longest = (0..PRIORITIES)
+            .filter_map(|priority| self.longest(priority))
+            .max_by_key(|longest| longest.length)?;
+        let claim = longest.oldest.claim;
+        let lengths = (0..PRIORITIES).map(|priority| self.length_of(claim.key(), priority));
+        let mut lines = self.lines.values();
+        Some(Congestion {
+            lasted,
+            is_newest_first: lines.any(|line| self.is_newest_first(line.order)),
+            longest: claim,
+            waiting: lengths.sum::<usize>() as u32,
+            in_flight: self.loads.get(claim.key()),
+        })
+    }
+
+    fn update_order(&mut self, now_micros: u64) {
+        self.clients_give_up = self.losses.clients_give_up(now_micros);
+    }
+
+    fn is_newest_first(&self, order: QueueOrder) -> bool {
+        match order {
+            QueueOrder::Auto => self.clients_give_up,
+            QueueOrder::Oldest => false,
+            QueueOrder::Newest => true,
+        }
+    }
+
+    /// Returns whether the next place is due to a lower priority, if all calls find capacity.
+    fn yields_to_lower(&self, priority: usize) -> bool {
+        let lower: u32 = self.called_by_priority[priority + 1..].iter().sum();
+        self.lead[priority] + self.called_by_priority[priority] >= PLACES_BEFORE_LOWER * (lower + 1)
+    }
+
+    fn longest(&self, priority: usize) -> Option<Longest<'_, Entry<H>>> {
+        let lines = self.lines.values();
+        lines
+            .filter_map(|line| line.waiting[priority].longest())
+            .max_by_key(|longest| (longest.length, Reverse(longest.number)))
+    }
+
+    fn length_of(&self, key: KeyIndex, priority: usize) -> usize {
+        let lines = self.lines.values();
+        lines.map(|line| line.waiting[priority].length_of(key)).sum()
+    }
+
+    /// Takes a ticket out of its line, whether it waits or was called.
+    fn take_out(&mut self, entry: &Entry<H>) -> bool {
+        self.end_call(entry).is_some()
+            || self.lines.get_mut(&entry.line).is_some_and(|line| {
+                let waiting = &mut line.waiting[entry.claim.priority() as usize];
+                waiting.remove(entry.claim.key(), entry.number).is_some()
+            })
+    }
+
+    /// Ends the call of a ticket, if it was called, and returns the turn that its key had.
+    fn end_call(&mut self, entry: &Entry<H>) -> Option<Turn> {
+        let turn = self.called.remove(&entry.number)?;
+        self.lines.get_mut(&entry.line)?.called -= 1;
+        self.called_by_priority[entry.claim.priority() as usize] -= 1;
+        self.loads.down(entry.claim.key());
+        self.rank_again(entry.claim.key());
+        Some(turn)
+    }
+
+    fn forget_useless_capacity(&mut self) {
+        let mut lines = self.lines.values();
+        if lines.all(|line| line.state == LineState::Blocked) {
+            self.free = [0; 4];
+            self.may_have_more = false;
+        }
+        if self.lines.is_empty() {
+            self.lead = [0; PRIORITIES];
+        }
+    }
+}
+
+impl<H> Line<H> {
+    fn unblock(&mut self) {
+        if self.state == LineState::Blocked {
+            self.state = LineState::Ready;
+        }
+    }
+}
