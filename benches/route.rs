@@ -12,6 +12,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::latency::Norms;
+use weir_balance::backends::claim::Fairness;
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::outlier::Outlier;
@@ -66,6 +67,7 @@ fn no_queue() -> QueueLimit {
             ..Queue::default()
         },
         waiting: WaitQueue::default(),
+        fairness: Fairness::default(),
     }
 }
 

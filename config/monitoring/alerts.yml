@@ -67,6 +67,13 @@ groups:
         annotations:
           summary: "requests to group {{ $labels.group }} on {{ $labels.instance }} are queued"
           action: "The backends are at their limit: requests_max or capacity is too low, or backends are missing."
+      - alert: WeirGroupOverloaded
+        expr: max by (instance, group) (weir_group_queue_newest_first) == 1 or sum by (instance, group) (rate(weir_group_queue_refused_total{priority!="low"}[1m])) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "group {{ $labels.group }} on {{ $labels.instance }} is overloaded and loses requests"
+          action: "weir ctl status names the key with the most waiting requests. Limit that client, or add backends."
       - alert: WeirRetriesRefused
         expr: sum by (instance, group) (rate(weir_backend_retries_refused_total[5m])) > 0
         for: 5m

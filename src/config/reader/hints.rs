@@ -51,6 +51,8 @@ site.certificate: cert_resolver, certresolver
 site.tls.min_version: minversion, ssl-min-ver, ssl_protocols
 site.limits.body_bytes: client_max_body_size
 site.ignore_client_abort: option abortonclose, proxy_ignore_client_abort
+site.priority: set-priority-class
+site.route.priority: set-priority-class
 site.mirror: mirroring, mirrors, request_mirror_policies, shadow
 site.route.ignore_client_abort: proxy_ignore_client_abort
 site.route.mirror: mirroring, mirrors, request_mirror_policies, shadow

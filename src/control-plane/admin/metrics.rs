@@ -8,6 +8,7 @@ use weir_balance::backends::limit::Limited;
 use weir_balance::backends::policy::estimate;
 use weir_balance::table::{BackendState, Table};
 use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
+use weir_config::Priority;
 use weir_control::cluster::ClusterHandle;
 use weir_control::health::HealthHandle;
 use weir_control::process;
@@ -147,7 +148,15 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
                 backends[*status as usize].1 += 1;
             }
         }
+        let limit = group.requests_limit();
+        let queue = &group.queue.waiting;
+        let refused = Priority::ALL
+            .iter()
+            .map(|priority| (priority.name(), queue.refused(*priority)))
+            .filter(|(_, count)| limit.is_some() || *count > 0);
         GroupFacts {
+            limit,
+            refused: refused.collect(),
             backends: backends.into(),
             ejections: group.standing.ejections().by_cause.iter().collect(),
             breaker: group.standing.breaker() as u8,

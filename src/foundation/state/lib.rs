@@ -38,7 +38,7 @@ pub use live::{
     RefusedMessage, RefusedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,
 };
 pub use node::{
-    AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, HealthEvent, Listener, Member,
+    AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupOverload, HealthEvent, Listener, Member,
     Node, Overload, OwnedKeys, PartOfTime, Profile, RefusedBackend, Shard, Site, SiteLog, Status,
     Store, Worker,
 };

@@ -21,7 +21,7 @@ pub struct Status {
     pub cluster: Vec<Member>,
     /// The requests of all nodes together in the last minute.
     pub system: SystemTraffic,
-    /// One sentence for each listener of this node with a high share of errors.
+    /// One sentence for each overloaded group, and for each listener with a high share of errors.
     #[serde(default)]
     pub attention: Vec<String>,
     pub profile: Profile,
@@ -291,6 +291,27 @@ pub struct Group {
     pub breaker: Word,
     /// Requests that wait for a free backend.
     pub waiting: u32,
+    /// Present if requests have been waiting for capacity for half a second or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overload: Option<GroupOverload>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
+pub struct GroupOverload {
+    /// How long the queue has not been empty.
+    pub seconds: u64,
+    /// The most requests that this node can have in flight in the group.
+    pub limit: Option<u32>,
+    /// Which requests are served first: "oldest" or "newest".
+    pub order: Word,
+    /// The key with the most waiting requests, or its fingerprint if it may be a secret.
+    pub key: Option<String>,
+    /// The address of a client with that key.
+    pub client: Option<String>,
+    /// Waiting requests with that key.
+    pub key_waiting: u32,
+    /// Requests in flight with that key.
+    pub key_in_flight: u32,
 }
 
 /// A change of the health of a backend.

@@ -24,7 +24,9 @@ pub use weir_config::{
     BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
     ProxyProtocol, RouteAction,
 };
-use weir_config::{GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Retry, SiteConfig};
+use weir_config::{
+    GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Priority, Retry, SiteConfig,
+};
 pub use weir_config::{OnDown, Reuse};
 use weir_hashing::hash_key;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};

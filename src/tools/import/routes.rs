@@ -98,7 +98,7 @@ pub(crate) struct SiteFacts<'a> {
 
 /// The keys that a route with a redirect or a fixed response has no use for.
 pub(crate) const FOR_BACKENDS: &str =
-    "request.* timeouts.* *_buffering response.replace_* mirror ignore_client_abort";
+    "request.* timeouts.* *_buffering response.replace_* mirror ignore_client_abort priority";
 
 const CHANGES_MAX: usize = 4;
 const DEPTH_MAX: usize = 48;

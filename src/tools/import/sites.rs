@@ -18,7 +18,7 @@ use crate::routes::{FOR_BACKENDS, FlatRoute, ProxyRule, RouteWalk, RuleEffect, S
 const STEPS_MAX: usize = 100_000_000;
 
 /// The keys of routes that a site can have as well.
-const SITE_KEYS: [&str; 23] = [
+const SITE_KEYS: [&str; 24] = [
     "allow",
     "deny",
     "rate_limit",
@@ -42,6 +42,7 @@ const SITE_KEYS: [&str; 23] = [
     "request_buffering",
     "response_buffering",
     "ignore_client_abort",
+    "priority",
 ];
 
 struct ImportedSite {

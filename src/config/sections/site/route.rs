@@ -351,7 +351,7 @@ fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         let what = "cannot be combined with redirect or return";
         let fix = "remove it: no backend gets these requests";
         let refused = "require retries timeouts request_buffering response_buffering mirror \
-                       ignore_client_abort";
+                       ignore_client_abort priority";
         route.refuse(refused, keys, what, fix, reader);
     }
     if let (Some(written), Some(_)) = (keys.get("require"), keys.get("shard")) {

@@ -75,6 +75,17 @@ fn a_queue_has_a_bound_and_a_time() {
 }
 
 #[test]
+fn a_queue_is_fair_by_a_key_in_the_head() {
+    let with = |key: &str| format!("{LISTENER}{GROUP}[group.queue]\nfair_by = {key}\n");
+    sound(&with("false"));
+    sound(&with("{ header = \"x-tenant\" }"));
+    for key in ["true", "{ json = \"/tenant\" }", "{ random = true }"] {
+        let errors = errors(&with(key));
+        assert!(errors.len() == 1 && errors[0].contains("fair_by"), "{errors:?}");
+    }
+}
+
+#[test]
 fn only_policies_that_place_look_at_keys_and_never_at_bodies() {
     let placed = "policy = \"maglev\"\nhash_on = { header = \"x-user\" }\n";
     let config = sound(&format!("{LISTENER}{GROUP}{placed}"));

@@ -4,6 +4,7 @@ mod backends;
 mod listeners;
 mod members;
 mod node;
+mod overload;
 mod shards;
 mod sites;
 mod trial;
@@ -60,6 +61,9 @@ pub(super) async fn status(
         (Some(view), Some(filter)) => sites::sites(view, filter, &sources.node.logs.site_directory),
         _ => (Vec::new(), 0),
     };
+    let groups = view.map(|view| groups(view, health)).unwrap_or_default();
+    let mut attention = overload::sentences(&groups);
+    attention.extend(super::recent::failing_listeners(sources));
     state::Status {
         at_ms: millis_since_1970(),
         node: node::this(sources, &progress),
@@ -73,7 +77,7 @@ pub(super) async fn status(
             .map(|following| store(following, sources)),
         cluster: members::all(sources),
         system: sources.system(),
-        attention: super::recent::failing_listeners(sources),
+        attention,
         profile: super::profile::show(sources),
         overload: overload_totals(&sources.node.workers),
         access_log: sources
@@ -84,7 +88,7 @@ pub(super) async fn status(
             .map(|log| access_log(&log, sources)),
         listeners: view.map(listeners::all).unwrap_or_default(),
         shards,
-        groups: view.map(|view| groups(view, health)).unwrap_or_default(),
+        groups,
         backends: match (view, filter) {
             (Some(view), Some(filter)) => backends(view, &snapshot, health, filter),
             _ => Vec::new(),
@@ -193,6 +197,7 @@ pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group 
         panics: health.is_panicking(group.slot),
         breaker: group.standing.breaker().name().into(),
         waiting: group.queue.waiting(),
+        overload: overload::of_group(group),
     }
 }
 

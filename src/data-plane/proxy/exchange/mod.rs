@@ -50,6 +50,7 @@ use weir_balance::table::Listener;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
+use weir_config::Priority;
 use weir_http::{Body, BodyFraming, Framing, Method, Refusal, RequestHead, ResponseHead};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
@@ -290,6 +291,11 @@ impl Exchange {
 
     pub(super) fn matched_route(&self) -> Option<&Route> {
         Some(self.listener()?.route(self.info.route?))
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        let route = self.matched_route();
+        route.map_or(Priority::Normal, |route| route.priority)
     }
 
     /// Whether the whole request has been received.

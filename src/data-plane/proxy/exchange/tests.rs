@@ -113,7 +113,7 @@ pub(super) fn queued(mut exchange: Exchange) -> Exchange {
     let ticket = exchange
         .attempts
         .placement
-        .enter_queue(client, true, WORKER, &calls)
+        .enter_queue(client, true, WORKER, &calls, 0)
         .unwrap();
     exchange.attempts.placement.attempt = None;
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {

@@ -265,6 +265,8 @@ impl Http {
         };
         let step = if is_given_up(&parts.conns, exchange) {
             Step::Abort(Fault::ClientAborted)
+        } else if call.is_displaced {
+            Step::respond(exchange.placement().displaced())
         } else {
             Step::dispatched(self.dispatcher.capacity_freed(parts, exchange, Some(call)))
         };

@@ -233,6 +233,10 @@ impl Journal {
                 if exchange.outcome().status < 500 && fault.status() >= 500 {
                     stats.broken.inc();
                 }
+                if exchange.outcome().status == fault.status() {
+                    let placement = exchange.placement();
+                    placement.report_unserved(fault, exchange.priority(), now.unix_micros());
+                }
             }
             if let Some(trial) = unlikely(listener.trial.as_ref()) {
                 self.trial_requests

@@ -21,8 +21,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::io::Errno;
+use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::Permit;
-use weir_balance::backends::queue::{Call, Calls, Ticket, Waiter};
+use weir_balance::backends::queue::{Call, Calls, Ticket, TicketRequest, Waiter};
 use weir_balance::route::site::Site;
 use weir_balance::route::successors::SiteSuccessors;
 use weir_balance::table::{Listener, ListenerTimeouts, Protocol, Table};
@@ -32,7 +33,7 @@ use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupSlot, ListenerSlot, WorkerId};
 use weir_base::ticks::{TICK_MILLIS, ticks};
-use weir_config::{Steering, TcpKeepalive};
+use weir_config::{Priority, QueueOrder, Steering, TcpKeepalive};
 use weir_link::{DrainLimits, ListenSocket};
 use weir_runtime::driver::{Driver, SystemCalls};
 
@@ -41,6 +42,8 @@ use crate::upstreams::placement::PinnedTable;
 
 /// Number of ticks until accepting is retried after a failure.
 const ACCEPT_PAUSE_TICKS: u64 = 100 / TICK_MILLIS;
+/// The time for the queue of a listener, whose order never changes.
+const NO_TIME: u64 = 0;
 
 struct ListenerState {
     /// The latest table that contains this listener.
@@ -276,7 +279,7 @@ impl Listeners {
             state.ticket = Some(ticket);
             return None;
         };
-        ticket.served();
+        ticket.served(NO_TIME);
         let socket = state.waiting.pop_front()?;
         if state.waiting.is_empty() {
             self.accept_again(slot, driver);
@@ -653,11 +656,14 @@ impl ListenerState {
         if self.ticket.is_none()
             && let Some(listener) = self.table.listener(slot)
         {
-            let waiter = Waiter::Listener(slot);
-            let queue = listener.gate.queue();
-            self.ticket = queue
-                .enter((GroupSlot(0), false, None), waiter, calls, u32::MAX)
-                .ok();
+            let request = TicketRequest {
+                line: (GroupSlot(0), false, None),
+                waiter: Waiter::Listener(slot),
+                claim: Claim::anonymous(Priority::Normal),
+                order: QueueOrder::Oldest,
+                now_micros: NO_TIME,
+            };
+            self.ticket = listener.gate.queue().enter(request, calls, u32::MAX).ok();
         }
     }
 }

@@ -43,6 +43,11 @@ pub(super) fn record_relay<D: Driver>(
                     .upstreams
                     .failures
                     .add_unplaced(&relay.placement, fault);
+                if relay.placement.attempt.is_none() || fault == Fault::GroupFull {
+                    let now = parts.conns.clock.now.unix_micros();
+                    let placement = &relay.placement;
+                    placement.report_unserved(fault, relay.priority(), now);
+                }
             }
             record_connection(parts, &relay, bytes, fault);
         }

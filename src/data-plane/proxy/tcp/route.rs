@@ -23,9 +23,11 @@ use weir_balance::route::shard::key::{Extracted, RequestView, chance};
 use weir_balance::route::site::{RoutePosition, Site};
 use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::{Listener, Protocol};
+use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ListenerSlot, ShardIndex};
 use weir_base::slab::Key;
+use weir_config::Priority;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -209,7 +211,10 @@ impl Relays {
         let mut first = std::mem::take(&mut waiting.first);
         let end = waiting.end;
         match (relay.route_again(parts, &mut first), &mut relay.origin) {
-            (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => waiting.first = first,
+            (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => {
+                waiting.first = first;
+                relay.find_claim(parts);
+            }
             (Ok(_), _) => {
                 relay.end_wait(parts.conns.clock.now.micros);
                 parts.conns.set_deadline(relay.client, relay.idle());
@@ -258,6 +263,10 @@ impl Relays {
         };
         loop {
             relay.find_affinity(parts);
+            let group = relay.placement.group();
+            if unlikely(group.is_some_and(|group| group.queue.needs_claims())) {
+                relay.find_claim(parts);
+            }
             let is_new = relay.placement.attempts.tried() == 0;
             let started = if is_new && relay.placement.must_wait(false, parts.worker) {
                 Err(Fault::GroupFull)
@@ -300,10 +309,14 @@ impl Relays {
         if parts.conns.has_left(relay.client) {
             return self.reset(parts, id, Fault::ClientAborted);
         }
+        if call.is_displaced {
+            let fault = relay.placement.displaced();
+            return self.reset(parts, id, fault);
+        }
         match relay.start_attempt(parts, id) {
             Ok(upstream) => {
                 if let Some(waited) = relay.end_wait(parts.conns.clock.now.micros) {
-                    waited.ticket.served();
+                    waited.ticket.served(parts.conns.clock.now.unix_micros());
                     if let Some(backend) = relay.placement.backend() {
                         let bytes = waited.first.bytes() as u64;
                         backend.stats.of(parts.worker).bytes_sent.add(bytes);
@@ -357,6 +370,7 @@ impl Relay {
         match chosen {
             (attempt, AttemptConnection::New(socket)) => {
                 let upstream = self.add_connection(parts, id, attempt, socket);
+                self.placement.count_in_flight();
                 upstream.ok_or(Fault::NoBackend)
             }
             (_, _) => unreachable!("relays use no pool"),
@@ -383,25 +397,48 @@ impl Relay {
         parts: &mut Parts<D>,
         first: SendQueue,
     ) -> Result<(), SendQueue> {
+        self.find_claim(parts);
         let upstreams = &parts.upstreams;
-        let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, false) else {
+        let now = parts.conns.clock.now;
+        let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, false, now) else {
             return Err(first);
         };
         if !first.is_empty() {
             parts.conns.pause_reading(self.client);
         }
         let name = self.replace_name(None);
-        let now = parts.conns.clock.now.micros;
-        let end = WaitEnd::after(self.placement.queue_timeout(), now);
+        let end = WaitEnd::after(self.placement.queue_timeout(), now.micros);
         self.origin = Origin::Queued(Box::new(QueuedRelay {
             ticket,
             first,
-            since_micros: now,
+            since_micros: now.micros,
             end,
             name,
         }));
-        parts.conns.set_deadline(self.client, end.first_check(now));
+        parts.conns.set_deadline(self.client, end.first_check(now.micros));
         Ok(())
+    }
+
+    /// Returns the priority of its site.
+    pub(super) fn priority(&self) -> Priority {
+        let name = match &self.origin {
+            Origin::Tcp(name) => name.as_deref(),
+            Origin::Queued(waiting) => waiting.name.as_deref(),
+            Origin::Unrouted(_) | Origin::Tunnel(_) => None,
+        };
+        let site = name.and_then(|name| name.site);
+        let listener = self.placement.table.listener(self.listener);
+        listener.map_or(Priority::Normal, |listener| listener.priority(site))
+    }
+
+    /// Gives the relay a claim if it has none, and passes that on to its ticket.
+    #[cold]
+    fn find_claim<D: Driver>(&mut self, parts: &Parts<D>) {
+        let client = parts.conns.address(self.client).map(|address| address.ip());
+        self.placement.claim_by_address(client, self.priority());
+        if let (Origin::Queued(waiting), Some(claim)) = (&mut self.origin, self.placement.claim()) {
+            waiting.ticket.set_claim(claim);
+        }
     }
 
     /// Reports whether there is a newer table than that of the relay.

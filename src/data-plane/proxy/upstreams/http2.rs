@@ -9,6 +9,7 @@ use std::os::fd::OwnedFd;
 use rustix::io::Errno;
 use weir_balance::backends::attempt::Attempt;
 use weir_balance::backends::connection_settings::Http2ConnectionSettings;
+use weir_balance::backends::queue::FreedCapacity;
 use weir_balance::table::{Backend, Group};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -186,7 +187,7 @@ impl Upstreams {
         match queue {
             None => {}
             Some(queue) if is_new => queue.open(),
-            Some(queue) => queue.release(),
+            Some(queue) => queue.release(FreedCapacity::Connection),
         }
     }
 
@@ -243,7 +244,7 @@ impl Upstreams {
         if let Some(queue) = unlikely(pool.queue.as_ref())
             && permits.is_none()
         {
-            queue.release();
+            queue.release(FreedCapacity::Connection);
         }
     }
 }

@@ -30,7 +30,7 @@ use weir_balance::backends::attempt::{
 };
 use weir_balance::backends::availability::{ClientMark, ExchangeResult, HalfOpenProbe};
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::{Calls, Ticket};
+use weir_balance::backends::queue::{Calls, FreedCapacity, Ticket};
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -521,7 +521,7 @@ impl Upstreams {
             // need: a TLS session cannot move to another worker.
             self.close_pool(backend.slot, conns);
         } else if backend.stats.workers() == 1 {
-            return waiting.release();
+            return waiting.release(FreedCapacity::Connection);
         }
         while let Some(key) = self.pools[backend.slot.index()].idle.pop() {
             if conns.leave(key) == Next::Left {
@@ -562,7 +562,7 @@ impl Upstreams {
                 since_micros,
             };
             self.shared.put(slot, connection);
-            queue.inspect(|queue| queue.release());
+            queue.inspect(|queue| queue.release(FreedCapacity::Connection));
         }
     }
 
@@ -575,8 +575,10 @@ impl Upstreams {
         placement: &mut Placement,
         client: Key,
         pooled: bool,
+        now: LoopTime,
     ) -> Result<Ticket, LimitReached> {
-        let ticket = placement.enter_queue(client, pooled, self.worker, &self.calls);
+        let now = now.unix_micros();
+        let ticket = placement.enter_queue(client, pooled, self.worker, &self.calls, now);
         if let Some(group) = placement.group() {
             self.request_connection(group);
         }
@@ -650,7 +652,7 @@ impl Upstreams {
         if let Some(queue) = unlikely(self.pools[slot.index()].queue.as_ref())
             && !has_permit
         {
-            queue.release();
+            queue.release(FreedCapacity::Connection);
         }
     }
 

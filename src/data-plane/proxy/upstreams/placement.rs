@@ -1,12 +1,14 @@
 //! Where a request or a relayed connection goes: its table, its group, and its attempts there.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
 use weir_balance::backends::breaker::Overflow;
+use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::{Calls, LineId, Ticket, Waiter};
+use weir_balance::backends::queue::{Calls, FreedCapacity, InFlightGuard, LineId, Ticket, TicketRequest, Waiter};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_balance::route::site::RouteLimits;
@@ -14,9 +16,11 @@ use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
+use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
+use weir_config::{Priority, QueueOrder};
 use weir_http::Method;
 use weir_link::worker_side;
 
@@ -87,7 +91,7 @@ impl SentAttempt {
         // reports its own capacity, or if the request began before there was a limit.
         let queue = &group.queue.waiting;
         if self.permits.request.take().is_none() && unlikely(!queue.is_empty()) {
-            queue.release();
+            queue.release(FreedCapacity::Request);
         }
     }
 
@@ -95,6 +99,12 @@ impl SentAttempt {
     pub(crate) fn connected(&mut self, micros: u64) {
         self.connect_micros = Some(u32::try_from(micros).unwrap_or(u32::MAX));
     }
+}
+
+/// The claim of a request, and its count while an attempt is in flight.
+struct HeldClaim {
+    claim: Claim,
+    in_flight: Option<InFlightGuard>,
 }
 
 /// Where a request or a relayed connection goes: its group, and its attempts there.
@@ -109,6 +119,8 @@ pub(crate) struct Placement {
     pub(crate) needs: Option<Box<ConnectionNeeds>>,
     /// The previous owner of the shard key, during a handover.
     pub(crate) former: Option<Box<PreviousOwner>>,
+    /// `None` if it is not expected to wait. Declared first, so that it is dropped before permits.
+    claim: Option<Box<HeldClaim>>,
     pub(crate) attempts: Attempts,
     /// The attempt in flight, or the last one.
     pub(crate) attempt: Option<SentAttempt>,
@@ -125,6 +137,7 @@ impl Placement {
             affinity: Affinity::default(),
             needs: None,
             former: None,
+            claim: None,
             attempts: Attempts::default(),
             attempt: None,
             limits: None,
@@ -212,9 +225,52 @@ impl Placement {
     pub(crate) fn end_attempt(&mut self, worker: WorkerId) -> Option<Key> {
         let attempt = self.attempt.as_mut()?;
         let upstream = attempt.upstream.take()?;
+        if let Some(held) = unlikely(self.claim.as_deref_mut()) {
+            held.in_flight = None;
+        }
         attempt.end(self.table.group(self.group?), worker);
         attempt.permits = BackendPermits::default();
         Some(upstream)
+    }
+
+    pub(crate) fn claim(&self) -> Option<Claim> {
+        self.claim.as_ref().map(|held| held.claim)
+    }
+
+    pub(crate) fn set_claim(&mut self, claim: Claim) {
+        let in_flight = None;
+        self.claim = Some(Box::new(HeldClaim { claim, in_flight }));
+    }
+
+    /// Makes the address of its client its key, unless it has a claim.
+    pub(crate) fn claim_by_address(&mut self, client: Option<IpAddr>, priority: Priority) {
+        if let Some(group) = self.group().filter(|_| self.claim.is_none()) {
+            self.set_claim(group.queue.fairness.claim_of_client(client, priority));
+        }
+    }
+
+    /// Counts it as in flight for its key, until its attempt ends.
+    #[inline(always)]
+    pub(crate) fn count_in_flight(&mut self) {
+        if let (Some(held), Some(group)) = (unlikely(self.claim.as_deref_mut()), self.group) {
+            let queue = &self.table.group(group).queue.waiting;
+            held.in_flight
+                .get_or_insert_with(|| queue.count_in_flight(&held.claim));
+        }
+    }
+
+    /// Tells the queue of its group that it has ended with `fault` before any response.
+    #[cold]
+    pub(crate) fn report_unserved(&self, fault: Fault, priority: Priority, now_micros: u64) {
+        let Some(group) = self.group() else {
+            return;
+        };
+        let queue = &group.queue.waiting;
+        match fault {
+            Fault::ClientAborted | Fault::DeadlineExceeded => queue.client_left(now_micros),
+            Fault::GroupFull => queue.count_refused(priority),
+            _ => {}
+        }
     }
 
     /// Whether a new request must wait because other requests of its group do. `pooled` is false if
@@ -230,7 +286,8 @@ impl Placement {
         })
     }
 
-    /// Takes a place in the queue of its group for the connection of its client.
+    /// Takes a place in the queue of its group for the connection of its client. `pooled` is false
+    /// for a relayed connection.
     ///
     /// # Errors
     /// If the queue is full.
@@ -240,18 +297,31 @@ impl Placement {
         pooled: bool,
         worker: WorkerId,
         calls: &Calls,
+        now_micros: u64,
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
         let needs_new = !pooled || self.needs_http1() || self.attempts.has_failed();
-        let line = line_of(group, needs_new, worker);
         let queue = &group.queue;
-        let waiter = Waiter::Client(client);
-        let enter = |max| queue.waiting.enter(line, waiter, calls, max);
-        let max = queue.limits.requests_max;
-        match enter(max)
-            .or_else(|full| enter(max.saturating_add(shared_limits::room(group).ok_or(full)?)))
-        {
+        // A connection may last long, so it is no loss if some clients do not wait for one.
+        let default_order = if pooled {
+            QueueOrder::Auto
+        } else {
+            QueueOrder::Oldest
+        };
+        let request = TicketRequest {
+            line: line_of(group, needs_new, worker),
+            waiter: Waiter::Client(client),
+            claim: self.claim().unwrap_or(Claim::anonymous(Priority::Normal)),
+            order: queue.limits.order.unwrap_or(default_order),
+            now_micros,
+        };
+        let room = shared_limits::room(group).unwrap_or(0);
+        let max = queue.limits.requests_max.saturating_add(room);
+        match queue.waiting.enter(request, calls, max) {
             Ok(ticket) => {
+                if let Some(held) = &mut self.claim {
+                    held.in_flight = None;
+                }
                 self.attempts.wait();
                 Ok(ticket)
             }
@@ -260,6 +330,14 @@ impl Placement {
                 Err(full)
             }
         }
+    }
+
+    /// Records that another request has taken its place in the full queue, and returns its fault.
+    pub(crate) fn displaced(&self) -> Fault {
+        if let Some(group) = self.group() {
+            group.breaker.overflows.inc(Overflow::Pending);
+        }
+        Fault::GroupFull
     }
 
     /// Returns how long it may wait in the queue that it has entered. If it only waits for slots,
@@ -327,6 +405,7 @@ impl Placement {
         self.group = Some(former.owner.group);
         self.affinity = former.affinity;
         self.needs = former.needs;
+        self.claim = None;
         self.attempts = Attempts::default();
         self.attempt = None;
         true

@@ -1,4 +1,4 @@
-//! Metrics of groups: healthy backends and circuit breakers.
+//! Metrics of groups: healthy backends, circuit breakers and queues.
 
 use crate::exposition::GroupFacts;
 use crate::exposition::page::{MetricKind, MetricsWriter, labels};
@@ -44,6 +44,35 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         "Current use of each limit of the group.",
     );
     counts(page, groups, "limit", |facts| &facts.in_use);
+    queues(page, groups);
+}
+
+fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {
+    let limited = || groups.iter().filter_map(|facts| Some((facts, facts.limit?)));
+    page.family(
+        "weir_group_requests_limit",
+        MetricKind::Gauge,
+        "Most requests in flight that the limits of the group and its backends permit this node.",
+    );
+    for (facts, limit) in limited() {
+        page.sample(&labels_of(facts), u64::from(limit));
+    }
+    page.family(
+        "weir_group_queue_newest_first",
+        MetricKind::Gauge,
+        "1 while the group is overloaded and its queue serves the newest requests first.",
+    );
+    for (facts, _) in limited() {
+        let overload = facts.group.overload.as_ref();
+        let is_newest_first = overload.is_some_and(|overload| overload.order == "newest");
+        page.sample(&labels_of(facts), u64::from(is_newest_first));
+    }
+    page.family(
+        "weir_group_queue_refused_total",
+        MetricKind::Counter,
+        "Requests and connections that found no room in the queue or waited too long, by priority.",
+    );
+    counts(page, groups, "priority", |facts| &facts.refused);
 }
 
 fn counts(

@@ -111,6 +111,10 @@ pub struct GroupFacts {
     pub overflows: Vec<(&'static str, u64)>,
     /// Present use of each limit, by its name.
     pub in_use: Vec<(&'static str, u64)>,
+    /// The most requests in flight that the limits of the group and its backends permit.
+    pub limit: Option<u32>,
+    /// Requests that the queue has refused, by priority.
+    pub refused: Vec<(&'static str, u64)>,
 }
 
 /// The adaptive policy's estimate for a backend.

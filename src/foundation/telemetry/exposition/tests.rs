@@ -128,6 +128,8 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             breaker: 1,
             overflows: vec![("errors", 3)],
             in_use: vec![("requests", 5)],
+            limit: Some(8),
+            refused: vec![("low", 2)],
         }],
         epoch: Epoch::of(7),
         adopted: vec![Epoch::of(7); world.workers.len()],

@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use weir_config::Queue;
 
 use super::claim::Fairness;
-use super::queue::{Capacity, WaitQueue};
+use super::queue::{FreedCapacity, WaitQueue};
+use super::shared_limits::rank;
+use crate::table::Group;
 
 /// The kind of use that is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,13 +209,13 @@ impl LimitCounter {
     }
 
     /// Returns what a returned permit offers to waiting requests.
-    fn capacity(&self, what: Limited) -> Capacity {
+    fn capacity(&self, what: Limited) -> FreedCapacity {
         let is_of_group = self.rejects_requests;
         match (what, is_of_group) {
-            (Limited::Connections, false) => Capacity::Connection,
-            (Limited::Connections, true) => Capacity::GroupConnection,
-            (Limited::Requests | Limited::Retries, false) => Capacity::Request,
-            (Limited::Requests | Limited::Retries, true) => Capacity::GroupRequest,
+            (Limited::Connections, false) => FreedCapacity::Connection,
+            (Limited::Connections, true) => FreedCapacity::GroupConnection,
+            (Limited::Requests | Limited::Retries, false) => FreedCapacity::Request,
+            (Limited::Requests | Limited::Retries, true) => FreedCapacity::GroupRequest,
         }
     }
 
@@ -292,6 +294,31 @@ impl QueueLimit {
     #[must_use]
     pub fn waiting(&self) -> u32 {
         self.waiting.len()
+    }
+}
+
+impl Group {
+    /// Returns the most requests that this process can have in flight in the group, by its limits
+    /// of requests and connections and those of its backends. Returns `None` if there is no limit.
+    #[must_use]
+    pub fn requests_limit(&self) -> Option<u32> {
+        let streams = self.http2.map_or(1, |http2| http2.concurrent_streams_max);
+        let limit = |gate: &LimitCounter, requests: Option<u32>, connections: Option<u32>| {
+            let part = |what, max: Option<u32>| max.unwrap_or(u32::MAX).min(gate.part(what));
+            let carried = part(Limited::Connections, connections).saturating_mul(streams);
+            part(Limited::Requests, requests).min(carried)
+        };
+        let best = self.backends.iter().map(rank).min();
+        let used = self.backends.iter().filter(|backend| Some(rank(backend)) == best);
+        let of_backends = used
+            .map(|backend| {
+                let requests = backend.requests_max(backend.standing.word());
+                limit(&backend.gate, requests, backend.connections_max)
+            })
+            .reduce(u32::saturating_add)?;
+        let breaker = &self.breaker;
+        let of_breaker = limit(&breaker.gate, breaker.requests_max(), breaker.connections_max());
+        Some(of_backends.min(of_breaker)).filter(|limit| *limit < u32::MAX)
     }
 }
 

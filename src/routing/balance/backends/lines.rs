@@ -11,7 +11,7 @@
 //! for the place, and the worker that has freed it would win whatever the order says. A line whose
 //! call finds no capacity is *blocked* until the next release, and the place goes to another line.
 //!
-//! **No place is lost.** A request that ends releases several kinds of [`Capacity`], which usually
+//! **No place is lost.** A request that ends releases several kinds of [`FreedCapacity`], which usually
 //! make one place together. Whenever there may be more places than were counted, further tickets
 //! are called one at a time, until all lines are blocked.
 
@@ -40,7 +40,7 @@ pub type LineId = (GroupSlot, bool, Option<WorkerId>);
 
 /// Something that waiting requests may need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capacity {
+pub enum FreedCapacity {
     /// Room for a request at a backend.
     Request,
     /// An idle connection to a backend, a stream, or room for a connection.
@@ -71,7 +71,7 @@ pub(super) struct KeyLoads(OnceLock<Box<[AtomicU32; KEYS]>>);
 
 /// A ticket, as the lines know it. `H` is the means to call its holder.
 #[derive(Clone)]
-pub(super) struct Entry<H> {
+pub(super) struct QueueEntry<H> {
     pub(super) line: LineId,
     pub(super) number: u64,
     pub(super) claim: Claim,
@@ -84,7 +84,7 @@ pub(super) struct Lines<H> {
     /// The tickets that were called, with the turn that their key had.
     called: BTreeMap<u64, Turn>,
     called_by_priority: [u32; PRIORITIES],
-    /// Released units that no ticket has used yet, for each kind of [`Capacity`].
+    /// Released units that no ticket has used yet, for each kind of [`FreedCapacity`].
     free: [u32; 4],
     /// True if there may be more places than `free` shows.
     may_have_more: bool,
@@ -101,7 +101,7 @@ pub(super) struct Lines<H> {
 /// Tickets that wait for the same capacity.
 struct Line<H> {
     /// The tickets that were not called, by priority.
-    waiting: [FairOrder<Entry<H>>; PRIORITIES],
+    waiting: [FairOrder<QueueEntry<H>>; PRIORITIES],
     called: u32,
     state: LineState,
     order: QueueOrder,
@@ -182,7 +182,7 @@ impl<H> Lines<H> {
     /// Returns the ticket whose place in a full queue goes to `newcomer`: the oldest of the longest
     /// key in the lowest priority. Returns `None` if that would not be fairer than to refuse the
     /// newcomer, whose client has not waited yet.
-    pub(super) fn displaced_by(&self, newcomer: &Claim, order: QueueOrder) -> Option<&Entry<H>> {
+    pub(super) fn displaced_by(&self, newcomer: &Claim, order: QueueOrder) -> Option<&QueueEntry<H>> {
         let own_priority = newcomer.priority() as usize;
         let longest = (own_priority..PRIORITIES)
             .rev()
@@ -194,7 +194,7 @@ impl<H> Lines<H> {
     }
 
     /// Adds a ticket. Its line uses `order` from now on.
-    pub(super) fn push(&mut self, entry: Entry<H>, order: QueueOrder) {
+    pub(super) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
         self.steps += 1;
         let turn = if self.is_newest_first(order) {
             Turn::Newest(Reverse(self.steps))
@@ -222,7 +222,7 @@ impl<H> Lines<H> {
     }
 
     /// Returns the next ticket to call, if there may be a place for it.
-    pub(super) fn next_call(&mut self) -> Option<Entry<H>> {
+    pub(super) fn next_call(&mut self) -> Option<QueueEntry<H>> {
         let counted = self.free.into_iter().max().unwrap_or(0);
         let has_place = self.called.len() < counted.max(self.may_have_more.into()) as usize;
         let next_of = |priority: usize| {
@@ -258,7 +258,7 @@ impl<H> Lines<H> {
 
     /// Puts a ticket back after a call that has found no capacity. `releases` is the number of
     /// releases before that call.
-    pub(super) fn put_back(&mut self, entry: Entry<H>, releases: u64) {
+    pub(super) fn put_back(&mut self, entry: QueueEntry<H>, releases: u64) {
         let Some(turn) = self.end_call(&entry) else {
             return;
         };
@@ -294,7 +294,7 @@ impl<H> Lines<H> {
     }
 
     /// Passes on the call of a ticket that leaves without having looked for capacity.
-    pub(super) fn pass_on_call(&mut self, entry: &Entry<H>) {
+    pub(super) fn pass_on_call(&mut self, entry: &QueueEntry<H>) {
         if self.called.contains_key(&entry.number)
             && let Some(line) = self.lines.get_mut(&entry.line)
         {
@@ -304,7 +304,7 @@ impl<H> Lines<H> {
     }
 
     /// Removes a ticket. Returns false if it has already been removed.
-    pub(super) fn remove(&mut self, entry: &Entry<H>) -> bool {
+    pub(super) fn remove(&mut self, entry: &QueueEntry<H>) -> bool {
         let was_present = self.take_out(entry);
         let line = self.lines.get(&entry.line);
         if line.is_some_and(|line| line.called == 0 && line.waiting.iter().all(FairOrder::is_empty))
@@ -316,7 +316,7 @@ impl<H> Lines<H> {
     }
 
     /// Replaces a ticket by the same one with another claim, unless it has been removed.
-    pub(super) fn replace(&mut self, old: &Entry<H>, new: Entry<H>) {
+    pub(super) fn replace(&mut self, old: &QueueEntry<H>, new: QueueEntry<H>) {
         self.pass_on_call(old);
         if self.take_out(old)
             && let Some(line) = self.lines.get(&old.line)
@@ -325,7 +325,7 @@ impl<H> Lines<H> {
         }
     }
 
-    pub(super) fn release(&mut self, capacity: Capacity, units: u32) {
+    pub(super) fn release(&mut self, capacity: FreedCapacity, units: u32) {
         self.releases += 1;
         let free = &mut self.free[capacity as usize];
         *free = free.saturating_add(units);
@@ -383,7 +383,7 @@ impl<H> Lines<H> {
         self.lead[priority] + self.called_by_priority[priority] >= PLACES_BEFORE_LOWER * (lower + 1)
     }
 
-    fn longest(&self, priority: usize) -> Option<Longest<'_, Entry<H>>> {
+    fn longest(&self, priority: usize) -> Option<Longest<'_, QueueEntry<H>>> {
         let lines = self.lines.values();
         lines
             .filter_map(|line| line.waiting[priority].longest())
@@ -396,7 +396,7 @@ impl<H> Lines<H> {
     }
 
     /// Takes a ticket out of its line, whether it waits or was called.
-    fn take_out(&mut self, entry: &Entry<H>) -> bool {
+    fn take_out(&mut self, entry: &QueueEntry<H>) -> bool {
         self.end_call(entry).is_some()
             || self.lines.get_mut(&entry.line).is_some_and(|line| {
                 let waiting = &mut line.waiting[entry.claim.priority() as usize];
@@ -405,7 +405,7 @@ impl<H> Lines<H> {
     }
 
     /// Ends the call of a ticket, if it was called, and returns the turn that its key had.
-    fn end_call(&mut self, entry: &Entry<H>) -> Option<Turn> {
+    fn end_call(&mut self, entry: &QueueEntry<H>) -> Option<Turn> {
         let turn = self.called.remove(&entry.number)?;
         self.lines.get_mut(&entry.line)?.called -= 1;
         self.called_by_priority[entry.claim.priority() as usize] -= 1;

@@ -27,8 +27,8 @@ use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::claim::{Claim, KeyIndex};
 use crate::backends::limit::LimitReached;
-pub use crate::backends::lines::{Capacity, Congestion, LineId};
-use crate::backends::lines::{Entry, KeyLoads, Lines};
+pub use crate::backends::lines::{FreedCapacity, Congestion, LineId};
+use crate::backends::lines::{QueueEntry, KeyLoads, Lines};
 
 /// The number of the next ticket. All queues share it, because a call can arrive after its waiter
 /// has moved to another queue, and must not be taken for one from there.
@@ -49,7 +49,7 @@ struct Queue {
 
 /// A request for a ticket.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrival {
+pub struct TicketRequest {
     pub line: LineId,
     pub waiter: Waiter,
     pub claim: Claim,
@@ -125,12 +125,12 @@ impl WaitQueue {
     ///
     /// # Errors
     /// If the queue is full, and no ticket has to give way.
-    pub fn enter(&self, arrival: Arrival, calls: &Calls, max: u32) -> Result<Ticket, LimitReached> {
+    pub fn enter(&self, request: TicketRequest, calls: &Calls, max: u32) -> Result<Ticket, LimitReached> {
         let mut lines = self.lock();
         let is_full = self.len() >= max;
-        lines.count_arrival(is_full, arrival.now_micros);
+        lines.count_arrival(is_full, request.now_micros);
         let displaced = if is_full {
-            let displaced = lines.displaced_by(&arrival.claim, arrival.order);
+            let displaced = lines.displaced_by(&request.claim, request.order);
             Some(displaced.ok_or(LimitReached)?.clone())
         } else {
             self.0.tickets.fetch_add(1, SeqCst);
@@ -139,16 +139,16 @@ impl WaitQueue {
         // Together with the fence in `release`, this ensures that the worker that releases capacity
         // sees this ticket, or the holder of the ticket sees the capacity.
         fence(SeqCst);
-        let entry = Entry {
-            line: arrival.line,
+        let entry = QueueEntry {
+            line: request.line,
             number: NEXT_TICKET.fetch_add(1, Relaxed),
-            claim: arrival.claim,
+            claim: request.claim,
             holder: TicketHolder {
-                waiter: arrival.waiter,
+                waiter: request.waiter,
                 calls: calls.clone(),
             },
         };
-        lines.push(entry.clone(), arrival.order);
+        lines.push(entry.clone(), request.order);
         if let Some(displaced) = displaced {
             lines.remove(&displaced);
             displaced.holder.calls.push(Call {
@@ -166,13 +166,13 @@ impl WaitQueue {
 
     /// Offers a unit of capacity that has become free.
     #[inline]
-    pub fn release(&self, capacity: Capacity) {
+    pub fn release(&self, capacity: FreedCapacity) {
         self.release_many(capacity, 1);
     }
 
     /// Offers several units of capacity.
     #[inline]
-    pub fn release_many(&self, capacity: Capacity, units: u32) {
+    pub fn release_many(&self, capacity: FreedCapacity, units: u32) {
         fence(SeqCst);
         if !self.is_empty() {
             self.change(|lines| lines.release(capacity, units));
@@ -189,11 +189,11 @@ impl WaitQueue {
 
     /// Counts a request as in flight for its key, until the result is dropped.
     #[must_use]
-    pub fn count_in_flight(&self, claim: &Claim) -> InFlight {
+    pub fn count_in_flight(&self, claim: &Claim) -> InFlightGuard {
         let key = claim.key();
         self.0.loads.up(key);
         self.rank_again(key);
-        InFlight {
+        InFlightGuard {
             queue: self.clone(),
             key,
         }
@@ -260,7 +260,7 @@ fn make_calls(lines: &mut Lines<TicketHolder>) {
     }
 }
 
-fn call_for(entry: &Entry<TicketHolder>, lines: &Lines<TicketHolder>) -> Call {
+fn call_for(entry: &QueueEntry<TicketHolder>, lines: &Lines<TicketHolder>) -> Call {
     Call {
         waiter: entry.holder.waiter,
         ticket: entry.number,
@@ -272,7 +272,7 @@ fn call_for(entry: &Entry<TicketHolder>, lines: &Lines<TicketHolder>) -> Call {
 /// A place in a [`WaitQueue`]; dropping it leaves the queue.
 pub struct Ticket {
     queue: WaitQueue,
-    entry: Entry<TicketHolder>,
+    entry: QueueEntry<TicketHolder>,
     served_micros: Option<u64>,
 }
 
@@ -324,12 +324,12 @@ impl Drop for Ticket {
 
 /// A request that counts as in flight for its key. Drop it before the permits of the request, so
 /// that its place is given out by the new count.
-pub struct InFlight {
+pub struct InFlightGuard {
     queue: WaitQueue,
     key: KeyIndex,
 }
 
-impl Drop for InFlight {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.queue.0.loads.down(self.key);
         self.queue.rank_again(self.key);

@@ -47,7 +47,7 @@ pub fn room(group: &Group) -> Option<u32> {
 }
 
 /// Orders backends as a policy does: only those of the lowest rank get requests.
-fn rank(backend: &Backend) -> (bool, bool) {
+pub(super) fn rank(backend: &Backend) -> (bool, bool) {
     (!backend.is_in_rotation(), backend.backup)
 }
 

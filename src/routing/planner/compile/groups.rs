@@ -4,18 +4,21 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use imbl::OrdSet;
+use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::backends::breaker::CircuitBreaker;
+use weir_balance::backends::claim::Fairness;
 use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::queue::WaitQueue;
 use weir_balance::backends::retry_budget::RetryAllowance;
+use weir_balance::route::shard::key::KeySource;
 use weir_balance::rules::MessageRules;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, ObjectList, OwnInterfaces, TableSpace, is_trial_name,
+    HostAddress, ObjectList, OwnInterfaces, Switch, TableSpace, is_trial_name,
 };
 use weir_hashing::hash_key;
 
@@ -430,7 +433,8 @@ fn plan_group(
         hash_on: group.hash_on.as_ref().map(routes::source_of),
         sticky: affinity::sticky(group, &backends, registry),
         queue: QueueLimit {
-            limits: group.queue,
+            limits: group.queue.clone(),
+            fairness: fairness_of(group, &backends, &registry.client_limits),
             waiting: state.waiting,
         },
         outlier: group.outlier.clone(),
@@ -469,6 +473,21 @@ fn plan_group(
         space: members.space,
         is_cut: members.is_cut,
     }
+}
+
+fn fairness_of(group: &GroupConfig, backends: &[Backend], clients: &ClientLimits) -> Fairness {
+    let source = match &group.queue.fair_by {
+        None => Some(KeySource::ClientAddress),
+        Some(Switch::On(key)) => Some(routes::source_of(key)),
+        Some(Switch::Off) => None,
+    };
+    // A breaker refuses the requests beyond its `requests_max`, so that one fills no queue.
+    let breaker = group.breaker.as_ref();
+    let is_limited = breaker.is_some_and(|breaker| breaker.connections_max.is_some())
+        || backends
+            .iter()
+            .any(|backend| backend.requests_max.is_some() || backend.connections_max.is_some());
+    Fairness::new(&group.name, source, is_limited, clients)
 }
 
 fn backends_of(

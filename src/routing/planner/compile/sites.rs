@@ -239,6 +239,7 @@ fn closed(site: &Site) -> Site {
         limits: None,
         mirrors: Box::default(),
         ignores_client_abort: false,
+        priority: former.priority,
         access: None,
         authentication: None,
         account: former.account.clone(),
@@ -397,6 +398,7 @@ fn route_of(
         ignores_client_abort: route
             .ignore_client_abort
             .unwrap_or(site.ignore_client_abort),
+        priority: route.priority.unwrap_or(site.priority),
         body_bytes_max: route.limits.unwrap_or(site.limits).body_bytes_max(),
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
         request_buffering: route.request_buffering.or(site.request_buffering),

@@ -1,9 +1,10 @@
-//! What else happens to a request that goes to a group: its mirror, its retries, and what holds for
-//! the connection of its client.
+//! What else happens to a request that goes to a group: its place in the queue, its mirror, its
+//! retries, and what holds for the connection of its client.
 
+use weir_balance::route::shard::key::RequestView;
 use weir_balance::route::site::RoutePosition;
-use weir_balance::table::{Listener, Protocol, Table};
-use weir_config::duration_text;
+use weir_balance::table::{Group, Listener, Protocol, Table};
+use weir_config::{Priority, duration_text};
 
 use super::RouteOutcome;
 
@@ -13,15 +14,17 @@ pub(super) fn explain(
     listener: &Listener,
     at: Option<RoutePosition>,
     outcome: RouteOutcome,
+    request: &impl RequestView,
 ) -> Vec<String> {
-    let (Some(at), RouteOutcome::Group(group), Protocol::Http) =
-        (at, outcome, listener.config.protocol)
-    else {
+    let RouteOutcome::Group(group) = outcome else {
         return Vec::new();
     };
-    let route = listener.route(at);
     let group = table.group(group);
-    let mut sentences = Vec::new();
+    let mut sentences = Vec::from_iter(queueing(group, listener, at, request));
+    let (Some(at), Protocol::Http) = (at, listener.config.protocol) else {
+        return sentences;
+    };
+    let route = listener.route(at);
     for mirror in &route.mirrors {
         let name = &table.group(mirror.group).name;
         if *name != group.name {
@@ -49,4 +52,28 @@ pub(super) fn explain(
         sentences.push(format!("after {age} the client is asked to reconnect"));
     }
     sentences
+}
+
+/// Returns the priority and the key of a request, if its group has a limit or its priority is set.
+fn queueing(
+    group: &Group,
+    listener: &Listener,
+    at: Option<RoutePosition>,
+    request: &impl RequestView,
+) -> Option<String> {
+    let fairness = &group.queue.fairness;
+    let priority = listener.priority(at);
+    if !fairness.is_limited() && priority == Priority::Normal {
+        return None;
+    }
+    let is_relayed = listener.config.protocol == Protocol::Tcp
+        || at.is_some_and(|at| listener.site(at).config.is_passed_through());
+    let claim = if is_relayed {
+        fairness.claim_of_client(request.client(), priority)
+    } else {
+        fairness.claim_of_request(request, priority)
+    };
+    let key = claim.shown_key().map(|key| format!(", key {key}"));
+    let key = key.unwrap_or_default();
+    Some(format!("queue: priority {}{key}", priority.name()))
 }

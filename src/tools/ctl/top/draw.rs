@@ -353,6 +353,13 @@ fn groups(now: &Status, screen: &Screen) -> Vec<Row<'static>> {
         let mine = screen.every_backend().iter();
         let mine: Vec<_> = mine.filter(|row| row.group == group.name).collect();
         let up = mine.iter().filter(|row| is_used(&row.state)).count();
+        let trouble = if group.panics {
+            "panic"
+        } else if group.overload.is_some() {
+            "overloaded"
+        } else {
+            ""
+        };
         let row = Row::new([
             group.name.clone(),
             group.policy.as_deref().unwrap_or("removed").to_owned(),
@@ -363,9 +370,9 @@ fn groups(now: &Status, screen: &Screen) -> Vec<Row<'static>> {
                 .sum::<u64>()
                 .to_string(),
             count(mine.iter().map(|row| row.failures).sum()),
-            if group.panics { "panic" } else { "" }.to_owned(),
+            trouble.to_owned(),
         ]);
-        let is_trouble = group.panics || mine.iter().any(|row| row.state == "down");
+        let is_trouble = !trouble.is_empty() || mine.iter().any(|row| row.state == "down");
         if is_trouble { row.red().bold() } else { row }
     });
     each.collect()

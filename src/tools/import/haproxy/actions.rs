@@ -46,6 +46,9 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         }
         let when = self.acls.condition(line, false);
         report.carried(from);
+        if action == "set-priority-class" {
+            return self.priority(line, when, arguments);
+        }
         match action {
             "auth" => return Some(self.authentication(line, when)),
             "deny" | "block" | "reject" | "tarpit" | "silent-drop" | "return" if self.counts() => {
@@ -118,6 +121,39 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             answer(CLOSED, from)
         });
         Some(ProxyRule::guard(when, RuleEffect::Finish(keys), from))
+    }
+
+    /// Returns the rule for `set-priority-class`. HAProxy serves lower classes first, and its
+    /// default is 0.
+    fn priority(
+        &self,
+        line: &OldDirective,
+        when: Predicate,
+        arguments: &[&str],
+    ) -> Option<ProxyRule> {
+        let (from, report) = (line.id, self.acls.file.report);
+        let class = arguments.first().and_then(|sample| {
+            let number = sample.strip_prefix("int(")?.strip_suffix(')')?;
+            number.parse::<i64>().ok()
+        });
+        let Some(class) = class else {
+            let text = "weir cannot compute a priority; write priority in a site or a route";
+            report.missing(from, text);
+            return None;
+        };
+        let priority = match class {
+            ..0 => "high",
+            0 => "normal",
+            1.. => "low",
+        };
+        let text = format!(
+            "weir has three priorities, so all classes with this sign are \"{priority}\"; every \
+             tenth place goes to a lower priority"
+        );
+        report.different(from, text);
+        let keys = TomlKeys::one("priority", quoted(priority), from);
+        let when = without_state(&self.acls, when, line);
+        Some(ProxyRule::new(when, RuleEffect::Change(keys), from))
     }
 
     /// Whether a rule tests the source before HAProxy has replaced it by the address of the client.

@@ -10,7 +10,7 @@ pub(super) const TWO_WORDS: &str = "option timeout stats compression tcp-request
 
 /// Actions that neither keep requests out nor decide where they go.
 pub(super) const HARMLESS_ACTIONS: &str = "track-sc* sc-* set-var* unset-var* capture \
-    set-log-level set-nice set-tos set-mark set-fc-* set-bc-* set-priority-* set-timeout \
+    set-log-level set-nice set-tos set-mark set-fc-* set-bc-* set-priority-offset set-timeout \
     wait-for-* cache-* early-hint strict-mode inspect-delay disable-l7-retry set-bandwidth-limit \
     do-log add-acl del-acl set-map del-map set-status set-retries";
 

@@ -47,6 +47,19 @@ fn rules_apply_in_the_order_of_haproxy_and_each_host_condition_is_a_site() {
 }
 
 #[test]
+fn priority_classes_become_priorities() {
+    let case = Case::of(&with_rules(
+        "http-request set-priority-class int(-5) if { path_beg /pay }
+         http-request set-priority-class int(100) if { path_beg /export }
+         http-request set-priority-class req.hdr(x-class)
+         http-request deny if { path /export/all }",
+    ));
+    case.has("priority = \"high\"\npriority = \"low\"");
+    case.expect("/pay => a\n/export/all => 403\n/ => a");
+    assert_eq!(case.listed("Missing"), [7]);
+}
+
+#[test]
 fn conditional_changes_combine_with_later_rules() {
     let rules = r"http-request del-header X-Admin
         http-request set-path /v1%[path] if { hdr(x-old) -m found }

@@ -14,7 +14,7 @@
 //!
 //! **Requests wait in a bounded queue while every backend available to them is at a hard limit.**
 //! All workers share the queue (`balance/backends/queue.rs`). When capacity becomes free, the
-//! worker of the first waiting request looks for a backend again. If no backend has capacity after
+//! worker of the next waiting request looks for a backend again. If no backend has capacity after
 //! all, the request keeps waiting.
 //!
 //! The request is kept in the form in which it will be sent. Reading from a client whose request is
@@ -30,7 +30,7 @@ use std::collections::BinaryHeap;
 use weir_balance::backends::attempt::Attempt;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::backends::queue::Call;
 use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -150,6 +150,7 @@ impl Dispatcher {
         }
         let (attempt, connection) = chosen?;
         placement.attempt = assign_connection(parts, id, placement, attempt, connection);
+        placement.count_in_flight();
         if let (Some(call), Some(upstream)) = (unlikely(exchange.info().grpc), exchange.upstream())
         {
             call.limit(&mut parts.conns, upstream);
@@ -193,7 +194,9 @@ impl Dispatcher {
             Ok(()) => {
                 let waited = exchange.end_wait(parts.conns.clock.now.micros);
                 if let (Some(waited), Some(upstream)) = (waited, exchange.upstream()) {
-                    waited.ticket.into_iter().for_each(Ticket::served);
+                    if let Some(ticket) = waited.ticket {
+                        ticket.served(parts.conns.clock.now.unix_micros());
+                    }
                     parts.conns.send_bytes(upstream, &waited.bytes);
                 }
             }
@@ -401,12 +404,15 @@ pub(crate) fn enqueue<D: Driver>(
         return Err(LimitReached);
     }
     let client = exchange.client();
+    let address = exchange.log().label.client.map(|address| address.ip());
+    let priority = exchange.priority();
     let placement = exchange.placement_mut();
-    let ticket = parts.upstreams.enter_queue(placement, client, true)?;
-    let now = parts.conns.clock.now.micros;
-    let end = WaitEnd::after(placement.queue_timeout(), now);
+    placement.claim_by_address(address, priority);
+    let now = parts.conns.clock.now;
+    let ticket = parts.upstreams.enter_queue(placement, client, true, now)?;
+    let end = WaitEnd::after(placement.queue_timeout(), now.micros);
     placement.attempt = None;
-    exchange.queue(Some(ticket), end, now);
+    exchange.queue(Some(ticket), end, now.micros);
 
     restart::watch(parts, exchange);
     Ok(())

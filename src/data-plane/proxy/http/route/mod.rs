@@ -234,6 +234,11 @@ pub(super) fn assign<D: Driver>(
     exchange.placement_mut().group = Some(group);
     exchange.placement_mut().affinity = affinity(table.group(group), &view);
     exchange.placement_mut().needs = connection_needs(exchange, request, table.group(group));
+    let queue = &table.group(group).queue;
+    if unlikely(queue.needs_claims()) {
+        let claim = queue.fairness.claim_of_request(&view, exchange.priority());
+        exchange.placement_mut().set_claim(claim);
+    }
     if let Some(owner) = unlikely(former)
         && gets_same_request(table.group(owner.group), table.group(group))
     {

@@ -267,6 +267,11 @@ fn switch_table<D: Driver>(
             waiting.ticket = None;
         }
     }
+    if let (Some(claim), Some(waiting)) = (exchange.placement().claim(), exchange.waiting_mut())
+        && let Some(ticket) = &mut waiting.ticket
+    {
+        ticket.set_claim(claim);
+    }
     if exchange.placement().group.is_none() {
         return;
     }

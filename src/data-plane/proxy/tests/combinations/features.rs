@@ -355,6 +355,9 @@ fn bodies() -> Vec<Feature> {
         Feature::new("aborts are ignored")
             .set(Site, "ignore_client_abort = true")
             .set(Route, "ignore_client_abort = true"),
+        Feature::new("priorities")
+            .set(Site, "priority = 'low'")
+            .set(Route, "priority = 'high'"),
         Feature::new("timeouts")
             .set(Listener, "timeouts.head = '20s'\ntimeouts.idle = '30s'")
             .set(Site, "timeouts.body = '20s'")
@@ -471,7 +474,8 @@ fn groups() -> Vec<Feature> {
     };
     vec![
         queue("few requests", "requests_max = 2"),
-        queue("few connections", "connections_max = 2"),
+        queue("few connections", "connections_max = 2")
+            .set(Group, "queue.fair_by.path = true\nqueue.order = 'newest'"),
         Feature::new(RESTART),
         Feature::new("breaker")
             .set(

@@ -32,9 +32,10 @@ const OUTSIDE: [(&str, &str); 7] = [
          group.breaker.open_max group.breaker.half_open_requests",
     ),
     (
-        "they only choose a route or a group, by pure functions; the table has examples",
+        "they only choose a route, a group or a key, by pure functions; the table has examples",
         "site.route.header site.route.query site.route.client_certificate site.route.not \
-         shard.key shard.map shard.prefix shard.ranges shard.modulo shard.hash shard.handover",
+         shard.key shard.map shard.prefix shard.ranges shard.modulo shard.hash shard.handover \
+         group.queue.fair_by",
     ),
     (
         "they tune a policy",

@@ -14,6 +14,7 @@ use crate::backends::breaker::CircuitBreaker;
 use crate::backends::latency::Norms;
 use crate::backends::limit::{Limited, QueueLimit};
 use crate::backends::outlier::Outlier;
+use crate::backends::claim::Fairness;
 use crate::backends::queue::WaitQueue;
 use crate::backends::retry_budget::RetryAllowance;
 use crate::table::{Backend, GroupTimeouts, OnDown, Reuse};
@@ -140,6 +141,7 @@ fn group_of(
                 ..Queue::default()
             },
             waiting: WaitQueue::default(),
+            fairness: Fairness::default(),
         },
         outlier: Outlier::default(),
         retry: Retry::default(),
