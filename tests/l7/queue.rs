@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::settings::Backend;
-use crate::support::{Answer, Client, Settings, Upstream, closed_port};
+use crate::support::{Answer, Client, Settings, Upstream, closed_port, eventually};
 
 /// A backend that handles one request at a time, each for `pause`, and echoes its body.
 fn one_at_a_time(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
@@ -65,6 +65,26 @@ fn occupy(proxy: &crate::support::Proxy, upstream: &Upstream) -> Client {
     first.send(post("/", b"first"));
     upstream.wait_for_requests(1);
     first
+}
+
+#[test]
+fn status_names_an_overloaded_group_and_its_longest_key() {
+    let upstream = Upstream::http(|_| Answer::text("").after(Duration::from_secs(600)));
+    let queue = "{ timeout = \"10m\", fair_by = { header = \"x-tenant\" } }";
+    let proxy = settings(&upstream, queue).start();
+    let _first = occupy(&proxy, &upstream);
+    let _waiting = ["other", "acme", "acme"].map(|tenant| {
+        let mut client = proxy.client();
+        client.send(format!(
+            "GET / HTTP/1.1\r\nHost: test\r\nX-Tenant: {tenant}\r\n\r\n"
+        ));
+        client
+    });
+    let expected = "is overloaded (limit 1): 3 waiting, 2 of them from acme at 127.0.0.1; oldest";
+    eventually("the group is named", || {
+        proxy.ctl().run("status").contains(expected)
+    });
+    proxy.wait_for_metric("weir_group_requests_limit", &[], 1.0);
 }
 
 /// Sends requests to a group of one failing and one busy backend: their retries have to queue.

@@ -322,7 +322,7 @@ pub fn explain_destination(
         choice: None,
         answer: None,
         changes: Vec::new(),
-        handling: handling::explain(table, listener, route, outcome),
+        handling: handling::explain(table, listener, route, outcome, sketch),
     };
     if outcome == RouteOutcome::Local {
         explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));

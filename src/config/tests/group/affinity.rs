@@ -81,7 +81,10 @@ fn a_queue_is_fair_by_a_key_in_the_head() {
     sound(&with("{ header = \"x-tenant\" }"));
     for key in ["true", "{ json = \"/tenant\" }", "{ random = true }"] {
         let errors = errors(&with(key));
-        assert!(errors.len() == 1 && errors[0].contains("fair_by"), "{errors:?}");
+        assert!(
+            errors.len() == 1 && errors[0].contains("fair_by"),
+            "{errors:?}"
+        );
     }
 }
 

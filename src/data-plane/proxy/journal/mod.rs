@@ -233,7 +233,7 @@ impl Journal {
                 if exchange.outcome().status < 500 && fault.status() >= 500 {
                     stats.broken.inc();
                 }
-                if exchange.outcome().status == fault.status() {
+                if exchange.outcome().times.answered == 0 {
                     let placement = exchange.placement();
                     placement.report_unserved(fault, exchange.priority(), now.unix_micros());
                 }

@@ -415,7 +415,9 @@ impl Relay {
             end,
             name,
         }));
-        parts.conns.set_deadline(self.client, end.first_check(now.micros));
+        parts
+            .conns
+            .set_deadline(self.client, end.first_check(now.micros));
         Ok(())
     }
 

@@ -25,6 +25,7 @@ mod decoder;
 mod disk;
 mod driver;
 mod failures;
+mod fairness;
 
 mod flow;
 mod grpc;

@@ -8,7 +8,9 @@ use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::{Calls, FreedCapacity, InFlightGuard, LineId, Ticket, TicketRequest, Waiter};
+use weir_balance::backends::queue::{
+    Calls, FreedCapacity, InFlightGuard, LineId, Ticket, TicketRequest, Waiter,
+};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_balance::route::site::RouteLimits;

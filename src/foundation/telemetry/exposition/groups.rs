@@ -48,7 +48,11 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
 }
 
 fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {
-    let limited = || groups.iter().filter_map(|facts| Some((facts, facts.limit?)));
+    let limited = || {
+        groups
+            .iter()
+            .filter_map(|facts| Some((facts, facts.limit?)))
+    };
     page.family(
         "weir_group_requests_limit",
         MetricKind::Gauge,

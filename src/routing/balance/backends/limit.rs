@@ -309,7 +309,10 @@ impl Group {
             part(Limited::Requests, requests).min(carried)
         };
         let best = self.backends.iter().map(rank).min();
-        let used = self.backends.iter().filter(|backend| Some(rank(backend)) == best);
+        let used = self
+            .backends
+            .iter()
+            .filter(|backend| Some(rank(backend)) == best);
         let of_backends = used
             .map(|backend| {
                 let requests = backend.requests_max(backend.standing.word());
@@ -317,7 +320,11 @@ impl Group {
             })
             .reduce(u32::saturating_add)?;
         let breaker = &self.breaker;
-        let of_breaker = limit(&breaker.gate, breaker.requests_max(), breaker.connections_max());
+        let of_breaker = limit(
+            &breaker.gate,
+            breaker.requests_max(),
+            breaker.connections_max(),
+        );
         Some(of_backends.min(of_breaker)).filter(|limit| *limit < u32::MAX)
     }
 }

@@ -182,7 +182,11 @@ impl<H> Lines<H> {
     /// Returns the ticket whose place in a full queue goes to `newcomer`: the oldest of the longest
     /// key in the lowest priority. Returns `None` if that would not be fairer than to refuse the
     /// newcomer, whose client has not waited yet.
-    pub(super) fn displaced_by(&self, newcomer: &Claim, order: QueueOrder) -> Option<&QueueEntry<H>> {
+    pub(super) fn displaced_by(
+        &self,
+        newcomer: &Claim,
+        order: QueueOrder,
+    ) -> Option<&QueueEntry<H>> {
         let own_priority = newcomer.priority() as usize;
         let longest = (own_priority..PRIORITIES)
             .rev()
@@ -284,9 +288,8 @@ impl<H> Lines<H> {
         for lead in &mut self.lead[..priority] {
             *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
         }
-        let is_lower_waiting = (priority + 1..PRIORITIES).any(|lower| {
-            self.called_by_priority[lower] > 0 || self.longest(lower).is_some()
-        });
+        let is_lower_waiting = (priority + 1..PRIORITIES)
+            .any(|lower| self.called_by_priority[lower] > 0 || self.longest(lower).is_some());
         // The cap matters if the lower priority waits in a line that cannot use these places.
         let lead = (self.lead[priority] + 1).min(2 * PLACES_BEFORE_LOWER);
         self.lead[priority] = if is_lower_waiting { lead } else { 0 };
@@ -392,7 +395,9 @@ impl<H> Lines<H> {
 
     fn length_of(&self, key: KeyIndex, priority: usize) -> usize {
         let lines = self.lines.values();
-        lines.map(|line| line.waiting[priority].length_of(key)).sum()
+        lines
+            .map(|line| line.waiting[priority].length_of(key))
+            .sum()
     }
 
     /// Takes a ticket out of its line, whether it waits or was called.

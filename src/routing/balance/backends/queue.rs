@@ -27,8 +27,8 @@ use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::claim::{Claim, KeyIndex};
 use crate::backends::limit::LimitReached;
-pub use crate::backends::lines::{FreedCapacity, Congestion, LineId};
-use crate::backends::lines::{QueueEntry, KeyLoads, Lines};
+pub use crate::backends::lines::{Congestion, FreedCapacity, LineId};
+use crate::backends::lines::{KeyLoads, Lines, QueueEntry};
 
 /// The number of the next ticket. All queues share it, because a call can arrive after its waiter
 /// has moved to another queue, and must not be taken for one from there.
@@ -125,7 +125,12 @@ impl WaitQueue {
     ///
     /// # Errors
     /// If the queue is full, and no ticket has to give way.
-    pub fn enter(&self, request: TicketRequest, calls: &Calls, max: u32) -> Result<Ticket, LimitReached> {
+    pub fn enter(
+        &self,
+        request: TicketRequest,
+        calls: &Calls,
+        max: u32,
+    ) -> Result<Ticket, LimitReached> {
         let mut lines = self.lock();
         let is_full = self.len() >= max;
         lines.count_arrival(is_full, request.now_micros);

@@ -184,6 +184,40 @@ fn explanation_shows_what_each_rule_changes_and_what_weir_answers() {
 }
 
 #[test]
+fn explanation_shows_the_priority_and_the_key_in_the_queue() {
+    let text = r#"
+        [[listener]]
+        name = "web"
+        address = "127.0.0.1:80"
+        [[site]]
+        group = "app"
+        priority = "high"
+        route = [{ path_prefix = "/export/", priority = "low" }]
+        [[group]]
+        name = "app"
+        queue.fair_by = { host = true }
+        backend = [{ address = "10.0.0.1:80", requests_max = 4 }]
+    "#;
+    let config = weir_config::load(text, "test").unwrap();
+    let table = plan(
+        &config,
+        &Resolved::default(),
+        Epoch(1),
+        &mut Registry::new(1),
+    )
+    .table;
+    for (target, expected) in [
+        ("/", "queue: priority high, key acme.test"),
+        ("/export/all", "queue: priority low, key acme.test"),
+    ] {
+        assert_eq!(
+            on(&table, "web", &to("acme.test", target)).handling,
+            [expected]
+        );
+    }
+}
+
+#[test]
 fn explanation_shows_cors_compression_pages_and_conditions() {
     let text = r#"
         [[listener]]

@@ -132,6 +132,13 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         arguments: &[&str],
     ) -> Option<ProxyRule> {
         let (from, report) = (line.id, self.acls.file.report);
+        if self.acls.is_tcp {
+            report.missing(
+                from,
+                "TCP connections have the priority of their site; see priority",
+            );
+            return None;
+        }
         let class = arguments.first().and_then(|sample| {
             let number = sample.strip_prefix("int(")?.strip_suffix(')')?;
             number.parse::<i64>().ok()

@@ -2,3 +2,4 @@
 
 mod queue;
 mod queue_model;
+mod queue_order;

@@ -6,11 +6,26 @@ use std::task::Waker;
 
 use weir_base::id::GroupSlot;
 use weir_base::slab::Key;
+use weir_config::{Priority, QueueOrder};
 
+use crate::backends::claim::Claim;
 use crate::backends::limit::{LimitCounter, Limited};
-use crate::backends::queue::{Call, Calls, LineId, Ticket, WaitQueue, Waiter};
+use crate::backends::queue::{
+    Call, Calls, FreedCapacity, LineId, Ticket, TicketRequest, WaitQueue, Waiter,
+};
 
-const LINE: LineId = (GroupSlot(0), false, None);
+pub(super) const LINE: LineId = (GroupSlot(0), false, None);
+
+/// Returns the request of a client without a key.
+pub(super) fn request(line: LineId, client: u32) -> TicketRequest {
+    TicketRequest {
+        line,
+        waiter: Waiter::Client(Key::new(client, 0)),
+        claim: Claim::anonymous(Priority::Normal),
+        order: QueueOrder::Auto,
+        now_micros: 0,
+    }
+}
 
 struct Worker {
     queue: WaitQueue,
@@ -35,8 +50,7 @@ impl Worker {
     }
 
     fn enter(&self, line: LineId, client: u32) -> Ticket {
-        let waiter = Waiter::Client(Key::new(client, 0));
-        let ticket = self.queue.enter(line, waiter, &self.calls, 4);
+        let ticket = self.queue.enter(request(line, client), &self.calls, 4);
         ticket.expect("room")
     }
 
@@ -57,9 +71,9 @@ impl Worker {
 fn released_capacity_goes_to_the_oldest_ticket() {
     let worker = Worker::new();
     let tickets = [1, 2, 3].map(|client| worker.wait(LINE, client));
-    worker.queue.release();
+    worker.queue.release(FreedCapacity::Request);
     assert_eq!(worker.called_clients(), [1]);
-    worker.queue.release();
+    worker.queue.release(FreedCapacity::Request);
     assert_eq!(worker.called_clients(), [2]);
     drop(tickets);
     assert!(worker.queue.is_empty() && !worker.queue.has_line(LINE));
@@ -81,11 +95,11 @@ fn first_ticket_looks_for_capacity_that_was_free_before() {
 fn capacity_of_a_called_ticket_that_leaves_goes_to_the_next() {
     let worker = Worker::new();
     let mut tickets = [1, 2].map(|client| Some(worker.wait(LINE, client)));
-    worker.queue.release();
+    worker.queue.release(FreedCapacity::Request);
     assert_eq!(worker.called_clients(), [1]);
     tickets[0] = None;
     assert_eq!(worker.called_clients(), [2]);
-    tickets[1].take().expect("a ticket").served();
+    tickets[1].take().expect("a ticket").served(0);
     assert!(worker.called().is_empty());
 }
 
@@ -93,9 +107,9 @@ fn capacity_of_a_called_ticket_that_leaves_goes_to_the_next() {
 fn call_is_repeated_if_capacity_was_released_meanwhile() {
     let worker = Worker::new();
     let ticket = worker.wait(LINE, 1);
-    worker.queue.release();
+    worker.queue.release(FreedCapacity::Request);
     let first = worker.called();
-    worker.queue.release();
+    worker.queue.release(FreedCapacity::Request);
     ticket.wait_again(&first[0]);
     let second = worker.called();
     assert!(ticket.is_called(&second[0]));
@@ -107,8 +121,8 @@ fn call_is_repeated_if_capacity_was_released_meanwhile() {
 fn spare_capacity_goes_to_the_next_ticket() {
     let worker = Worker::new();
     let _first = worker.wait(LINE, 1);
-    worker.queue.release();
-    worker.queue.release();
+    worker.queue.release(FreedCapacity::Request);
+    worker.queue.release(FreedCapacity::Request);
     assert_eq!(worker.called_clients(), [1]);
     let _second = worker.enter(LINE, 2);
     let _third = worker.enter(LINE, 3);
@@ -127,25 +141,38 @@ fn new_capacity_of_unknown_size_is_offered_to_all() {
 fn requests_of_another_line_do_not_wait_behind() {
     let worker = Worker::new();
     let subset = (GroupSlot(1), false, None);
-    let _ticket = worker.wait(subset, 1);
+    let ticket = worker.wait(subset, 1);
     assert!(worker.queue.has_line(subset) && !worker.queue.has_line(LINE));
     let _other = worker.wait(LINE, 2);
-    worker.queue.release();
-    assert_eq!(
-        worker.called_clients().len(),
-        2,
-        "either may be able to use it"
-    );
+    worker.queue.release(FreedCapacity::Request);
+    let [call] = worker.called()[..] else {
+        panic!("one place, one call");
+    };
+    ticket.wait_again(&call);
+    assert_eq!(worker.called_clients(), [2]);
+}
+
+#[test]
+fn releases_of_different_kinds_are_offered_one_after_the_other() {
+    let worker = Worker::new();
+    let [first, second, _third] = [1, 2, 3].map(|client| worker.wait(LINE, client));
+    worker.queue.release(FreedCapacity::Request);
+    worker.queue.release(FreedCapacity::Connection);
+    assert_eq!(worker.called_clients(), [1]);
+    first.served(0);
+    assert_eq!(worker.called_clients(), [2], "there may be two places");
+    second.served(0);
+    assert_eq!(worker.called_clients(), [3]);
 }
 
 #[test]
 fn queue_is_bounded() {
     let worker = Worker::new();
     let mut tickets = Vec::from([1, 2, 3, 4].map(|client| worker.wait(LINE, client)));
-    let (waiter, calls) = (Waiter::Client(Key::new(5, 0)), &worker.calls);
-    assert!(worker.queue.enter(LINE, waiter, calls, 4).is_err());
+    let enter = || worker.queue.enter(request(LINE, 5), &worker.calls, 4);
+    assert!(enter().is_err());
     tickets.pop();
-    assert!(worker.queue.enter(LINE, waiter, calls, 4).is_ok());
+    assert!(enter().is_ok());
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Model checking (`loom`) of the queue: runs its real code over instrumented locks and atomics,
 //! through the possible interleavings of several workers.
 //!
-//! The workers share one unit of capacity, and each needs it once. A waiting worker sleeps without
-//! a time limit, so a unit that is not offered to it causes a deadlock, which `loom` reports.
+//! A waiting worker sleeps without a time limit, so a unit of capacity that is not offered to it
+//! causes a deadlock, which `loom` reports.
 
 use std::task::{Wake, Waker};
 
@@ -10,10 +10,11 @@ use loom::sync;
 use loom::sync::Arc;
 use loom::sync::atomic::{AtomicU32, Ordering};
 use loom::thread;
-use weir_base::id::GroupSlot;
+use weir_base::id::{GroupSlot, WorkerId};
 use weir_base::slab::Key;
+use weir_config::{Priority, QueueOrder};
 
-use crate::backends::limit;
+use crate::backends::claim::Claim;
 
 // The real source file, compiled with the types of `loom` instead of those of `std`.
 #[expect(
@@ -24,7 +25,7 @@ use crate::backends::limit;
 #[expect(dead_code, unreachable_pub, reason = "the model uses a part of it")]
 mod queue;
 
-use queue::{Calls, WaitQueue, Waiter};
+use queue::{Calls, FreedCapacity, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter};
 
 /// Lets a worker sleep until it is woken.
 struct Sleep(sync::Notify);
@@ -52,28 +53,37 @@ impl Node {
         taken.is_ok()
     }
 
-    fn give_back(&self) {
+    /// Ends a request, which releases two kinds of capacity.
+    fn give_back(&self, in_flight: InFlightGuard) {
+        drop(in_flight);
         self.taken.fetch_sub(1, Ordering::AcqRel);
-        self.queue.release();
+        self.queue.release(FreedCapacity::Request);
+        self.queue.release(FreedCapacity::Connection);
     }
 
-    /// Serves one request, as a worker does.
-    fn serve(&self, worker: u32) {
-        let line = (GroupSlot(0), false, None);
-        let is_first = self.queue.is_empty() || !self.queue.has_line(line);
+    /// Serves one request as a worker does, in a queue with room for `max`. Returns false if the
+    /// request is refused.
+    fn serve(&self, request: TicketRequest, max: u32) -> bool {
+        let is_first = self.queue.is_empty() || !self.queue.has_line(request.line);
         if is_first && self.take() {
-            return self.give_back();
+            self.give_back(self.queue.count_in_flight(&request.claim));
+            return true;
         }
         let sleep = std::sync::Arc::new(Sleep(sync::Notify::new()));
         let calls = Calls::new(Waker::from(std::sync::Arc::clone(&sleep)));
-        let waiter = Waiter::Client(Key::new(worker, 0));
-        let ticket = self.queue.enter(line, waiter, &calls, 9);
-        let ticket = ticket.expect("room");
+        let Ok(ticket) = self.queue.enter(request, &calls, max) else {
+            return false;
+        };
         loop {
             while let Some(call) = calls.pop() {
+                if call.is_displaced {
+                    return false;
+                }
                 if self.take() {
-                    ticket.served();
-                    return self.give_back();
+                    let in_flight = self.queue.count_in_flight(&request.claim);
+                    ticket.served(0);
+                    self.give_back(in_flight);
+                    return true;
                 }
                 ticket.wait_again(&call);
             }
@@ -82,25 +92,102 @@ impl Node {
             }
         }
     }
+
+    /// Adds a ticket that has found no capacity.
+    fn wait(&self, request: TicketRequest) -> (Ticket, Calls) {
+        let calls = Calls::new(Waker::noop().clone());
+        let ticket = self.queue.enter(request, &calls, 9).expect("room");
+        while let Some(call) = calls.pop() {
+            ticket.wait_again(&call);
+        }
+        (ticket, calls)
+    }
+}
+
+/// Returns the request of a worker with a key of its own, in the line of `line_of`.
+fn request(worker: u16, line_of: u16, priority: Priority) -> TicketRequest {
+    TicketRequest {
+        line: (GroupSlot(0), false, Some(WorkerId(line_of))),
+        waiter: Waiter::Client(Key::new(worker.into(), 0)),
+        claim: Claim::of_hash(worker.into(), priority),
+        order: QueueOrder::Newest,
+        now_micros: 0,
+    }
+}
+
+fn check(model: impl Fn() + Send + Sync + 'static) {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound = Some(2);
+    // Three threads have more interleavings than a test has time for.
+    builder.max_permutations = Some(5_000);
+    builder.checkpoint_interval = 1_000;
+    builder.check(model);
+}
+
+/// Lets three workers share one unit of capacity; returns whether each request was served.
+fn serve_together(requests: [TicketRequest; 3], max: u32) -> [bool; 3] {
+    let node = Arc::new(Node::default());
+    let [first, second] = [requests[1], requests[2]].map(|request| {
+        let node = Arc::clone(&node);
+        thread::spawn(move || node.serve(request, max))
+    });
+    let own = node.serve(requests[0], max);
+    let [first, second] = [first, second].map(|worker| worker.join().expect("no panic"));
+    assert_eq!(node.queue.len(), 0);
+    [own, first, second]
 }
 
 #[test]
 fn every_worker_gets_the_capacity_that_others_release() {
-    let mut model = loom::model::Builder::new();
-    model.preemption_bound = Some(2);
-    // Three threads have more interleavings than a test has time for.
-    model.max_permutations = Some(20_000);
-    model.check(|| {
-        let node = Arc::new(Node::default());
-        let others = (1..3).map(|worker| {
-            let node = Arc::clone(&node);
-            thread::spawn(move || node.serve(worker))
+    for last_line in [0, 1] {
+        check(move || {
+            let requests = [
+                request(0, 0, Priority::Normal),
+                request(1, 0, Priority::Low),
+                request(2, last_line, Priority::Normal),
+            ];
+            assert_eq!(serve_together(requests, 9), [true; 3]);
         });
-        let others: Vec<_> = others.collect();
-        node.serve(0);
-        for other in others {
-            other.join().expect("no panic");
+    }
+}
+
+#[test]
+fn displaced_request_learns_of_it_and_takes_no_capacity_with_it() {
+    check(|| {
+        let requests = [
+            request(0, 0, Priority::Low),
+            request(1, 0, Priority::Normal),
+            request(2, 0, Priority::High),
+        ];
+        let served = serve_together(requests, 1);
+        assert!(served.contains(&true));
+    });
+}
+
+#[test]
+fn worker_that_frees_a_place_cannot_take_it_from_a_key_with_fewer_requests() {
+    check(|| {
+        let node = Arc::new(Node::default());
+        let [busy, other] = [0, 1].map(|worker| request(worker, worker, Priority::Normal));
+        assert!(node.take());
+        let [ending, _staying] = [(); 2].map(|()| node.queue.count_in_flight(&busy.claim));
+        let (other_ticket, other_calls) = node.wait(other);
+        let (busy_ticket, busy_calls) = node.wait(busy);
+
+        let shared = Arc::clone(&node);
+        let other_worker = thread::spawn(move || {
+            if other_calls.pop().is_none() {
+                return Some(other_ticket);
+            }
+            assert!(shared.take());
+            other_ticket.served(0);
+            None
+        });
+        node.give_back(ending);
+        while let Some(call) = busy_calls.pop() {
+            assert!(!node.take(), "the place belongs to the other key");
+            busy_ticket.wait_again(&call);
         }
-        assert_eq!(node.queue.len(), 0);
+        other_worker.join().expect("no panic");
     });
 }

@@ -3,15 +3,15 @@
 use std::task::Waker;
 
 use proptest::prelude::*;
-use weir_balance::backends::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
 use weir_balance::backends::claim::Claim;
+use weir_balance::backends::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
 use weir_balance::backends::queue::{Calls, TicketRequest, Waiter};
-use weir_config::{Priority, QueueOrder};
 use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::Group;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, ListenerSlot, WorkerId};
 use weir_config::PolicyKind;
+use weir_config::{Priority, QueueOrder};
 
 use crate::compile::{Plan, Resolved, plan};
 use crate::registry::Registry;
