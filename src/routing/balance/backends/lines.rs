@@ -17,10 +17,9 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use weir_base::id::{GroupSlot, WorkerId};
@@ -65,9 +64,9 @@ pub struct Congestion {
 }
 
 /// The number of requests in flight for each key; called tickets count as well. The counters are
-/// allocated at their first use.
-#[derive(Default)]
-pub(super) struct KeyLoads(OnceLock<Box<[AtomicU32; KEYS]>>);
+/// allocated at their first use, and a clone has the same ones.
+#[derive(Clone, Default)]
+pub(super) struct KeyLoads(Arc<OnceLock<Box<[AtomicU32; KEYS]>>>);
 
 /// A ticket, as the lines know it. `H` is the means to call its holder.
 #[derive(Clone)]
@@ -80,7 +79,7 @@ pub(super) struct QueueEntry<H> {
 
 pub(super) struct Lines<H> {
     lines: BTreeMap<LineId, Line<H>>,
-    loads: Arc<KeyLoads>,
+    loads: KeyLoads,
     /// The tickets that were called, with the turn that their key had.
     called: BTreeMap<u64, Turn>,
     called_by_priority: [u32; PRIORITIES],
@@ -137,7 +136,7 @@ impl KeyLoads {
 }
 
 impl<H> Lines<H> {
-    pub(super) fn new(loads: Arc<KeyLoads>) -> Lines<H> {
+    pub(super) fn new(loads: KeyLoads) -> Lines<H> {
         Lines {
             lines: BTreeMap::new(),
             loads,

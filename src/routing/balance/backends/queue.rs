@@ -42,7 +42,7 @@ struct Queue {
     /// The number of tickets; changed only while `lines` is locked.
     tickets: AtomicU32,
     lines: Mutex<Lines<TicketHolder>>,
-    loads: std::sync::Arc<KeyLoads>,
+    loads: KeyLoads,
     /// The requests that were refused for lack of capacity, by priority.
     refused: [AtomicU64; Priority::ALL.len()],
 }
@@ -89,10 +89,10 @@ pub struct Call {
 
 impl Default for Queue {
     fn default() -> Queue {
-        let loads = std::sync::Arc::default();
+        let loads = KeyLoads::default();
         Queue {
             tickets: AtomicU32::new(0),
-            lines: Mutex::new(Lines::new(std::sync::Arc::clone(&loads))),
+            lines: Mutex::new(Lines::new(loads.clone())),
             loads,
             refused: Default::default(),
         }
