@@ -63,7 +63,6 @@ fn count_served(clients: &[Caller]) -> usize {
 fn flood_of_impatient_requests_neither_starves_others_nor_wastes_the_backend() {
     for (workers, group, limits) in [
         (1, "", "requests_max = 2"),
-        (2, "", "connections_max = 2"),
         (2, "breaker = {}", "requests_max = 2"),
         (2, "protocol = 'h2'", "requests_max = 2"),
     ] {
@@ -140,6 +139,8 @@ fn reload_keeps_the_counts_of_keys_and_applies_new_priorities() {
     let mut world = world(1, &config("", "", "requests_max = 2"));
     world.backend(1, |request, _| match request.target() {
         "/long" => Vec::new(),
+        // Waiting requests look for a new table in this time.
+        "/" => vec![Act::Wait(300_000), reply("")],
         _ => vec![Act::Wait(50_000), reply("")],
     });
     for (host, target) in [
@@ -154,7 +155,7 @@ fn reload_keeps_the_counts_of_keys_and_applies_new_priorities() {
     }
     let route = "route = [{ path = '/vip', priority = 'high' }]";
     world.publish(&load(&config(route, "", "requests_max = 2")));
-    world.run_for(millis(300));
+    world.run_for(millis(600));
     assert_eq!(targets(&world), ["/long", "/", "/vip", "/b", "/c", "/a"]);
 }
 

@@ -269,7 +269,10 @@ impl Placement {
         };
         let queue = &group.queue.waiting;
         match fault {
-            Fault::ClientAborted | Fault::DeadlineExceeded => queue.client_left(now_micros),
+            Fault::ClientAborted | Fault::DeadlineExceeded => {
+                let claim = self.claim().unwrap_or(Claim::anonymous(priority));
+                queue.client_left(&claim, now_micros);
+            }
             Fault::GroupFull => queue.count_refused(priority),
             _ => {}
         }

@@ -74,6 +74,10 @@ impl<T> FairOrder<T> {
         self.by_rank.first().map(|(rank, _)| *rank)
     }
 
+    pub(super) fn next_key(&self) -> Option<KeyIndex> {
+        self.by_rank.first().map(|(_, key)| *key)
+    }
+
     pub(super) fn longest(&self) -> Option<Longest<'_, T>> {
         let &(length, Reverse(number), key) = self.by_length.last()?;
         Some(Longest {

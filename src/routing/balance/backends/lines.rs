@@ -27,7 +27,7 @@ use weir_config::{Priority, QueueOrder};
 
 use super::claim::{Claim, KEYS, KeyIndex};
 use super::fair_order::{FairOrder, Longest, Rank, Turn};
-use super::losses::Losses;
+use super::losses::{GivingUp, Losses};
 
 const PRIORITIES: usize = Priority::ALL.len();
 /// Number of places that a priority gets for each place of the lower ones.
@@ -54,6 +54,7 @@ pub enum FreedCapacity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Congestion {
     pub lasted: Duration,
+    /// True if the newest requests of the longest key go first.
     pub is_newest_first: bool,
     /// The claim of a request of the key with the most waiting requests.
     pub longest: Claim,
@@ -94,7 +95,7 @@ pub(super) struct Lines<H> {
     /// For each priority, the places that it got while a lower one waited, and has not made up for.
     lead: [u32; PRIORITIES],
     losses: Losses,
-    clients_give_up: bool,
+    giving_up: GivingUp,
 }
 
 /// Tickets that wait for the same capacity.
@@ -130,8 +131,10 @@ impl KeyLoads {
     }
 
     fn counter(&self, key: KeyIndex) -> &AtomicU32 {
-        let create = || Box::new([const { AtomicU32::new(0) }; KEYS]);
-        &self.0.get_or_init(create)[key.index()]
+        let counters = self
+            .0
+            .get_or_init(|| Box::new([const { AtomicU32::new(0) }; KEYS]));
+        &counters[key.index()]
     }
 }
 
@@ -148,7 +151,7 @@ impl<H> Lines<H> {
             steps: 0,
             lead: [0; PRIORITIES],
             losses: Losses::default(),
-            clients_give_up: false,
+            giving_up: GivingUp::Nobody,
         }
     }
 
@@ -160,21 +163,18 @@ impl<H> Lines<H> {
         self.releases
     }
 
-    /// Counts a request that wants a ticket. If the queue `is_full`, it or another one is lost.
-    pub(super) fn count_arrival(&mut self, is_full: bool, now_micros: u64) {
+    /// Counts a request that wants a ticket.
+    pub(super) fn count_arrival(&mut self, claim: &Claim, now_micros: u64) {
         if self.lines.is_empty() {
             self.losses = Losses::new(now_micros);
         }
-        self.losses.count_arrival(now_micros);
-        if is_full {
-            self.losses.count_loss(now_micros);
-        }
+        self.losses.count_arrival(claim.key(), now_micros);
         self.update_order(now_micros);
     }
 
-    /// Counts a request whose client has left.
-    pub(super) fn count_loss(&mut self, now_micros: u64) {
-        self.losses.count_loss(now_micros);
+    /// Counts a request whose client has left, or for which there is no room.
+    pub(super) fn count_loss(&mut self, claim: &Claim, now_micros: u64) {
+        self.losses.count_loss(claim.key(), now_micros);
         self.update_order(now_micros);
     }
 
@@ -191,7 +191,7 @@ impl<H> Lines<H> {
             .rev()
             .find_map(|priority| self.longest(priority))?;
         let gives_way = longest.oldest.claim.priority() != newcomer.priority()
-            || self.is_newest_first(order)
+            || self.is_newest_first(order, longest.oldest.claim.key())
             || longest.length > self.length_of(newcomer.key(), own_priority) + 1;
         gives_way.then_some(longest.oldest)
     }
@@ -199,7 +199,7 @@ impl<H> Lines<H> {
     /// Adds a ticket. Its line uses `order` from now on.
     pub(super) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
         self.steps += 1;
-        let turn = if self.is_newest_first(order) {
+        let turn = if self.is_newest_key_first(order) {
             Turn::Newest(Reverse(self.steps))
         } else {
             Turn::Since {
@@ -228,25 +228,19 @@ impl<H> Lines<H> {
     pub(super) fn next_call(&mut self) -> Option<QueueEntry<H>> {
         let counted = self.free.into_iter().max().unwrap_or(0);
         let has_place = self.called.len() < counted.max(self.may_have_more.into()) as usize;
-        let next_of = |priority: usize| {
-            let callable = self.lines.iter().filter(|(_, line)| match line.state {
-                LineState::Open => true,
-                LineState::Ready => has_place,
-                LineState::Blocked => false,
-            });
-            let ranks =
-                callable.filter_map(|(id, line)| Some((line.waiting[priority].next_rank()?, id)));
-            ranks.min().map(|(_, id)| (priority, *id))
-        };
         let mut next = None;
-        for (priority, line) in (0..PRIORITIES).filter_map(next_of) {
+        for priority in 0..PRIORITIES {
+            let Some(line) = self.next_line(priority, has_place) else {
+                continue;
+            };
             next = Some((priority, line));
             if !self.yields_to_lower(priority) {
                 break;
             }
         }
         let (priority, id) = next?;
-        let is_newest_first = self.is_newest_first(self.lines.get(&id)?.order);
+        let line = self.lines.get(&id)?;
+        let is_newest_first = self.is_newest_first(line.order, line.waiting[priority].next_key()?);
         let line = self.lines.get_mut(&id)?;
         self.steps += 1;
         let (number, entry, turn) = line.waiting[priority].pop(is_newest_first, self.steps)?;
@@ -360,20 +354,39 @@ impl<H> Lines<H> {
         let mut lines = self.lines.values();
         Some(Congestion {
             lasted,
-            is_newest_first: lines.any(|line| self.is_newest_first(line.order)),
+            is_newest_first: lines.any(|line| self.is_newest_first(line.order, claim.key())),
             longest: claim,
             waiting: lengths.sum::<usize>() as u32,
             in_flight: self.loads.get(claim.key()),
         })
     }
 
-    fn update_order(&mut self, now_micros: u64) {
-        self.clients_give_up = self.losses.clients_give_up(now_micros);
+    /// Returns the line with the next ticket of a priority, among those that may be called.
+    fn next_line(&self, priority: usize, has_place: bool) -> Option<LineId> {
+        let callable = self.lines.iter().filter(|(_, line)| match line.state {
+            LineState::Open => true,
+            LineState::Ready => has_place,
+            LineState::Blocked => false,
+        });
+        callable
+            .filter_map(|(id, line)| Some((line.waiting[priority].next_rank()?, *id)))
+            .min()
+            .map(|(_, id)| id)
     }
 
-    fn is_newest_first(&self, order: QueueOrder) -> bool {
+    fn update_order(&mut self, now_micros: u64) {
+        self.giving_up = self.losses.giving_up(now_micros);
+    }
+
+    /// Returns whether the newest request of a key goes before its others.
+    fn is_newest_first(&self, order: QueueOrder, key: KeyIndex) -> bool {
+        self.is_newest_key_first(order)
+            || order == QueueOrder::Auto && self.giving_up == GivingUp::Key(key)
+    }
+
+    fn is_newest_key_first(&self, order: QueueOrder) -> bool {
         match order {
-            QueueOrder::Auto => self.clients_give_up,
+            QueueOrder::Auto => self.giving_up == GivingUp::Many,
             QueueOrder::Oldest => false,
             QueueOrder::Newest => true,
         }

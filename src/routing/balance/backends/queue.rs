@@ -132,11 +132,14 @@ impl WaitQueue {
         max: u32,
     ) -> Result<Ticket, LimitReached> {
         let mut lines = self.lock();
-        let is_full = self.len() >= max;
-        lines.count_arrival(is_full, request.now_micros);
-        let displaced = if is_full {
-            let displaced = lines.displaced_by(&request.claim, request.order);
-            Some(displaced.ok_or(LimitReached)?.clone())
+        lines.count_arrival(&request.claim, request.now_micros);
+        let displaced = if self.len() >= max {
+            let displaced = lines.displaced_by(&request.claim, request.order).cloned();
+            let lost = displaced
+                .as_ref()
+                .map_or(request.claim, |entry| entry.claim);
+            lines.count_loss(&lost, request.now_micros);
+            Some(displaced.ok_or(LimitReached)?)
         } else {
             self.0.tickets.fetch_add(1, SeqCst);
             None
@@ -206,9 +209,9 @@ impl WaitQueue {
 
     /// Records that a client has left before its response began, whether its request waited or was
     /// in flight.
-    pub fn client_left(&self, now_micros: u64) {
+    pub fn client_left(&self, claim: &Claim, now_micros: u64) {
         if !self.is_empty() {
-            self.lock().count_loss(now_micros);
+            self.lock().count_loss(claim, now_micros);
         }
     }
 

@@ -57,6 +57,14 @@ impl Group {
         }
     }
 
+    /// Reports that clients with these keys have left.
+    fn lose(&self, keys: &[u64]) {
+        for key in keys {
+            self.queue
+                .client_left(&Claim::of_hash(*key, Normal), self.now);
+        }
+    }
+
     /// Frees places together, and returns the requests that get them. They stay in flight.
     fn free(&mut self, places: u32) -> Vec<u32> {
         self.queue.release_many(FreedCapacity::Request, places);
@@ -155,8 +163,7 @@ fn full_queue_refuses_the_longest_key_of_the_lowest_priority() {
 fn newest_go_first_only_while_clients_give_up() {
     let mut group = Group::new(99);
     group.arrive([1; 10], Normal);
-    group.queue.client_left(group.now);
-    group.queue.client_left(group.now);
+    group.lose(&[8, 9]);
     assert_eq!(group.serve(1), [0], "the queue has only just formed");
 
     group.now = 600 * MILLISECOND;
@@ -177,11 +184,21 @@ fn newest_go_first_only_while_clients_give_up() {
 }
 
 #[test]
+fn losses_of_one_key_do_not_change_the_order_of_others() {
+    let mut group = Group::new(99);
+    group.arrive([1; 10], Normal);
+    group.now = 600 * MILLISECOND;
+    group.lose(&[1; 4]);
+    group.arrive([2, 2, 3], Normal);
+    assert_eq!(group.serve(5), [9, 10, 12, 8, 11]);
+}
+
+#[test]
 fn key_that_keeps_sending_is_not_always_the_newest() {
     let mut group = Group::new(99);
     group.arrive([1, 2, 3], Normal);
     group.now = 600 * MILLISECOND;
-    group.queue.client_left(group.now);
+    group.lose(&[9]);
     let mut served = Vec::new();
     for _ in 0..3 {
         group.arrive([1], Normal);
