@@ -11,9 +11,9 @@
 //! for the place, and the worker that has freed it would win whatever the order says. A line whose
 //! call finds no capacity is *blocked* until the next release, and the place goes to another line.
 //!
-//! **No place is lost.** A request that ends releases several kinds of [`FreedCapacity`], which usually
-//! make one place together. Whenever there may be more places than were counted, further tickets
-//! are called one at a time, until all lines are blocked.
+//! **No place is lost.** A request that ends releases several kinds of [`FreedCapacity`], which
+//! usually make one place together. Whenever there may be more places than were counted, further
+//! tickets are called one at a time, until all lines are blocked.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
