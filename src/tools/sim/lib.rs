@@ -25,7 +25,7 @@ pub mod summary;
 mod tests;
 mod world;
 
-pub use outcome::{Failed, FinishedRequest, Outcome};
+pub use outcome::{Failed, FinishedRequest, KindOutcome, Outcome};
 pub use rng::Work;
 pub use scenario::{Entrant, Scenario};
 pub use server::Discipline;

@@ -19,6 +19,8 @@ pub(super) enum Purpose {
     Rivals,
     Work,
     Probes,
+    Shares,
+    Kinds,
 }
 
 /// A stream of random numbers.

@@ -154,6 +154,19 @@ impl SimulatedServer {
         (rate > 0.0).then(|| self.at + (first.done - self.given).max(0.0) / rate)
     }
 
+    /// Returns the job that is done next, after a call of [`SimulatedServer::next`].
+    pub(super) fn first(&self) -> Option<Job> {
+        self.running.peek().map(|first| first.job)
+    }
+
+    /// Gives more work to the job that is done at `now`, which keeps its core.
+    pub(super) fn extend(&mut self, now: f64, work: f64) {
+        self.advance(now);
+        if let Some(mut first) = self.running.peek_mut() {
+            first.done += work;
+        }
+    }
+
     /// Removes the job that is done at `now`, as returned by [`SimulatedServer::next`].
     pub(super) fn finish(&mut self, now: f64) -> Option<Job> {
         self.advance(now);

@@ -75,7 +75,7 @@ impl Row {
     }
 }
 
-const HEADS: [&str; 13] = [
+const HEADS: [&str; 14] = [
     "policy",
     "p50 ms",
     "p95 ms",
@@ -87,7 +87,8 @@ const HEADS: [&str; 13] = [
     "req/s",
     "available",
     "busiest",
-    "imbalance",
+    "shares",
+    "lopsided",
     "retries",
 ];
 
@@ -113,11 +114,42 @@ pub fn table(rows: &[Row]) -> String {
             format!("{:.0}", row.figure(Outcome::throughput).mean),
             format!("{available:.4}%"),
             format!("{:.1}%", row.figure(Outcome::utilisation_max).mean * 100.0),
-            format!("{:.3}", row.figure(Outcome::imbalance).mean),
+            format!(
+                "{:.2}-{:.2}",
+                row.figure(Outcome::share_min).mean,
+                row.figure(Outcome::imbalance).mean
+            ),
+            format!("{:.1}%", row.figure(Outcome::lopsided).mean * 100.0),
             format!("{:.2}%", retried.mean * 100.0),
         ]);
     }
-    aligned(&lines)
+    aligned(&lines) + &kinds_table(rows)
+}
+
+/// Formats the results of each kind of requests; empty if there is only one.
+fn kinds_table(rows: &[Row]) -> String {
+    let heads = ["policy", "kind", "sent/s", "served", "p95 ms", "p99 ms"];
+    let mut lines = vec![heads.map(str::to_owned).to_vec()];
+    for row in rows {
+        let kinds = row.outcomes.iter().take(1).flat_map(|first| &first.kinds);
+        for (at, kind) in kinds.enumerate().filter(|(_, kind)| kind.requests > 0) {
+            let rate = row.figure(|outcome| outcome.kinds[at].requests as f64 / outcome.seconds);
+            let served = row.figure(|outcome| outcome.kinds[at].availability() * 100.0);
+            let millis = |share| row.figure(|outcome| outcome.kinds[at].quantile(share) * 1000.0);
+            lines.push(vec![
+                row.name.clone(),
+                kind.name.clone(),
+                format!("{:.0}", rate.mean),
+                format!("{:.2}%", served.mean),
+                shown(millis(0.95)),
+                shown(millis(0.99)),
+            ]);
+        }
+    }
+    if lines.len() <= rows.len() + 1 {
+        return String::new();
+    }
+    format!("\n{}", aligned(&lines))
 }
 
 fn shown(figure: Figure) -> String {
@@ -216,17 +248,10 @@ const QUANTILES: [(&str, f64); 5] = [
 ];
 
 fn run_of(outcome: &Outcome) -> Map<String, Value> {
-    let failed: Map<String, Value> = [
-        Failed::Closed,
-        Failed::Error,
-        Failed::Nobody,
-        Failed::NodeLost,
-        Failed::Refused,
-        Failed::TimedOut,
-    ]
-    .into_iter()
-    .map(|kind| (kind.name().to_owned(), outcome.failed[kind as usize].into()))
-    .collect();
+    let failed: Map<String, Value> = Failed::ALL
+        .into_iter()
+        .map(|kind| (kind.name().to_owned(), outcome.failed[kind as usize].into()))
+        .collect();
     let mut line = Map::new();
     line.insert("seed".into(), outcome.seed.into());
     line.insert("requests".into(), outcome.requests.into());
@@ -242,6 +267,17 @@ fn run_of(outcome: &Outcome) -> Map<String, Value> {
     }
     line.insert("max_ms".into(), (outcome.longest() * 1000.0).into());
     line.insert("imbalance".into(), outcome.imbalance().into());
+    line.insert("lopsided".into(), outcome.lopsided().into());
+    let kinds = outcome.kinds.iter().map(|kind| {
+        json!({
+            "name": kind.name,
+            "requests": kind.requests,
+            "availability": kind.availability(),
+            "p95_ms": kind.quantile(0.95) * 1000.0,
+            "p99_ms": kind.quantile(0.99) * 1000.0,
+        })
+    });
+    line.insert("kinds".into(), kinds.collect());
     line.insert("utilisation".into(), outcome.utilisation.clone().into());
     line.insert("picks".into(), outcome.picks.clone().into());
     line

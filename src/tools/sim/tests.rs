@@ -5,6 +5,7 @@
 //! `benches/results/sim.md`.
 
 mod breaker;
+mod kinds;
 mod target;
 mod telling;
 

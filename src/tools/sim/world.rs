@@ -3,13 +3,17 @@
 //! Virtual time jumps from event to event. All random numbers come from streams of the seed, and
 //! events at the same time have a fixed order, so a run is reproducible by its seed.
 
+mod clients;
 mod propagation;
+mod queue;
 mod request;
 mod run;
 
 use std::collections::VecDeque;
+use std::task::Waker;
 
 use weir_balance::backends::attempt::{Attempts, BackendPermits};
+use weir_balance::backends::queue::{Calls, Ticket};
 use weir_base::id::BackendIndex;
 use weir_config::Config;
 use weir_health::Moment;
@@ -18,10 +22,10 @@ use self::propagation::Prober;
 use super::backend::SimulatedBackend;
 use super::balancer::Balancer;
 use super::event_queue::{EventQueue, Moments};
-use super::outcome::{FinishedRequest, Outcome};
+use super::outcome::{FinishedRequest, KindOutcome, Outcome};
 use super::reports::Reports;
 use super::rng::{Purpose, Rng};
-use super::scenario::{Entrant, LoadView, Scenario};
+use super::scenario::{Entrant, LoadView, RequestKind, Scenario};
 use super::server::Job;
 
 /// The time on weir's clock when a run begins, in seconds. Like a real clock, it does not begin at
@@ -34,11 +38,15 @@ enum Event {
     Answer(Job, u16),
     /// Contention of a backend begins or ends.
     Antagonist(u32),
+    /// An upgraded connection is closed.
+    Closes(Job),
     Fails(usize),
     /// Nodes send how many requests they have in flight, for `adaptive`. The message arrives as
     /// `Gossiped`.
     Gossip,
     Gossiped(Vec<Vec<u32>>),
+    /// The client of the request with this entry and number stops waiting.
+    LosesPatience(u32, u64),
     /// The numbers that were sent at `Mesh` arrive.
     MeshArrived(Vec<Vec<u32>>),
     /// The measured interval begins.
@@ -53,10 +61,14 @@ enum Event {
     Probe,
     /// The client of a lost node sends its request to another node.
     Reconnects(u32),
+    /// A request of this kind arrives from this client.
+    Sends(usize, usize),
     /// All nodes read the real load of all backends.
     Snapshot,
     /// Health trackers update.
     Tick,
+    /// The request with this entry and number has been in the queue for too long.
+    WaitEnds(u32, u64),
     /// The speed of a warming backend is updated.
     Warms(u32),
 }
@@ -67,8 +79,16 @@ struct Request {
     number: u64,
     /// Changes with each attempt, which invalidates events of earlier attempts.
     generation: u32,
+    /// Index of its kind in the scenario.
+    kind: usize,
+    /// Number of its client among those of its kind.
+    client: usize,
+    /// Whether a node is handling the request.
     open: bool,
+    /// Whether its result is still to be recorded.
     counts: bool,
+    /// Whether the client has the head of a response that goes on.
+    has_head: bool,
     /// Whether the backend is working on the request.
     working: bool,
     worker: u16,
@@ -89,6 +109,8 @@ struct Request {
     attempts: Attempts,
     /// The permits that the request holds at its backend.
     permits: BackendPermits,
+    /// Its place in the queue of the group.
+    ticket: Option<Ticket>,
 }
 
 /// The state of one run.
@@ -116,6 +138,8 @@ struct World<'s> {
     deadlines: VecDeque<(f64, Job)>,
     timeout: f64,
     events: EventQueue<Event>,
+    /// The calls of all queues.
+    calls: Calls,
     reports: Reports,
     arrivals: Rng,
     places: Rng,
@@ -125,6 +149,8 @@ struct World<'s> {
     failures: Rng,
     draws: Rng,
     probing: Rng,
+    shares: Rng,
+    kinds: Rng,
     next_arrival: f64,
     number: u64,
     /// Measured requests that have not finished.
@@ -187,6 +213,9 @@ impl<'s> World<'s> {
         let timeout = group.answer_timeout().duration().as_secs_f64();
         let weights = group.backends.iter().map(|one| one.weight).collect();
         let probes = run.config.groups[0].probe.is_some();
+        let mut outcome = Outcome::new(seed, scenario.duration, weights);
+        let kinds = scenario.traffic.kinds.iter();
+        outcome.kinds = kinds.map(|kind| KindOutcome::new(&kind.name)).collect();
         World {
             now: 0.0,
             present: vec![0; backends.len()],
@@ -198,6 +227,7 @@ impl<'s> World<'s> {
             deadlines: VecDeque::new(),
             timeout,
             events: EventQueue::new(),
+            calls: Calls::new(Waker::noop().clone()),
             reports: Reports::new(if probes { backends.len() } else { 0 }),
             arrivals: Rng::new(seed, Purpose::Arrivals),
             places: Rng::new(seed, Purpose::Places),
@@ -207,12 +237,14 @@ impl<'s> World<'s> {
             failures: Rng::new(seed, Purpose::Failures),
             draws: Rng::new(seed, Purpose::Rivals),
             probing: Rng::new(seed, Purpose::Probes),
+            shares: Rng::new(seed, Purpose::Shares),
+            kinds: Rng::new(seed, Purpose::Kinds),
             probers: Vec::new(),
             next_arrival: f64::INFINITY,
             number: 0,
             missing: 0,
             measuring: false,
-            outcome: Outcome::new(seed, scenario.duration, weights),
+            outcome,
             watch,
             replayed: run.replayed.map(<[ReplayedRequest]>::iter),
             config: run.config,
@@ -231,6 +263,10 @@ impl<'s> World<'s> {
 
     fn moment(&self) -> Moment {
         Moment::from_secs_f64(self.now)
+    }
+
+    fn kind_of(&self, id: u32) -> &'s RequestKind {
+        &self.scenario.traffic.kinds[self.requests[id as usize].kind]
     }
 
     fn is_alive(requests: &[Request], job: Job) -> bool {

@@ -74,7 +74,7 @@ pub struct Outage {
 pub enum OutageKind {
     /// Connections are refused, and requests in flight are lost.
     Crash,
-    /// The backend responds with errors, without doing any work.
+    /// The backend responds without doing any work: with errors, or with a default page.
     Errors {
         status: u16,
         /// Seconds until the response.
@@ -171,7 +171,7 @@ pub(super) fn read_failure(
     let kind = match word(&mut section, "kind", &words, problems).unwrap_or(OutageWord::Crash) {
         OutageWord::Crash => OutageKind::Crash,
         OutageWord::Errors => OutageKind::Errors {
-            status: count(&mut section, "status", 503, 400..=599, problems) as u16,
+            status: count(&mut section, "status", 503, 200..=599, problems) as u16,
             after: time(&mut section, "after", 0.001, problems),
             portion: number(&mut section, "portion", 1.0, 0.0..=1.0, problems),
         },

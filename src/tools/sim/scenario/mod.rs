@@ -2,6 +2,7 @@
 
 mod fleet;
 mod group;
+mod kinds;
 mod policies;
 mod read;
 mod section;
@@ -10,11 +11,10 @@ mod values;
 
 pub use fleet::{BackendBatch, Contention, Outage, OutageKind, Who};
 pub use group::Settings;
+pub use kinds::{Arrivals, RequestKind, ResponseShape};
 pub use policies::{Chooser, Entrant, RivalKind};
 pub use read::load;
 pub use traffic::{Burst, Traffic, TrafficPhase};
-
-use super::rng::Work;
 
 /// Everything a run depends on, except the seed and the policy.
 #[derive(Clone, Debug)]
@@ -31,7 +31,6 @@ pub struct Scenario {
     pub duration: f64,
     pub nodes: Nodes,
     pub traffic: Traffic,
-    pub work: Work,
     /// Backends in order.
     pub backends: Vec<BackendBatch>,
     pub failures: Vec<Outage>,

@@ -4,6 +4,7 @@
 use weir_config::problem::Reader;
 use weir_config::{ConfigErrors, Source};
 
+use super::kinds::FleetSize;
 use super::section::Section;
 use super::values::{count, number, time, time_if, word};
 use super::{LoadView, Nodes, Scenario, Settings, fleet, policies, traffic};
@@ -64,19 +65,13 @@ fn read(mut section: Section<'_>, plain: &toml::Table, problems: &mut Reader<'_>
         warmup: time(&mut section, "warmup", 15.0, problems),
         duration: time(&mut section, "duration", 30.0, problems),
         nodes,
-        traffic: traffic::Traffic {
-            phases: Vec::new(),
-            burst: None,
-            keys: 1,
-            zipf: 0.0,
-        },
-        work,
+        traffic: traffic::Traffic::default(),
         backends,
         failures: Vec::new(),
         settings: Settings::default(),
         entrants: Vec::new(),
     };
-    complete(&mut section, &mut scenario, plain, problems);
+    complete(&mut section, &mut scenario, work, plain, problems);
     section.finish(problems);
     scenario
 }
@@ -90,18 +85,21 @@ fn text(section: &mut Section<'_>, key: &'static str, problems: &mut Reader<'_>)
 fn complete(
     section: &mut Section<'_>,
     scenario: &mut Scenario,
+    work: Work,
     plain: &toml::Table,
     problems: &mut Reader<'_>,
 ) {
-    let full = scenario.capacity() / scenario.work.mean();
+    let size = FleetSize {
+        backends: scenario.backend_count(),
+        cores: scenario.capacity(),
+    };
     match section.section("traffic", problems) {
-        Some(section) => scenario.traffic = traffic::read(section, full, problems),
+        Some(section) => scenario.traffic = traffic::read(section, work, size, problems),
         None => problems.error(section.at, "no traffic", "write a section [traffic]"),
     }
-    let all = scenario.backend_count();
     let failures = section.sections("failure", problems).into_iter();
     scenario.failures = failures
-        .map(|section| fleet::read_failure(section, all, problems))
+        .map(|section| fleet::read_failure(section, size.backends, problems))
         .collect();
     let _ = section.value("group");
     let group = plain.get("group").and_then(toml::Value::as_table);
@@ -162,7 +160,7 @@ pub(super) fn nodes_of(
     }
 }
 
-fn read_work(mut section: Section<'_>, problems: &mut Reader<'_>) -> Work {
+pub(super) fn read_work(mut section: Section<'_>, problems: &mut Reader<'_>) -> Work {
     #[derive(Clone, Copy)]
     enum Word {
         Constant,

@@ -72,6 +72,17 @@ impl<'v> Section<'v> {
         })
     }
 
+    pub(super) fn boolean(
+        &mut self,
+        key: &'static str,
+        reader: &mut Reader<'_>,
+    ) -> Option<Written<bool>> {
+        self.typed(key, "a boolean", "false", reader, |data| match data {
+            Data::Boolean(flag) => Some(*flag),
+            _ => None,
+        })
+    }
+
     /// Reads a number with or without a fraction.
     pub(super) fn number(
         &mut self,

@@ -2,13 +2,15 @@
 
 use weir_config::problem::Reader;
 
+use super::kinds::{self, Arrivals, FleetSize, RequestKind};
 use super::section::Section;
-use super::values::{count, number, number_if, time};
+use super::values::{count, number, number_if, time, time_if};
+use crate::rng::Work;
 
 /// Requests arrive as a Poisson process whose rate may change with time.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Traffic {
-    /// Consecutive phases; the last one never ends.
+    /// Consecutive phases; the last one never ends. Empty if all kinds have their own arrivals.
     pub phases: Vec<TrafficPhase>,
     /// Periodic bursts.
     pub burst: Option<Burst>,
@@ -16,6 +18,8 @@ pub struct Traffic {
     pub keys: usize,
     /// Exponent of the Zipf distribution of keys; 0 is uniform.
     pub zipf: f64,
+    /// The kinds of requests; the first is the ordinary one.
+    pub kinds: Vec<RequestKind>,
 }
 
 /// A constant rate, or a ramp between two rates.
@@ -65,8 +69,22 @@ impl Traffic {
     }
 }
 
-/// Reads the traffic. `full` is the rate at which all backends are always busy.
-pub(super) fn read(mut section: Section<'_>, full: f64, problems: &mut Reader<'_>) -> Traffic {
+/// Reads the traffic. `work` is that of ordinary requests.
+pub(super) fn read(
+    mut section: Section<'_>,
+    work: Work,
+    fleet: FleetSize,
+    problems: &mut Reader<'_>,
+) -> Traffic {
+    let patience = time_if(&mut section, "patience", problems);
+    let mut kinds = vec![RequestKind::ordinary(work, patience)];
+    for section in section.sections("kind", problems) {
+        kinds.push(kinds::read(section, &kinds[0], fleet, problems));
+    }
+    let has_shares = kinds
+        .iter()
+        .any(|kind| matches!(kind.arrivals, Arrivals::Share(_)));
+    let full = fleet.cores / work.mean();
     let steady = rate_of(&mut section, ["rate", "load"], full, problems);
     let at = section.at;
     let phases: Vec<TrafficPhase> = section
@@ -81,6 +99,7 @@ pub(super) fn read(mut section: Section<'_>, full: f64, problems: &mut Reader<'_
             to: rate,
         }],
         (None, false) => phases,
+        (None, true) if kinds.len() > 1 && !has_shares => phases,
         _ => {
             let fix = "write one of rate, load and [[traffic.phase]]";
             problems.error(at, "exactly one of rate, load and phases is needed", fix);
@@ -95,6 +114,7 @@ pub(super) fn read(mut section: Section<'_>, full: f64, problems: &mut Reader<'_
         burst,
         keys: count(&mut section, "keys", 100_000, 1..=100_000_000, problems),
         zipf: number(&mut section, "zipf", 0.0, 0.0..=10.0, problems),
+        kinds,
     };
     section.finish(problems);
     traffic
@@ -104,7 +124,7 @@ const RATES: std::ops::RangeInclusive<f64> = 0.001..=10_000_000.0;
 const LOADS: std::ops::RangeInclusive<f64> = 0.001..=100.0;
 
 /// Reads a rate, given in requests per second or as a share of the full load.
-fn rate_of(
+pub(super) fn rate_of(
     section: &mut Section<'_>,
     [rate, load]: [&'static str; 2],
     full: f64,

@@ -78,6 +78,22 @@ pub(super) fn number(
     number_if(section, key, bounds, problems).unwrap_or(default)
 }
 
+/// Reads an optional integer within a range.
+pub(super) fn count_if(
+    section: &mut Section<'_>,
+    key: &'static str,
+    bounds: RangeInclusive<i64>,
+    problems: &mut Reader<'_>,
+) -> Option<usize> {
+    let written = section.integer(key, &bounds.start().to_string(), problems)?;
+    if !bounds.contains(&written.value) {
+        let what = format!("{} is out of bounds", written.value);
+        let fix = format!("write {} to {}", bounds.start(), bounds.end());
+        problems.error(written.at, what, fix);
+    }
+    usize::try_from(written.value).ok()
+}
+
 /// Reads an integer within a range.
 pub(super) fn count(
     section: &mut Section<'_>,
@@ -86,15 +102,18 @@ pub(super) fn count(
     bounds: RangeInclusive<i64>,
     problems: &mut Reader<'_>,
 ) -> usize {
-    let Some(written) = section.integer(key, &bounds.start().to_string(), problems) else {
-        return default;
-    };
-    if !bounds.contains(&written.value) {
-        let what = format!("{} is out of bounds", written.value);
-        let fix = format!("write {} to {}", bounds.start(), bounds.end());
-        problems.error(written.at, what, fix);
-    }
-    usize::try_from(written.value).unwrap_or(default)
+    count_if(section, key, bounds, problems).unwrap_or(default)
+}
+
+/// Reads a boolean.
+pub(super) fn flag(
+    section: &mut Section<'_>,
+    key: &'static str,
+    default: bool,
+    problems: &mut Reader<'_>,
+) -> bool {
+    let written = section.boolean(key, problems);
+    written.map_or(default, |written| written.value)
 }
 
 /// Reads an optional value that is one of a few words.

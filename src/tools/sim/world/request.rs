@@ -3,83 +3,27 @@
 //! Attempts are weir's own (`balance::backends::attempt`); what follows a response is done in the
 //! order of `proxy::response_head`, without the sockets.
 
-use weir_balance::backends::attempt::{Affinity, Attempt, AttemptRequest, BackendPermits};
+use weir_balance::backends::attempt::{
+    Affinity, Attempt, AttemptRequest, Attempts, BackendPermits,
+};
 use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
 use weir_balance::backends::policy::NoPick;
 use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
-use weir_hashing::hash_key;
 
-use super::{Event, Request, World, place_of};
+use super::{Event, World, place_of};
 use crate::backend::Behaviour;
 use crate::outcome::{Failed, FinishedRequest};
 use crate::rivals::Sight;
+use crate::scenario::{Arrivals, ResponseShape};
 use crate::server::Job;
 
 /// Time in which a full backend rejects a request, in seconds.
 const FULL: f64 = 0.0005;
 
 impl World<'_> {
-    /// Determines when the next request arrives.
-    pub(super) fn plan_arrival(&mut self) {
-        if let Some(requests) = &mut self.replayed {
-            self.next_arrival = requests
-                .as_slice()
-                .first()
-                .map_or(f64::INFINITY, |one| one.at);
-            return;
-        }
-        let traffic = &self.scenario.traffic;
-        let most = traffic.rate_max();
-        let mut at = self.now;
-        // Thinning: draw from a process with the highest rate, and accept in proportion to the
-        // current rate.
-        loop {
-            at += self.arrivals.wait(1.0 / most);
-            let rate = traffic.rate(at);
-            if rate >= most || self.arrivals.share() * most < rate {
-                break;
-            }
-        }
-        self.next_arrival = at;
-    }
-
-    /// Handles the arrival of a request.
-    pub(super) fn arrive(&mut self) {
-        let work = match &mut self.replayed {
-            Some(requests) => requests.next().map_or(0.0, |one| one.work),
-            None => self.scenario.work.draw(&mut self.work),
-        };
-        let key = self.draw_key();
-        let id = self.free.pop().unwrap_or_else(|| {
-            self.requests.push(Request::default());
-            (self.requests.len() - 1) as u32
-        });
-        let request = &mut self.requests[id as usize];
-        *request = Request {
-            number: self.number,
-            generation: request.generation,
-            counts: self.measuring,
-            arrived: self.now,
-            handed: self.now,
-            work,
-            key,
-            ..Request::default()
-        };
-        self.number += 1;
-        self.outcome.simulated += 1;
-        self.missing += u64::from(self.measuring);
-        let node = self.places.below(self.up.len());
-        if self.up[node] || self.noticed[node] <= self.now {
-            self.enter(id, node);
-        } else {
-            self.events.add(self.noticed[node], Event::Reconnects(id));
-        }
-        self.plan_arrival();
-    }
-
     /// Hands a request to `node`, or to another node if `node` is down.
     pub(super) fn enter(&mut self, id: u32, mut node: usize) {
         while !self.up[node] {
@@ -92,36 +36,36 @@ impl World<'_> {
         request.node = node as u32;
         request.balancer = balancer as u32;
         request.worker = worker as u16;
-        self.dispatch(id);
-    }
-
-    /// Returns the hash of a random key. With a Zipf distribution some keys are drawn more often.
-    fn draw_key(&mut self) -> u64 {
-        let traffic = &self.scenario.traffic;
-        let number = if traffic.zipf > 0.0 {
-            self.keys.zipf(traffic.keys, traffic.zipf)
+        if self.must_wait(id) {
+            self.enqueue(id);
         } else {
-            self.keys.below(traffic.keys) as u64
-        };
-        hash_key(1, &number.to_le_bytes())
+            self.dispatch(id);
+        }
     }
 
-    /// Sends a request to a backend: for the first time, or again after a failure.
+    /// Sends a request to a backend, for the first time or again after a failure. If all are full,
+    /// it waits.
     pub(super) fn dispatch(&mut self, id: u32) {
+        match self.try_dispatch(id) {
+            Ok(()) => {}
+            Err(Fault::GroupFull) => self.enqueue(id),
+            Err(fault) => self.over(id, Some(Failed::of(fault))),
+        }
+    }
+
+    pub(super) fn try_dispatch(&mut self, id: u32) -> Result<(), Fault> {
         let balancer = self.requests[id as usize].balancer as usize;
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
         loop {
-            let attempt = match self.next_attempt(id, group) {
-                Ok(attempt) => attempt,
-                Err(fault) => return self.over(id, Some(Failed::of(fault))),
-            };
+            let attempt = self.next_attempt(id, group)?;
+            let is_measured = self.kind_of(id).measured;
             let index = attempt.backend;
             let micros = self.micros();
             let request = &mut self.requests[id as usize];
-            if request.counts {
-                self.outcome.picks[index.index()] += 1;
-                self.outcome.attempts += 1;
+            request.last = Some(index.0);
+            if request.counts && is_measured {
+                self.outcome.count_attempt(index.index());
                 self.outcome.retries += u64::from(request.attempts.has_failed());
             }
             let local = &mut self.balancers[balancer].workers[usize::from(request.worker)];
@@ -135,17 +79,18 @@ impl World<'_> {
                 continue;
             }
             request.backend = Some(index);
-            request.last = Some(index.0);
             request.handed = self.now;
             request.met = self.present[index.index()];
             group.succeeded(index, Shown::Connected);
-            return self.hand(id, index.index());
+            self.hand(id, index.index());
+            return Ok(());
         }
     }
 
     /// Returns the next attempt, chosen by the policy of the group or by a model.
     fn next_attempt(&mut self, id: u32, group: &Group) -> Result<Attempt, Fault> {
         let now_micros = self.micros();
+        let prescribed = self.prescribed_backend(id);
         let request = &mut self.requests[id as usize];
         let balancer = &mut self.balancers[request.balancer as usize];
         let local = &mut balancer.workers[usize::from(request.worker)];
@@ -159,6 +104,13 @@ impl World<'_> {
             },
             has_idle: &|_| false,
         };
+        if let Some(index) = prescribed {
+            return request.attempts.next_by(&ask, local, |tried| {
+                (!tried.contains(index))
+                    .then_some(index)
+                    .ok_or(NoPick::Full)
+            });
+        }
         let Some(rival) = &mut balancer.rival else {
             return request.attempts.next(&ask, local);
         };
@@ -175,8 +127,12 @@ impl World<'_> {
 
     /// Hands a request to its backend.
     fn hand(&mut self, id: u32, backend: usize) {
+        let kind = self.kind_of(id);
         let request = &self.requests[id as usize];
-        let work = request.work;
+        let work = match kind.response {
+            ResponseShape::Stream { head } => head.min(request.work),
+            _ => request.work,
+        };
         let worker = request.worker;
         let job = Job {
             request: id,
@@ -209,6 +165,10 @@ impl World<'_> {
                 self.events.add(self.now + FULL, Event::Answer(job, 503));
             }
             Behaviour::Well | Behaviour::Errors { .. } => {
+                if let ResponseShape::Poll { wait } = kind.response {
+                    let at = self.now + self.kinds.between(0.0, wait);
+                    return self.events.add(at, Event::Answer(job, kind.status));
+                }
                 there.server.add(self.now, job, work);
                 self.requests[id as usize].working = true;
                 self.reschedule(backend);
@@ -216,7 +176,7 @@ impl World<'_> {
         }
     }
 
-    /// Handles the response of a backend.
+    /// Handles the head of a response.
     pub(super) fn answered(&mut self, id: u32, status: u16) {
         let micros = self.micros();
         let request = &self.requests[id as usize];
@@ -234,8 +194,8 @@ impl World<'_> {
             stats.requests.inc(status);
             stats.latency.record_micros(latency);
         }
-        self.leave(id);
         if group.retry.retries_status(status) {
+            self.leave(id);
             self.show(id, index, Shown::of_status(status));
             return self.retry(id, index, Fault::UpstreamBadResponse);
         }
@@ -246,7 +206,20 @@ impl World<'_> {
         };
         group.answered(index, worker, answer, micros);
         self.show(id, index, Shown::of_status(status));
-        self.over(id, (status >= 500).then_some(Failed::Error));
+        self.record(id, (status >= 400).then_some(Failed::Error));
+        let response = self.kind_of(id).response;
+        let request = &mut self.requests[id as usize];
+        request.has_head = true;
+        if let (ResponseShape::Upgrade { open }, ..400) = (response, status) {
+            let job = Job {
+                request: id,
+                generation: request.generation,
+            };
+            self.events.add(self.now + open, Event::Closes(job));
+        } else if !request.working {
+            self.leave(id);
+            self.over(id, None);
+        }
     }
 
     /// Handles the timeout of an attempt.
@@ -255,7 +228,9 @@ impl World<'_> {
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
         let worker = WorkerId(request.worker);
-        let Some(index) = request.backend else { return };
+        let Some(index) = request.backend.filter(|_| !request.has_head) else {
+            return;
+        };
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
         let stats = group.backends[index.index()].stats.of(worker);
@@ -285,23 +260,29 @@ impl World<'_> {
             generation: request.generation,
         };
         request.generation = request.generation.wrapping_add(1);
-        request.permits.request = None;
         let working = std::mem::take(&mut request.working);
-        if let Some(index) = request.backend.take() {
-            let balancer = request.balancer as usize;
-            let worker = request.worker;
-            self.balancers[balancer].leave(index, worker);
-            if working {
-                self.backends[index.index()].server.abandon(self.now, job);
-                self.reschedule(index.index());
-            }
+        if let Some(index) = self.release_backend(id)
+            && working
+        {
+            self.backends[index.index()].server.abandon(self.now, job);
+            self.reschedule(index.index());
         }
+    }
+
+    /// Ends the attempt of a request as far as its node is concerned; returns its backend.
+    pub(super) fn release_backend(&mut self, id: u32) -> Option<BackendIndex> {
+        let request = &mut self.requests[id as usize];
+        request.permits.request = None;
+        let index = request.backend.take()?;
+        self.balancers[request.balancer as usize].leave(index, request.worker);
+        Some(index)
     }
 
     /// Records what an attempt has shown about a backend.
     pub(super) fn show(&mut self, id: u32, index: BackendIndex, shown: Shown) {
         let now = self.moment();
         let micros = self.micros();
+        let arrivals = self.kind_of(id).arrivals;
         let request = &mut self.requests[id as usize];
         let worker = WorkerId(request.worker);
         let balancer = &mut self.balancers[request.balancer as usize];
@@ -311,13 +292,17 @@ impl World<'_> {
         }
         let table = balancer.table();
         let group = &table.groups[0];
-        // Each request has a client of its own.
+        let client = match arrivals {
+            Arrivals::Clients { .. } => !((request.kind as u64) << 32 | request.client as u64),
+            // Each request has a client of its own.
+            _ => request.number,
+        };
         let probe = &mut request.permits.probe;
         if let Some(report) = group.record_result(
             index,
             worker,
             shown,
-            || ClientMark::from(request.number),
+            || ClientMark::from(client),
             probe,
             micros,
         ) {
@@ -325,30 +310,53 @@ impl World<'_> {
         }
     }
 
-    /// Finishes a request.
+    /// Finishes a request. `failed` is ignored if the client has the head of a response.
     pub(super) fn over(&mut self, id: u32, failed: Option<Failed>) {
+        self.record(id, failed);
+        self.close(id);
+        self.free_entry(id);
+    }
+
+    /// Records the result that the client of a request sees, once.
+    pub(super) fn record(&mut self, id: u32, failed: Option<Failed>) {
+        let is_measured = self.kind_of(id).measured;
         let request = &mut self.requests[id as usize];
-        let took = self.now - request.arrived;
-        request.permits = BackendPermits::default();
-        let attempts = std::mem::take(&mut request.attempts);
-        request.generation = request.generation.wrapping_add(1);
-        request.open = false;
-        self.free.push(id);
-        if !request.counts {
+        if !std::mem::take(&mut request.counts) {
             return;
         }
+        let took = self.now - request.arrived;
         self.missing -= 1;
-        self.outcome.note(took, failed);
+        self.outcome.kinds[request.kind].note(took, failed);
+        if is_measured {
+            self.outcome.note(took, failed);
+        }
         if let Some(watch) = &mut self.watch {
             watch(&FinishedRequest {
                 number: request.number,
+                kind: request.kind,
                 arrived: request.arrived,
                 balancer: request.balancer,
                 backend: request.last,
-                retries: attempts.retries(),
+                retries: request.attempts.retries(),
                 took,
                 failed,
             });
         }
+    }
+
+    /// Returns all that a request holds at its node.
+    pub(super) fn close(&mut self, id: u32) {
+        let request = &mut self.requests[id as usize];
+        request.ticket = None;
+        request.permits = BackendPermits::default();
+        request.attempts = Attempts::default();
+        request.open = false;
+        self.continue_client(id);
+    }
+
+    pub(super) fn free_entry(&mut self, id: u32) {
+        let request = &mut self.requests[id as usize];
+        request.generation = request.generation.wrapping_add(1);
+        self.free.push(id);
     }
 }

@@ -12,7 +12,7 @@ use super::{Event, World, balancers_of};
 use crate::backend::Behaviour;
 use crate::balancer::Balancer;
 use crate::outcome::Failed;
-use crate::scenario::{LoadView, OutageKind, Who};
+use crate::scenario::{LoadView, OutageKind, ResponseShape, Who};
 
 /// Duration of a health check that passes.
 const CHECK: Duration = Duration::from_millis(1);
@@ -53,6 +53,7 @@ impl World<'_> {
             self.events.add(period, Event::Snapshot);
         }
         self.begin_propagation();
+        self.begin_kinds();
         self.plan_arrival();
     }
 
@@ -102,6 +103,7 @@ impl World<'_> {
             }
             Next::Response(backend) => self.finish_request(backend as usize),
         }
+        self.follow_calls();
         true
     }
 
@@ -116,9 +118,16 @@ impl World<'_> {
                 self.contend(backend as usize);
                 self.plan_antagonist(backend as usize);
             }
+            Event::Closes(job) => {
+                if World::is_alive(&self.requests, job) {
+                    self.leave(job.request);
+                    self.over(job.request, None);
+                }
+            }
             Event::Fails(failure) => self.fails(failure),
             Event::Gossip => self.gossip(),
             Event::Gossiped(counts) => self.gossiped(&counts),
+            Event::LosesPatience(id, number) => self.lose_patience(id, number),
             Event::MeshArrived(counts) => self.apply_mesh(&counts),
             Event::Measure => self.measure(true),
             Event::Measured => self.measure(false),
@@ -129,6 +138,7 @@ impl World<'_> {
                 let node = self.places.below(self.up.len());
                 self.enter(id, node);
             }
+            Event::Sends(kind, client) => self.send(kind, client),
             Event::Snapshot => {
                 for balancer in &self.balancers {
                     balancer.set_remote_loads(self.present.iter().copied());
@@ -138,16 +148,44 @@ impl World<'_> {
                 }
             }
             Event::Tick => self.tick(),
+            Event::WaitEnds(id, number) => self.end_wait(id, number),
             Event::Warms(backend) => self.warms(backend as usize),
         }
     }
 
+    /// Handles the end of the next job of a backend, or of its part before the head.
     fn finish_request(&mut self, backend: usize) {
-        let job = self.backends[backend].server.finish(self.now);
+        let Some(job) = self.backends[backend].server.first() else {
+            return;
+        };
+        let id = job.request;
+        let kind = self.kind_of(id);
+        let request = &mut self.requests[id as usize];
+        let server = &mut self.backends[backend].server;
+        match kind.response {
+            ResponseShape::Stream { head } if !request.has_head => {
+                server.extend(self.now, (request.work - head).max(0.0));
+            }
+            _ => {
+                server.finish(self.now);
+                request.working = false;
+            }
+        }
+        let is_awaited = request.open;
+        let has_head = request.has_head;
+        if !is_awaited {
+            // Nobody gets the response. Only the work on it goes on.
+            request.has_head = true;
+            if !request.working {
+                self.free_entry(id);
+            }
+        }
         self.reschedule(backend);
-        if let Some(job) = job {
-            self.requests[job.request as usize].working = false;
-            self.answered(job.request, 200);
+        if is_awaited && has_head {
+            self.leave(id);
+            self.over(id, None);
+        } else if is_awaited {
+            self.answered(id, kind.status);
         }
     }
 
@@ -339,6 +377,10 @@ impl World<'_> {
             .collect();
         for id in lost {
             self.leave(id);
+            if self.requests[id as usize].has_head {
+                self.over(id, None);
+                continue;
+            }
             self.show(id, index, Shown::ConnectFailed);
             self.retry(id, index, Fault::ConnectFailed);
         }

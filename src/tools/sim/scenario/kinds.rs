@@ -1,0 +1,184 @@
+//! Kinds of requests, for traffic in which not all requests are alike.
+
+use weir_config::problem::Reader;
+
+use super::read::read_work;
+use super::section::Section;
+use super::traffic::rate_of;
+use super::values::{count, count_if, flag, number_if, time, time_if};
+use crate::rng::Work;
+
+/// Requests that behave alike (`[[traffic.kind]]`).
+#[derive(Clone, Debug, PartialEq)]
+pub struct RequestKind {
+    pub name: String,
+    pub arrivals: Arrivals,
+    /// Time of the first request, in seconds.
+    pub at: f64,
+    /// Seconds from then on in which requests arrive.
+    pub lasts: f64,
+    pub work: Work,
+    /// The status with which a healthy backend responds.
+    pub status: u16,
+    pub response: ResponseShape,
+    /// Seconds after which a client without a response leaves. Its backend does not notice that,
+    /// and finishes the work.
+    pub patience: Option<f64>,
+    /// Number of keys that only this kind uses, such as its tenants. Without it, keys are drawn as
+    /// for ordinary requests.
+    pub keys: Option<usize>,
+    /// Whether the requests count for the figures of the whole run.
+    pub measured: bool,
+}
+
+/// How requests of one kind arrive.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Arrivals {
+    /// The arrivals of `[traffic]` that no other kind takes.
+    Rest,
+    /// This share of the arrivals of `[traffic]`.
+    Share(f64),
+    /// A Poisson process of its own, in requests per second.
+    Rate(f64),
+    /// Clients that each wait for the end of a response before they send the next request.
+    Clients {
+        count: usize,
+        /// Mean seconds between a response and the next request.
+        pause: f64,
+    },
+    /// All at once.
+    Batch {
+        count: usize,
+        /// If set, the requests go to this many backends in turn, as if the others had joined the
+        /// group later.
+        backends: Option<usize>,
+    },
+}
+
+/// The course of a response.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ResponseShape {
+    /// The whole response is sent when the work is done.
+    Whole,
+    /// A long poll: the backend does no work, and responds after a random time.
+    Poll {
+        /// The longest time in seconds.
+        wait: f64,
+    },
+    /// The head is sent early, and the body until the work is done.
+    Stream {
+        /// Seconds of work before the head.
+        head: f64,
+    },
+    /// The connection is upgraded when the work is done, and then is idle.
+    Upgrade {
+        /// Seconds until it is closed.
+        open: f64,
+    },
+}
+
+impl RequestKind {
+    /// Returns the kind of the requests that `[traffic]` and `[work]` describe.
+    pub(super) fn ordinary(work: Work, patience: Option<f64>) -> RequestKind {
+        RequestKind {
+            name: "ordinary".to_owned(),
+            arrivals: Arrivals::Rest,
+            at: 0.0,
+            lasts: f64::INFINITY,
+            work,
+            status: 200,
+            response: ResponseShape::Whole,
+            patience,
+            keys: None,
+            measured: true,
+        }
+    }
+
+    /// Returns whether requests of this kind arrive at the time `now`.
+    pub(crate) fn is_active(&self, now: f64) -> bool {
+        (self.at..self.at + self.lasts).contains(&now)
+    }
+}
+
+/// The size of the simulated group.
+#[derive(Clone, Copy)]
+pub(super) struct FleetSize {
+    pub(super) backends: usize,
+    pub(super) cores: f64,
+}
+
+/// Reads a kind. Work and patience default to those of `ordinary`.
+pub(super) fn read(
+    mut section: Section<'_>,
+    ordinary: &RequestKind,
+    fleet: FleetSize,
+    problems: &mut Reader<'_>,
+) -> RequestKind {
+    let name = section.text("name", "\"uploads\"", problems);
+    if name.is_none() {
+        problems.error(
+            section.at,
+            "the name is missing",
+            "write name = \"uploads\"",
+        );
+    }
+    let work = match section.section("work", problems) {
+        Some(section) => read_work(section, problems),
+        None => ordinary.work,
+    };
+    let kind = RequestKind {
+        name: name.map(|name| name.value).unwrap_or_default(),
+        arrivals: read_arrivals(&mut section, work, fleet, problems),
+        at: time(&mut section, "at", 0.0, problems),
+        lasts: time(&mut section, "lasts", f64::INFINITY, problems),
+        work,
+        status: count(&mut section, "status", 200, 200..=599, problems) as u16,
+        response: read_response(&mut section, problems),
+        patience: time_if(&mut section, "patience", problems).or(ordinary.patience),
+        keys: count_if(&mut section, "keys", 1..=100_000_000, problems),
+        measured: flag(&mut section, "measured", true, problems),
+    };
+    section.finish(problems);
+    kind
+}
+
+fn read_arrivals(
+    section: &mut Section<'_>,
+    work: Work,
+    fleet: FleetSize,
+    problems: &mut Reader<'_>,
+) -> Arrivals {
+    let share = number_if(section, "share", 0.0..=1.0, problems).map(Arrivals::Share);
+    let full = fleet.cores / work.mean();
+    let rate = rate_of(section, ["rate", "load"], full, problems).map(Arrivals::Rate);
+    let clients = count_if(section, "clients", 1..=1_000_000, problems).map(|count| {
+        // Without a pause, time would stand still while a client's requests are rejected.
+        let pause = time(section, "pause", 0.001, problems).max(1e-6);
+        Arrivals::Clients { count, pause }
+    });
+    let batch = count_if(section, "count", 1..=1_000_000, problems).map(|count| {
+        let most = i64::try_from(fleet.backends).unwrap_or(i64::MAX);
+        let backends = count_if(section, "backends", 1..=most, problems);
+        Arrivals::Batch { count, backends }
+    });
+    let mut written = [share, rate, clients, batch].into_iter().flatten();
+    let first = written.next();
+    if first.is_none() || written.next().is_some() {
+        let what = "exactly one of share, rate, load, clients and count is needed";
+        problems.error(section.at, what, "write share = 0.1, or rate = 100");
+    }
+    first.unwrap_or(Arrivals::Share(0.0))
+}
+
+fn read_response(section: &mut Section<'_>, problems: &mut Reader<'_>) -> ResponseShape {
+    let poll = time_if(section, "poll", problems).map(|wait| ResponseShape::Poll { wait });
+    let stream = time_if(section, "head", problems).map(|head| ResponseShape::Stream { head });
+    let upgrade = time_if(section, "upgrade", problems).map(|open| ResponseShape::Upgrade { open });
+    let mut written = [poll, stream, upgrade].into_iter().flatten();
+    let first = written.next();
+    if written.next().is_some() {
+        let what = "poll, head and upgrade exclude each other";
+        problems.error(section.at, what, "keep one of them");
+    }
+    first.unwrap_or(ResponseShape::Whole)
+}

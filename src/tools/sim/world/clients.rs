@@ -1,0 +1,184 @@
+//! The clients: when their requests arrive, of which kind these are, and when clients leave.
+
+use weir_base::id::BackendIndex;
+use weir_hashing::hash_key;
+
+use super::{Event, Request, World};
+use crate::outcome::Failed;
+use crate::scenario::Arrivals;
+
+impl World<'_> {
+    /// Schedules the first requests of the kinds that do not arrive with the ordinary ones.
+    pub(super) fn begin_kinds(&mut self) {
+        for (number, kind) in self.scenario.traffic.kinds.iter().enumerate() {
+            match kind.arrivals {
+                Arrivals::Rest | Arrivals::Share(_) => {}
+                Arrivals::Rate(rate) => {
+                    let at = kind.at + self.kinds.wait(1.0 / rate);
+                    self.events.add(at, Event::Sends(number, 0));
+                }
+                Arrivals::Clients { count, .. } | Arrivals::Batch { count, .. } => {
+                    for client in 0..count {
+                        self.events.add(kind.at, Event::Sends(number, client));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Determines when the next request of `[traffic]` arrives.
+    pub(super) fn plan_arrival(&mut self) {
+        if let Some(requests) = &mut self.replayed {
+            self.next_arrival = requests
+                .as_slice()
+                .first()
+                .map_or(f64::INFINITY, |one| one.at);
+            return;
+        }
+        let traffic = &self.scenario.traffic;
+        if traffic.phases.is_empty() {
+            return;
+        }
+        let most = traffic.rate_max();
+        let mut at = self.now;
+        // Thinning: draw from a process with the highest rate, and accept in proportion to the
+        // current rate.
+        loop {
+            at += self.arrivals.wait(1.0 / most);
+            let rate = traffic.rate(at);
+            if rate >= most || self.arrivals.share() * most < rate {
+                break;
+            }
+        }
+        self.next_arrival = at;
+    }
+
+    /// Handles the arrival of a request of `[traffic]`.
+    pub(super) fn arrive(&mut self) {
+        let kind = self.draw_kind();
+        let work = match &mut self.replayed {
+            Some(requests) => requests.next().map_or(0.0, |one| one.work),
+            None => self.scenario.traffic.kinds[kind].work.draw(&mut self.work),
+        };
+        self.submit(kind, 0, work);
+        self.plan_arrival();
+    }
+
+    /// Handles the arrival of a request of a kind that has arrivals of its own.
+    pub(super) fn send(&mut self, number: usize, client: usize) {
+        let kind = &self.scenario.traffic.kinds[number];
+        if !kind.is_active(self.now) {
+            return;
+        }
+        if let Arrivals::Rate(rate) = kind.arrivals {
+            let at = self.now + self.kinds.wait(1.0 / rate);
+            self.events.add(at, Event::Sends(number, 0));
+        }
+        let work = kind.work.draw(&mut self.kinds);
+        self.submit(number, client, work);
+    }
+
+    /// Schedules the next request of a client that has waited for the end of this one.
+    pub(super) fn continue_client(&mut self, id: u32) {
+        let request = &self.requests[id as usize];
+        if let Arrivals::Clients { pause, .. } = self.kind_of(id).arrivals {
+            let at = self.now + self.kinds.wait(pause);
+            let event = Event::Sends(request.kind, request.client);
+            self.events.add(at, event);
+        }
+    }
+
+    /// Ends the request with this number, if its client is still waiting for the head.
+    pub(super) fn lose_patience(&mut self, id: u32, number: u64) {
+        let request = &self.requests[id as usize];
+        if request.number != number || !request.open || request.has_head {
+            return;
+        }
+        if request.working {
+            // The entry is freed when the backend has finished the work.
+            self.release_backend(id);
+            self.record(id, Some(Failed::ClientLeft));
+            self.close(id);
+        } else {
+            self.leave(id);
+            self.over(id, Some(Failed::ClientLeft));
+        }
+    }
+
+    /// Returns the backend that a request must go to, if its kind prescribes one.
+    pub(super) fn prescribed_backend(&self, id: u32) -> Option<BackendIndex> {
+        let request = &self.requests[id as usize];
+        match self.kind_of(id).arrivals {
+            Arrivals::Batch { backends, .. } if request.last.is_none() => {
+                backends.map(|backends| BackendIndex((request.client % backends) as u32))
+            }
+            _ => None,
+        }
+    }
+
+    fn draw_kind(&mut self) -> usize {
+        let mut left = self.shares.share();
+        for (number, kind) in self.scenario.traffic.kinds.iter().enumerate() {
+            if let Arrivals::Share(share) = kind.arrivals
+                && kind.is_active(self.now)
+            {
+                if left < share {
+                    return number;
+                }
+                left -= share;
+            }
+        }
+        0
+    }
+
+    /// Returns the hash of a random key. With a Zipf distribution some keys are drawn more often.
+    fn draw_key(&mut self, kind: usize) -> u64 {
+        let traffic = &self.scenario.traffic;
+        if let Some(keys) = traffic.kinds[kind].keys {
+            let number = self.keys.below(keys) as u64;
+            return hash_key(1 + kind as u64, &number.to_le_bytes());
+        }
+        let number = if traffic.zipf > 0.0 {
+            self.keys.zipf(traffic.keys, traffic.zipf)
+        } else {
+            self.keys.below(traffic.keys) as u64
+        };
+        hash_key(1, &number.to_le_bytes())
+    }
+
+    /// Creates a request and sends it to a node.
+    fn submit(&mut self, kind: usize, client: usize, work: f64) {
+        let key = self.draw_key(kind);
+        let id = self.free.pop().unwrap_or_else(|| {
+            self.requests.push(Request::default());
+            (self.requests.len() - 1) as u32
+        });
+        let number = self.number;
+        let request = &mut self.requests[id as usize];
+        *request = Request {
+            number,
+            generation: request.generation,
+            kind,
+            client,
+            counts: self.measuring,
+            arrived: self.now,
+            handed: self.now,
+            work,
+            key,
+            ..Request::default()
+        };
+        self.number += 1;
+        self.outcome.simulated += 1;
+        self.missing += u64::from(self.measuring);
+        if let Some(patience) = self.kind_of(id).patience {
+            let event = Event::LosesPatience(id, number);
+            self.events.add(self.now + patience, event);
+        }
+        let node = self.places.below(self.up.len());
+        if self.up[node] || self.noticed[node] <= self.now {
+            self.enter(id, node);
+        } else {
+            self.events.add(self.noticed[node], Event::Reconnects(id));
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Requests that wait for a backend, in weir's own queue.
+
+use weir_balance::backends::queue::Waiter;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+
+use super::{Event, World};
+use crate::outcome::Failed;
+
+impl World<'_> {
+    /// Returns whether a new request must wait because others do.
+    pub(super) fn must_wait(&self, id: u32) -> bool {
+        let balancer = &self.balancers[self.requests[id as usize].balancer as usize];
+        !balancer.group().queue.waiting.is_empty()
+    }
+
+    /// Queues a request, or rejects it if the queue is full.
+    pub(super) fn enqueue(&mut self, id: u32) {
+        let request = &mut self.requests[id as usize];
+        let group = self.balancers[request.balancer as usize].group();
+        let limits = &group.queue.limits;
+        let line = (group.slot, false, None);
+        let waiter = Waiter::Client(Key::new(id, 0));
+        let queue = &group.queue.waiting;
+        let Ok(ticket) = queue.enter(line, waiter, &self.calls, limits.requests_max) else {
+            return self.over(id, Some(Failed::Full));
+        };
+        request.ticket = Some(ticket);
+        request.attempts.wait();
+        let end = self.now + limits.timeout.as_secs_f64();
+        self.events.add(end, Event::WaitEnds(id, request.number));
+    }
+
+    /// Rejects the request with this number, if it is still in the queue.
+    pub(super) fn end_wait(&mut self, id: u32, number: u64) {
+        let request = &self.requests[id as usize];
+        if request.number == number && request.ticket.is_some() {
+            self.over(id, Some(Failed::Full));
+        }
+    }
+
+    /// Lets the requests that a queue has called look for a backend again.
+    pub(super) fn follow_calls(&mut self) {
+        while self.calls.are_expected()
+            && let Some(call) = self.calls.pop()
+        {
+            let Waiter::Client(key) = call.waiter else {
+                continue;
+            };
+            let id = key.index();
+            let held = &mut self.requests[id as usize].ticket;
+            let Some(ticket) = held.take_if(|ticket| ticket.is_called(&call)) else {
+                continue;
+            };
+            match self.try_dispatch(id) {
+                Ok(()) => ticket.served(),
+                Err(Fault::GroupFull) => {
+                    ticket.wait_again(&call);
+                    let request = &mut self.requests[id as usize];
+                    request.attempts.wait();
+                    request.ticket = Some(ticket);
+                }
+                Err(fault) => self.over(id, Some(Failed::of(fault))),
+            }
+        }
+    }
+}
