@@ -147,6 +147,7 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
         retry_allowance: RetryAllowance::default(),
         hedge: None,
         breaker: CircuitBreaker::default(),
+        auto_limit: None,
         standing: GroupStanding::default(),
     }
 }

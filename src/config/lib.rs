@@ -40,6 +40,7 @@ pub use sections::group::outlier::Outlier;
 pub use sections::group::policy::{Adaptive, PolicyKind};
 pub use sections::group::probe::LoadProbe;
 pub use sections::group::queue::{Priority, Queue, QueueOrder};
+pub use sections::group::requests_max::RequestsMax;
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};
 pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, StickyConfig};

@@ -11,6 +11,7 @@
 //! Each node reports to every other node. With up to [`NODES_MAX`] nodes that is one hop and one
 //! datagram a second to each, without a gossip delay. Nothing here goes through the store.
 
+mod auto_limit_message;
 mod crypto;
 mod external_results;
 pub mod facts;
@@ -33,6 +34,7 @@ mod tests;
 mod traffic_message;
 mod wire;
 
+pub use auto_limit_message::{AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport};
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
 pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
 pub use facts::FACT_BYTES_MAX;

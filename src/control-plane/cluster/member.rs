@@ -37,6 +37,16 @@ impl Identity for NodeIdentity {
 }
 
 impl NodeIdentity {
+    /// Returns the node that has run longest. It decides what only one node may decide.
+    pub fn oldest<'n>(
+        me: &'n NodeIdentity,
+        others: impl Iterator<Item = &'n NodeIdentity>,
+    ) -> &'n NodeIdentity {
+        let all = others.chain([me]);
+        all.min_by_key(|node| (node.generation, &node.name))
+            .unwrap_or(me)
+    }
+
     /// Returns the same node in a generation after `generation`.
     pub(super) fn after(&self, generation: u64) -> NodeIdentity {
         NodeIdentity {

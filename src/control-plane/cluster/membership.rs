@@ -15,6 +15,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng as _;
 use weir_base::counted_request::CountedRequest;
 
+use super::auto_limit_message::AutoLimitMessage;
 use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
 use super::external_results::ExternalResult;
 use super::facts::{Fact, FactMessage, FactTable, PresentNode, Topic};
@@ -77,6 +78,8 @@ enum DatagramKind {
     Welcome = 5,
     /// Requests that small rate limits have admitted.
     Rates = 7,
+    /// A message about groups with an automatic limit.
+    AutoLimits = 8,
 }
 
 /// A message of another node that is not about membership.
@@ -85,6 +88,7 @@ pub enum PeerMessage {
     ExternalResults(FactMessage<ExternalResult>),
     Measurements(FactMessage<Measurement>),
     Quota(QuotaMessage),
+    AutoLimits(AutoLimitMessage),
     /// Requests that rate limits have admitted.
     CountedRequests(Vec<CountedRequest>),
 }
@@ -291,6 +295,10 @@ impl Membership {
                 let requests = rate_message::read(&mut from)?;
                 self.keep(sender, PeerMessage::CountedRequests(requests));
             }
+            DatagramKind::AutoLimits => {
+                let message = AutoLimitMessage::read(&mut from)?;
+                self.keep(sender, PeerMessage::AutoLimits(message));
+            }
             DatagramKind::Hello => return Err(DatagramRejection::Malformed),
             DatagramKind::Welcome => {
                 from.end()?;
@@ -387,6 +395,11 @@ impl Membership {
     /// Sends a quota message to a node, if it is present.
     pub fn say_slots(&mut self, to: &str, words: &[u8]) {
         self.say(Some(to), DatagramKind::Slots, words);
+    }
+
+    /// Sends a message about automatic limits to a node, if it is present.
+    pub fn say_auto_limits(&mut self, to: &str, message: &AutoLimitMessage) {
+        self.say(Some(to), DatagramKind::AutoLimits, &message.bytes());
     }
 
     /// Queues a received message. A full queue drops its oldest message, because senders repeat
@@ -519,6 +532,7 @@ impl DatagramKind {
             DatagramKind::Swim,
             DatagramKind::Welcome,
             DatagramKind::Rates,
+            DatagramKind::AutoLimits,
         ];
         let kind = from.u8()?;
         let found = kinds.into_iter().find(|found| *found as u8 == kind);

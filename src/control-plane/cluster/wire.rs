@@ -93,6 +93,22 @@ impl<'a> WireReader<'a> {
         })
     }
 
+    /// Reads values until no bytes are left, and fails if there are more than `max`.
+    pub(super) fn list<T>(
+        &mut self,
+        max: usize,
+        read: impl Fn(&mut WireReader<'_>) -> Result<T, MalformedValue>,
+    ) -> Result<Vec<T>, MalformedValue> {
+        let mut all = Vec::new();
+        while self.end().is_err() {
+            if all.len() == max {
+                return Err(MalformedValue);
+            }
+            all.push(read(self)?);
+        }
+        Ok(all)
+    }
+
     /// Fails if any bytes are left.
     pub(super) fn end(&self) -> Result<(), MalformedValue> {
         if self.0.is_empty() {

@@ -38,9 +38,9 @@ pub use live::{
     RefusedMessage, RefusedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,
 };
 pub use node::{
-    AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupOverload, HealthEvent,
-    Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, RefusedBackend, Shard, Site,
-    SiteLog, Status, Store, Worker,
+    AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
+    HealthEvent, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, RefusedBackend,
+    Shard, Site, SiteLog, Status, Store, Worker,
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,

@@ -294,6 +294,17 @@ pub struct Group {
     /// Present if requests have been waiting for capacity for half a second or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overload: Option<GroupOverload>,
+    /// Present if the group has `requests_max = "auto"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_limit: Option<GroupAutoLimit>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
+pub struct GroupAutoLimit {
+    /// The limit on requests in flight for all nodes together; none while the backends keep up.
+    pub limit: Option<u32>,
+    /// The typical response time of the backends without a queue, once it is known.
+    pub base_micros: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]

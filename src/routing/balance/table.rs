@@ -36,6 +36,7 @@ use weir_trial::LiveTrial;
 use crate::admission::access::{AccessRules, ClientConnections, DeniedBy};
 use crate::admission::client_limits::ClientLimits;
 use crate::admission::network_set::NetworkSet;
+use crate::backends::auto_limit::AutoLimit;
 use crate::backends::availability::{
     Availability, AvailabilityBits, BackendAvailability, GroupStanding,
 };
@@ -429,6 +430,8 @@ pub struct Group {
     pub hedge: Option<Duration>,
     /// The limits and circuit breaker of the group as a whole.
     pub breaker: CircuitBreaker,
+    /// The limit of `requests_max = "auto"`.
+    pub auto_limit: Option<Arc<AutoLimit>>,
     /// The current state of the group.
     pub standing: GroupStanding,
 }

@@ -17,11 +17,12 @@ mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use imbl::HashMap;
 use weir_balance::admission::client_limits::ClientLimits;
+use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::backends::availability::{AvailabilityBoard, BackendAvailability, GroupStanding};
 use weir_balance::backends::breaker::Overflows;
 use weir_balance::backends::latency::{GroupNorm, Norms};
@@ -119,6 +120,17 @@ pub(super) struct GroupState {
     /// The permits of the group's circuit breaker.
     pub(super) gate: Arc<LimitCounter>,
     pub(super) overflows: Arc<Overflows>,
+    /// Created when the group first has `requests_max = "auto"`.
+    auto_limit: Arc<OnceLock<Arc<AutoLimit>>>,
+}
+
+impl GroupState {
+    pub(super) fn auto_limit(&self, workers: usize) -> Arc<AutoLimit> {
+        let limit = self
+            .auto_limit
+            .get_or_init(|| Arc::new(AutoLimit::new(&self.waiting, workers)));
+        Arc::clone(limit)
+    }
 }
 
 #[derive(Clone)]
@@ -502,6 +514,7 @@ impl Registry {
                 waiting,
                 standing: GroupStanding::new(workers),
                 overflows: Arc::default(),
+                auto_limit: Arc::default(),
             }
         });
         (GroupSlot(slot), state.clone())

@@ -22,6 +22,8 @@ pub(super) struct SimulatedBackend {
     pub(super) behaviour: Behaviour,
     /// The factor for speed and capacity during a failure.
     pub(super) slow: f64,
+    /// The factor for capacity alone during a failure.
+    pub(super) shrunk: f64,
     /// The factor for speed and capacity during contention; `None` without contention.
     pub(super) contended: Option<f64>,
     /// The factor for speed and capacity after a cold start, from 0 to 1.
@@ -37,6 +39,7 @@ impl SimulatedBackend {
             like: *like,
             behaviour: Behaviour::Well,
             slow: 1.0,
+            shrunk: 1.0,
             contended: None,
             warm: 1.0,
             started: 0.0,
@@ -52,7 +55,7 @@ impl SimulatedBackend {
             Some(left) => (left, left),
             None => (self.like.room, 1.0),
         };
-        let capacity = self.like.capacity * room * all;
+        let capacity = self.like.capacity * room * all * self.shrunk;
         self.server
             .set(now, capacity, self.like.speed * speed * all);
     }

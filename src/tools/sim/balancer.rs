@@ -18,6 +18,7 @@ use weir_health::status::OperatorState;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 use weir_tracker::HealthTracker;
+use weir_tracker::auto_limit::AutoLimits;
 
 use super::rivals::Rival;
 use super::scenario::{Chooser, Entrant, LoadView};
@@ -27,6 +28,8 @@ pub(super) struct Balancer {
     table: Arc<Table>,
     pub(super) workers: Vec<LocalGroup>,
     pub(super) tracker: HealthTracker,
+    pub(super) auto_limits: AutoLimits,
+    pub(super) started: Moment,
     pub(super) rival: Option<Rival>,
     /// The extra worker whose load is that of other nodes.
     others: Option<WorkerId>,
@@ -64,7 +67,11 @@ impl Balancer {
             now,
             &mut || (),
         );
+        let mut auto_limits = AutoLimits::default();
+        auto_limits.adopt(planned.table.changed_groups(None), now);
         Balancer {
+            auto_limits,
+            started: now,
             workers: (0..workers)
                 .map(|at| LocalGroup::new(seed, WorkerId(at as u16), group.slot))
                 .collect(),

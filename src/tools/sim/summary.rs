@@ -126,7 +126,7 @@ pub fn table(rows: &[Row]) -> String {
     aligned(&lines) + &kinds_table(rows)
 }
 
-/// Formats the results of each kind of requests; empty if there is only one.
+/// Formats the results of each kind of requests; empty if they would add nothing.
 fn kinds_table(rows: &[Row]) -> String {
     let heads = ["policy", "kind", "sent/s", "served", "p95 ms", "p99 ms"];
     let mut lines = vec![heads.map(str::to_owned).to_vec()];
@@ -146,7 +146,9 @@ fn kinds_table(rows: &[Row]) -> String {
             ]);
         }
     }
-    if lines.len() <= rows.len() + 1 {
+    let mut outcomes = rows.iter().flat_map(|row| &row.outcomes);
+    let have_left = outcomes.any(|outcome| outcome.failed[Failed::ClientLeft as usize] > 0);
+    if lines.len() <= rows.len() + 1 && !have_left {
         return String::new();
     }
     format!("\n{}", aligned(&lines))

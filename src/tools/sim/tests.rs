@@ -4,6 +4,7 @@
 //! requests allow. The long runs are `weir sim benches/scenarios/*.toml`, with their results in
 //! `benches/results/sim.md`.
 
+mod auto_limit;
 mod breaker;
 mod kinds;
 mod target;

@@ -3,6 +3,7 @@
 //! Virtual time jumps from event to event. All random numbers come from streams of the seed, and
 //! events at the same time have a fixed order, so a run is reproducible by its seed.
 
+mod auto_limit;
 mod clients;
 mod propagation;
 mod queue;
@@ -13,11 +14,12 @@ use std::collections::VecDeque;
 use std::task::Waker;
 
 use weir_balance::backends::attempt::{Attempts, BackendPermits};
-use weir_balance::backends::queue::{Calls, Ticket};
+use weir_balance::backends::queue::{Calls, InFlightGuard, Ticket};
 use weir_base::id::BackendIndex;
 use weir_config::Config;
 use weir_health::Moment;
 
+use self::clients::Submission;
 use self::propagation::Prober;
 use super::backend::SimulatedBackend;
 use super::balancer::Balancer;
@@ -38,6 +40,8 @@ enum Event {
     Answer(Job, u16),
     /// Contention of a backend begins or ends.
     Antagonist(u32),
+    /// The controller of `requests_max = "auto"` takes a step.
+    AutoLimit,
     /// An upgraded connection is closed.
     Closes(Job),
     Fails(usize),
@@ -61,6 +65,8 @@ enum Event {
     Probe,
     /// The client of a lost node sends its request to another node.
     Reconnects(u32),
+    /// A client sends a request again that has failed.
+    Resends(Box<Submission>),
     /// A request of this kind arrives from this client.
     Sends(usize, usize),
     /// All nodes read the real load of all backends.
@@ -106,7 +112,13 @@ struct Request {
     handed: f64,
     work: f64,
     key: u64,
+    /// How many more times its client would send it.
+    resends: usize,
     attempts: Attempts,
+    /// Counts it for its key in the queue of the group.
+    in_flight: Option<InFlightGuard>,
+    /// Whether it counts against the automatic limit of the group.
+    uses_auto_limit: bool,
     /// The permits that the request holds at its backend.
     permits: BackendPermits,
     /// Its place in the queue of the group.

@@ -10,6 +10,7 @@ pub(crate) mod outlier;
 pub(crate) mod policy;
 pub(crate) mod probe;
 pub(crate) mod queue;
+pub(crate) mod requests_max;
 pub(crate) mod retry;
 pub(crate) mod scrape;
 pub(crate) mod sticky;
@@ -41,6 +42,7 @@ use outlier::Outlier;
 use policy::{Adaptive, PolicyKind};
 use probe::LoadProbe;
 use queue::Queue;
+use requests_max::RequestsMax;
 use retry::Retry;
 use scrape::Scrape;
 use sticky::StickyConfig;
@@ -103,6 +105,11 @@ section! {
         /// weight. For round_robin and random, which otherwise consider neither load nor response
         /// time.
         dynamic_weights: Option<Duration>, in 200 * MILLISECOND..=MINUTE;
+        /// With "auto", weir limits the requests in flight when responses take three times as long
+        /// as usual, and further requests wait in [group.queue]. The limit keeps the backends busy,
+        /// applies to all nodes together (see global_limits), and ends when they keep up again. A
+        /// request counts until its response begins; connections of tcp listeners do not count.
+        requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;
         /// Which requests may use a connection on which the backend has served another client.

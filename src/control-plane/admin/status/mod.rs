@@ -198,6 +198,7 @@ pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group 
         breaker: group.standing.breaker().name().into(),
         waiting: group.queue.waiting(),
         overload: overload::of_group(group),
+        auto_limit: overload::auto_limit(group),
     }
 }
 

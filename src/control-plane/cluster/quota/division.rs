@@ -3,7 +3,8 @@
 /// Returns the slots of each node. Nodes that need few get what they need, and the others share the
 /// rest equally. Slots that no node needs are divided equally, too. If there are fewer slots than
 /// nodes, `turn` decides which of the nodes that need slots get one.
-pub(super) fn divide(total: u32, needs: &[u32], turn: usize) -> Vec<u32> {
+#[must_use]
+pub fn divide(total: u32, needs: &[u32], turn: usize) -> Vec<u32> {
     let count = needs.len();
     let (most, turn) = if (total as usize) < count {
         (1, turn)

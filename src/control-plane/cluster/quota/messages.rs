@@ -154,7 +154,7 @@ impl QuotaMessage {
                 session: from.u64()?,
                 sequence: from.u64()?,
                 round: Round::read(from)?,
-                limits: read_all(from, |from| {
+                limits: from.list(LIMITS_MAX, |from| {
                     Ok(SlotReport {
                         key: from.u64()?,
                         max: from.u32()?,
@@ -168,7 +168,7 @@ impl QuotaMessage {
             1 => Ok(QuotaMessage::Assign {
                 session: from.u64()?,
                 round: Round::read(from)?,
-                limits: read_all(from, |from| {
+                limits: from.list(LIMITS_MAX, |from| {
                     Ok(SlotAssignment {
                         key: from.u64()?,
                         number: from.u32()?,
@@ -180,18 +180,4 @@ impl QuotaMessage {
             _ => Err(MalformedValue),
         }
     }
-}
-
-fn read_all<T>(
-    from: &mut WireReader<'_>,
-    read: impl Fn(&mut WireReader<'_>) -> Result<T, MalformedValue>,
-) -> Result<Vec<T>, MalformedValue> {
-    let mut all = Vec::new();
-    while from.end().is_err() {
-        if all.len() == LIMITS_MAX {
-            return Err(MalformedValue);
-        }
-        all.push(read(from)?);
-    }
-    Ok(all)
 }

@@ -39,6 +39,7 @@ use std::time::Duration;
 use super::Moment;
 use super::member::NodeIdentity;
 use assigner::SlotAssigner;
+pub use division::divide;
 use held::HeldSlots;
 pub use messages::QuotaMessage;
 pub use processes::{ProcessSlots, SlotGrant, SlotUse};
@@ -138,10 +139,7 @@ impl Quotas {
     pub fn look_around(&mut self, me: &NodeIdentity, others: OtherNodes<'_>, now: Moment) {
         self.store_read_at = others.read_at;
         let present = others.present.iter().copied().chain([me]);
-        let oldest = present
-            .clone()
-            .min_by_key(|node| (node.generation, &node.name))
-            .unwrap_or(me);
+        let oldest = NodeIdentity::oldest(me, others.present.iter().copied());
         self.held.begin_sessions(me.generation);
         let me = key_of(me);
         let oldest = key_of(oldest);

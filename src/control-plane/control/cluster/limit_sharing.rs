@@ -27,6 +27,8 @@ use weir_cluster::{Moment, NodeIdentity};
 
 use weir_runtime::yield_cpu::yielding;
 
+use super::auto_limits::AutoLimitHandle;
+
 /// Interval at which the capacities that backends report are read.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(1);
 
@@ -36,7 +38,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The shared limits of this process; clones share them.
 #[derive(Clone, Default)]
-pub struct LimitSharing(Arc<Mutex<Shared>>);
+pub struct LimitSharing {
+    shared: Arc<Mutex<Shared>>,
+    automatic: AutoLimitHandle,
+}
 
 #[derive(Default)]
 struct Shared {
@@ -150,6 +155,11 @@ impl LimitedSlots for NodeLimits {
 }
 
 impl LimitSharing {
+    /// Returns the limits of groups with `requests_max = "auto"`.
+    pub(crate) fn automatic(&self) -> &AutoLimitHandle {
+        &self.automatic
+    }
+
     /// Shares the limits with the other nodes of the cluster.
     pub(super) fn share_with_nodes(&self) {
         self.lock().quotas = Some(Quotas::default());
@@ -157,6 +167,7 @@ impl LimitSharing {
 
     /// Sets the limits for a table that is about to be published.
     pub(crate) fn adopt(&self, table: &Arc<Table>) {
+        self.automatic.adopt(table);
         let before = {
             let mut shared = self.lock();
             if shared.quotas.is_none() && shared.processes.is_none() {
@@ -233,7 +244,7 @@ impl LimitSharing {
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

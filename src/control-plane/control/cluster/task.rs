@@ -171,10 +171,11 @@ impl ClusterTask {
     }
 
     /// Updates this node's part of the limits that nodes share.
-    fn share_limits(&self) {
+    fn share_limits(&mut self) {
         let Some(sharing) = &self.sharing else {
             return;
         };
+        sharing.automatic().step(&mut self.circle);
         let there = self.circle.peers().filter(|peer| peer.standing.is_there());
         let present: Vec<&NodeIdentity> = there.map(|peer| &peer.member).collect();
         let registered = self
@@ -216,6 +217,13 @@ impl ClusterTask {
                         .record(&from, new.into_iter().filter_map(|(_, it)| it));
                 }
                 PeerMessage::CountedRequests(requests) => self.rates.receive(&requests),
+                PeerMessage::AutoLimits(message) => {
+                    if let Some(sharing) = &self.sharing {
+                        sharing
+                            .automatic()
+                            .handle(&from, &message, &mut self.circle);
+                    }
+                }
                 PeerMessage::Quota(message) => {
                     if let Some(sharing) = &self.sharing {
                         sharing.handle(&from, message, now);

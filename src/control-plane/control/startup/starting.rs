@@ -138,6 +138,7 @@ pub(crate) async fn start(
     let gossip = supervisor.services.gossip.as_ref();
     changes.start(initial.states, &handed.state, gossip).await?;
     supervisor.services.trials = Some(trials.start());
+    tokio::spawn(changes.tables.borrow().limits.automatic().clone().run());
     Ok((changes, supervisor))
 }
 

@@ -63,6 +63,7 @@ fn attempt(backend: u32, upstream: Key) -> SentAttempt {
         permits: BackendPermits::default(),
         reason: SelectionReason::Policy,
         is_hedge: false,
+        uses_auto_limit: false,
         bucket: 0,
         sent_micros: 0,
         connect_micros: Some(0),

@@ -654,6 +654,7 @@ impl Relay {
             permits: attempt.permits,
             reason: attempt.reason,
             is_hedge: false,
+            uses_auto_limit: false,
             bucket: 0,
             sent_micros: parts.conns.clock.now.micros,
             connect_micros: None,

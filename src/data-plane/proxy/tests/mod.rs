@@ -12,6 +12,7 @@ mod abandoned;
 mod access;
 mod answers;
 mod authentication;
+mod auto_limit;
 mod bodies;
 mod buffering;
 mod changes;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
+use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::LimitReached;
@@ -76,6 +77,8 @@ pub(crate) struct SentAttempt {
     pub(crate) reason: SelectionReason,
     /// True for a hedge, until a response begins.
     pub(crate) is_hedge: bool,
+    /// True while it counts against the automatic limit of its group.
+    pub(crate) uses_auto_limit: bool,
     /// The concurrency bucket of the backend when the attempt was sent.
     pub(crate) bucket: u8,
     pub(crate) sent_micros: u64,
@@ -89,11 +92,29 @@ impl SentAttempt {
     #[inline(always)]
     pub(crate) fn end(&mut self, group: &Group, worker: WorkerId) {
         group.leave(self.backend, worker);
+        self.leave_auto_limit(group, worker, |_| AttemptEnd::Dropped);
         // A permit notifies the queue when it is returned. There is no permit if the backend
         // reports its own capacity, or if the request began before there was a limit.
         let queue = &group.queue.waiting;
         if self.permits.request.take().is_none() && unlikely(!queue.is_empty()) {
             queue.release(FreedCapacity::Request);
+        }
+    }
+
+    /// Stops counting against the automatic limit of `group`. `end` gets the time at which the
+    /// attempt was sent.
+    #[inline(always)]
+    pub(crate) fn leave_auto_limit(
+        &mut self,
+        group: &Group,
+        worker: WorkerId,
+        end: impl FnOnce(u64) -> AttemptEnd,
+    ) {
+        if unlikely(self.uses_auto_limit)
+            && let Some(limit) = &group.auto_limit
+        {
+            self.uses_auto_limit = false;
+            limit.leave(worker, end(self.sent_micros));
         }
     }
 
@@ -275,6 +296,32 @@ impl Placement {
             }
             Fault::GroupFull => queue.count_refused(priority),
             _ => {}
+        }
+    }
+
+    /// Records for the automatic limit of its group that a response head has arrived.
+    #[inline(always)]
+    pub(crate) fn answered(&mut self, worker: WorkerId, status: u16, now_micros: u64) {
+        self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Answered {
+            micros: now_micros.saturating_sub(sent_micros),
+            status,
+        });
+    }
+
+    /// Records for the automatic limit of its group that no response is awaited any more.
+    pub(crate) fn abandoned(&mut self, worker: WorkerId, now_micros: u64) {
+        self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Abandoned {
+            micros: now_micros.saturating_sub(sent_micros),
+        });
+    }
+
+    #[inline(always)]
+    fn leave_auto_limit(&mut self, worker: WorkerId, end: impl FnOnce(u64) -> AttemptEnd) {
+        if let Some(attempt) = &mut self.attempt
+            && unlikely(attempt.uses_auto_limit)
+            && let Some(group) = self.group
+        {
+            attempt.leave_auto_limit(self.table.group(group), worker, end);
         }
     }
 

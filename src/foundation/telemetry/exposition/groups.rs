@@ -45,6 +45,31 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
     );
     counts(page, groups, "limit", |facts| &facts.in_use);
     queues(page, groups);
+    auto_limits(page, groups);
+}
+
+fn auto_limits(page: &mut MetricsWriter, groups: &[GroupFacts]) {
+    let automatic = groups
+        .iter()
+        .filter_map(|facts| Some((facts, facts.group.auto_limit.as_ref()?)));
+    page.family(
+        "weir_group_auto_limit",
+        MetricKind::Gauge,
+        "The automatic limit on requests in flight, for all nodes together; 0 while there is none.",
+    );
+    for (facts, found) in automatic.clone() {
+        page.sample(&labels_of(facts), found.limit.map_or(0, u64::from));
+    }
+    page.family(
+        "weir_group_auto_limit_base_seconds",
+        MetricKind::Gauge,
+        "The typical response time of backends without a queue, as the automatic limit knows it.",
+    );
+    for (facts, found) in automatic {
+        if let Some(micros) = found.base_micros {
+            page.seconds(&labels_of(facts), micros);
+        }
+    }
 }
 
 fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {

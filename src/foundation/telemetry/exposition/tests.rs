@@ -121,6 +121,10 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
         groups: vec![GroupFacts {
             group: Group {
                 name: "app".to_owned(),
+                auto_limit: Some(weir_state::GroupAutoLimit {
+                    limit: Some(9),
+                    base_micros: Some(50_000),
+                }),
                 ..Group::default()
             },
             backends: vec![("down", 1), ("up", 1)],

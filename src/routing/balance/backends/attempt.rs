@@ -12,9 +12,9 @@
 //!
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
-//! 3. the choice: the backend the client sticks to, else the pick of the policy. Both pass over
-//!    backends that were tried, are unavailable or are full. A backend that has failed is tried
-//!    again only if the group has no other;
+//! 3. the group's automatic limit, then the choice: the backend the client sticks to, else the pick
+//!    of the policy. Both pass over backends that were tried, are unavailable or are full. A
+//!    backend that has failed is tried again only if the group has no other;
 //! 4. if the backend is ejected: a half-open permit, or panic mode;
 //! 5. permits for the request and, without an idle connection, for a new one;
 //! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
@@ -430,6 +430,9 @@ impl Attempts {
         kind: Kind,
         pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, NoPick> {
+        if unlikely(request.group.auto_limit.as_ref()).is_some_and(|limit| !limit.has_room()) {
+            return Err(NoPick::Full);
+        }
         let mut pick = pick;
         let tried = match unlikely(self.more.as_deref()) {
             Some(more) => &more.tried,

@@ -73,6 +73,7 @@ impl ConnectionSettings {
             empty_status: _,
             retries: _,
             hedge: _,
+            requests_max: _,
             dynamic_weights: _,
             reuse: _,
             on_down: _,

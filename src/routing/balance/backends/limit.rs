@@ -325,7 +325,9 @@ impl Group {
             breaker.requests_max(),
             breaker.connections_max(),
         );
-        Some(of_backends.min(of_breaker)).filter(|limit| *limit < u32::MAX)
+        let automatic = self.auto_limit.as_ref().and_then(|limit| limit.part());
+        let of_group = of_breaker.min(automatic.unwrap_or(u32::MAX));
+        Some(of_backends.min(of_group)).filter(|limit| *limit < u32::MAX)
     }
 }
 

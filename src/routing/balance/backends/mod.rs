@@ -9,6 +9,7 @@
 use std::sync;
 
 pub mod attempt;
+pub mod auto_limit;
 pub mod availability;
 pub mod breaker;
 pub mod claim;

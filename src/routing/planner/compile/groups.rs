@@ -18,7 +18,7 @@ use weir_base::address::Address;
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, ObjectList, OwnInterfaces, Switch, TableSpace, is_trial_name,
+    HostAddress, ObjectList, OwnInterfaces, RequestsMax, Switch, TableSpace, is_trial_name,
 };
 use weir_hashing::hash_key;
 
@@ -423,6 +423,9 @@ fn plan_group(
             group: Arc::clone(&group.name),
         });
     }
+    let auto_limit = group
+        .requests_max
+        .map(|RequestsMax::Auto| state.auto_limit(registry.workers()));
     let whole = Group {
         slot,
         config: Arc::clone(&context.config.groups[members.at.0]),
@@ -446,6 +449,7 @@ fn plan_group(
             gate: state.gate,
             overflows: state.overflows,
         },
+        auto_limit,
         standing: state.standing,
         backends,
         connection: Arc::new(ConnectionSettings::of(group)),

@@ -158,6 +158,7 @@ fn subset_of(
         retry_allowance: whole.retry_allowance,
         hedge: whole.hedge,
         breaker: whole.breaker.clone(),
+        auto_limit: whole.auto_limit.clone(),
         // Ejections and panic mode apply to the whole group: a subset must not eject further
         // backends.
         standing: whole.standing.clone(),

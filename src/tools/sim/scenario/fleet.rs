@@ -86,6 +86,11 @@ pub enum OutageKind {
     Hang,
     /// A node of weir is lost with its requests in flight.
     Node,
+    /// Cores are lost, and the others keep their speed.
+    Shrink {
+        /// The share of the cores that is left.
+        factor: f64,
+    },
     /// Speed and capacity are reduced.
     Slow {
         /// The share of speed and capacity that is left.
@@ -159,6 +164,7 @@ pub(super) fn read_failure(
         Errors,
         Hang,
         Node,
+        Shrink,
         Slow,
     }
     let words = [
@@ -166,6 +172,7 @@ pub(super) fn read_failure(
         ("errors", OutageWord::Errors),
         ("hang", OutageWord::Hang),
         ("node", OutageWord::Node),
+        ("shrink", OutageWord::Shrink),
         ("slow", OutageWord::Slow),
     ];
     let kind = match word(&mut section, "kind", &words, problems).unwrap_or(OutageWord::Crash) {
@@ -177,6 +184,9 @@ pub(super) fn read_failure(
         },
         OutageWord::Hang => OutageKind::Hang,
         OutageWord::Node => OutageKind::Node,
+        OutageWord::Shrink => OutageKind::Shrink {
+            factor: number(&mut section, "factor", 0.5, 0.0001..=1.0, problems),
+        },
         OutageWord::Slow => OutageKind::Slow {
             factor: number(&mut section, "factor", 0.1, 0.0001..=1.0, problems),
         },

@@ -2,7 +2,8 @@
 //!
 //! The `[group]` of a scenario is a `[[group]]` of a configuration without its name and backends.
 //! It is inserted into a configuration with one listener and the backends of the scenario, which is
-//! loaded like any other, so every key, limit and error message is the same.
+//! loaded like any other, so every key, limit and error message is the same. The keys of a table
+//! `backend` in it apply to every backend.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -42,7 +43,11 @@ impl Scenario {
             };
             std::iter::repeat_n((some, weight), some.count)
         });
-        let list: Vec<toml::Value> = (0..).zip(each).map(backend).collect();
+        let mut list: Vec<toml::Value> = (0..).zip(each).map(backend).collect();
+        if let Some(toml::Value::Table(common)) = group.get("backend") {
+            let backends = list.iter_mut().filter_map(toml::Value::as_table_mut);
+            backends.for_each(|backend| merge(backend, common));
+        }
         group.insert("backend".to_owned(), list.into());
         let mut listener = toml::Table::new();
         listener.insert("name".to_owned(), NAME.into());

@@ -24,6 +24,8 @@ pub struct RequestKind {
     /// Seconds after which a client without a response leaves. Its backend does not notice that,
     /// and finishes the work.
     pub patience: Option<f64>,
+    /// How many times a client sends a failed request again. Only the last result is recorded.
+    pub retries: usize,
     /// Number of keys that only this kind uses, such as its tenants. Without it, keys are drawn as
     /// for ordinary requests.
     pub keys: Option<usize>,
@@ -89,6 +91,7 @@ impl RequestKind {
             status: 200,
             response: ResponseShape::Whole,
             patience,
+            retries: 0,
             keys: None,
             measured: true,
         }
@@ -135,9 +138,18 @@ pub(super) fn read(
         status: count(&mut section, "status", 200, 200..=599, problems) as u16,
         response: read_response(&mut section, problems),
         patience: time_if(&mut section, "patience", problems).or(ordinary.patience),
+        retries: count(&mut section, "retries", 0, 0..=100, problems),
         keys: count_if(&mut section, "keys", 1..=100_000_000, problems),
         measured: flag(&mut section, "measured", true, problems),
     };
+    if kind.retries > 0 && matches!(kind.arrivals, Arrivals::Clients { .. }) {
+        let what = "clients and retries exclude each other";
+        problems.error(
+            section.at,
+            what,
+            "remove retries: these clients keep sending",
+        );
+    }
     section.finish(problems);
     kind
 }

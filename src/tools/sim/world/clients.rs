@@ -1,11 +1,27 @@
 //! The clients: when their requests arrive, of which kind these are, and when clients leave.
 
+use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_base::id::BackendIndex;
 use weir_hashing::hash_key;
 
 use super::{Event, Request, World};
 use crate::outcome::Failed;
 use crate::scenario::Arrivals;
+
+/// Seconds between a failure and the next try of a client.
+const RESEND_AFTER: f64 = 0.1;
+
+/// A request as its client sends it.
+pub(super) struct Submission {
+    kind: usize,
+    client: usize,
+    key: u64,
+    work: f64,
+    /// When the client first sent it.
+    arrived: f64,
+    counts: bool,
+    resends: usize,
+}
 
 impl World<'_> {
     /// Schedules the first requests of the kinds that do not arrive with the ordinary ones.
@@ -60,7 +76,7 @@ impl World<'_> {
             Some(requests) => requests.next().map_or(0.0, |one| one.work),
             None => self.scenario.traffic.kinds[kind].work.draw(&mut self.work),
         };
-        self.submit(kind, 0, work);
+        self.submit_new(kind, 0, work);
         self.plan_arrival();
     }
 
@@ -75,7 +91,7 @@ impl World<'_> {
             self.events.add(at, Event::Sends(number, 0));
         }
         let work = kind.work.draw(&mut self.kinds);
-        self.submit(number, client, work);
+        self.submit_new(number, client, work);
     }
 
     /// Schedules the next request of a client that has waited for the end of this one.
@@ -94,7 +110,14 @@ impl World<'_> {
         if request.number != number || !request.open || request.has_head {
             return;
         }
-        if request.working {
+        let working = request.working;
+        let group = self.balancers[request.balancer as usize].group();
+        if !group.queue.waiting.is_empty() {
+            let claim = request.claim(group);
+            group.queue.waiting.client_left(&claim, self.micros());
+        }
+        self.leave_auto_limit(id, |micros| AttemptEnd::Abandoned { micros });
+        if working {
             // The entry is freed when the backend has finished the work.
             self.release_backend(id);
             self.record(id, Some(Failed::ClientLeft));
@@ -103,6 +126,25 @@ impl World<'_> {
             self.leave(id);
             self.over(id, Some(Failed::ClientLeft));
         }
+    }
+
+    /// Has the client of a failed request try again, if it does. The next try then counts instead.
+    pub(super) fn resend(&mut self, id: u32) {
+        let request = &mut self.requests[id as usize];
+        if request.resends == 0 || request.has_head {
+            return;
+        }
+        let submission = Submission {
+            kind: request.kind,
+            client: request.client,
+            key: request.key,
+            work: request.work,
+            arrived: request.arrived,
+            counts: std::mem::take(&mut request.counts),
+            resends: std::mem::take(&mut request.resends) - 1,
+        };
+        let event = Event::Resends(Box::new(submission));
+        self.events.add(self.now + RESEND_AFTER, event);
     }
 
     /// Returns the backend that a request must go to, if its kind prescribes one.
@@ -146,9 +188,22 @@ impl World<'_> {
         hash_key(1, &number.to_le_bytes())
     }
 
+    fn submit_new(&mut self, kind: usize, client: usize, work: f64) {
+        let submission = Submission {
+            kind,
+            client,
+            key: self.draw_key(kind),
+            work,
+            arrived: self.now,
+            counts: self.measuring,
+            resends: self.scenario.traffic.kinds[kind].retries,
+        };
+        self.missing += u64::from(self.measuring);
+        self.submit(&submission);
+    }
+
     /// Creates a request and sends it to a node.
-    fn submit(&mut self, kind: usize, client: usize, work: f64) {
-        let key = self.draw_key(kind);
+    pub(super) fn submit(&mut self, submission: &Submission) {
         let id = self.free.pop().unwrap_or_else(|| {
             self.requests.push(Request::default());
             (self.requests.len() - 1) as u32
@@ -158,18 +213,18 @@ impl World<'_> {
         *request = Request {
             number,
             generation: request.generation,
-            kind,
-            client,
-            counts: self.measuring,
-            arrived: self.now,
+            kind: submission.kind,
+            client: submission.client,
+            counts: submission.counts,
+            arrived: submission.arrived,
             handed: self.now,
-            work,
-            key,
+            work: submission.work,
+            key: submission.key,
+            resends: submission.resends,
             ..Request::default()
         };
         self.number += 1;
         self.outcome.simulated += 1;
-        self.missing += u64::from(self.measuring);
         if let Some(patience) = self.kind_of(id).patience {
             let event = Event::LosesPatience(id, number);
             self.events.add(self.now + patience, event);

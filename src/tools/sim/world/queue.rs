@@ -1,11 +1,25 @@
 //! Requests that wait for a backend, in weir's own queue.
 
-use weir_balance::backends::queue::Waiter;
+use std::net::Ipv4Addr;
+
+use weir_balance::backends::claim::Claim;
+use weir_balance::backends::queue::{TicketRequest, Waiter};
+use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
+use weir_config::{Priority, QueueOrder};
 
-use super::{Event, World};
+use super::{Event, Request, World};
 use crate::outcome::Failed;
+
+impl Request {
+    /// Returns the claim of a client whose address stands for the key of the request.
+    pub(super) fn claim(&self, group: &Group) -> Claim {
+        let client = Ipv4Addr::from_bits(self.key as u32).into();
+        let fairness = &group.queue.fairness;
+        fairness.claim_of_client(Some(client), Priority::Normal)
+    }
+}
 
 impl World<'_> {
     /// Returns whether a new request must wait because others do.
@@ -16,13 +30,19 @@ impl World<'_> {
 
     /// Queues a request, or rejects it if the queue is full.
     pub(super) fn enqueue(&mut self, id: u32) {
+        let now_micros = self.micros();
         let request = &mut self.requests[id as usize];
         let group = self.balancers[request.balancer as usize].group();
         let limits = &group.queue.limits;
-        let line = (group.slot, false, None);
-        let waiter = Waiter::Client(Key::new(id, 0));
+        let ticket_request = TicketRequest {
+            line: (group.slot, false, None),
+            waiter: Waiter::Client(Key::new(id, 0)),
+            claim: request.claim(group),
+            order: limits.order.unwrap_or(QueueOrder::Auto),
+            now_micros,
+        };
         let queue = &group.queue.waiting;
-        let Ok(ticket) = queue.enter(line, waiter, &self.calls, limits.requests_max) else {
+        let Ok(ticket) = queue.enter(ticket_request, &self.calls, limits.requests_max) else {
             return self.over(id, Some(Failed::Full));
         };
         request.ticket = Some(ticket);
@@ -52,8 +72,12 @@ impl World<'_> {
             let Some(ticket) = held.take_if(|ticket| ticket.is_called(&call)) else {
                 continue;
             };
+            if call.is_displaced {
+                self.over(id, Some(Failed::Full));
+                continue;
+            }
             match self.try_dispatch(id) {
-                Ok(()) => ticket.served(),
+                Ok(()) => ticket.served(self.micros()),
                 Err(Fault::GroupFull) => {
                     ticket.wait_again(&call);
                     let request = &mut self.requests[id as usize];

@@ -6,6 +6,7 @@
 use weir_balance::backends::attempt::{
     Affinity, Attempt, AttemptRequest, Attempts, BackendPermits,
 };
+use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
 use weir_balance::backends::policy::NoPick;
 use weir_balance::backends::policy::response_observer::ResponseSample;
@@ -80,6 +81,14 @@ impl World<'_> {
             }
             request.backend = Some(index);
             request.handed = self.now;
+            let queue = &group.queue;
+            if queue.fairness.is_limited() || !queue.waiting.is_empty() {
+                request.in_flight = Some(queue.waiting.count_in_flight(&request.claim(group)));
+            }
+            if let Some(limit) = &group.auto_limit {
+                limit.enter(WorkerId(request.worker));
+                request.uses_auto_limit = true;
+            }
             request.met = self.present[index.index()];
             group.succeeded(index, Shown::Connected);
             self.hand(id, index.index());
@@ -178,6 +187,7 @@ impl World<'_> {
 
     /// Handles the head of a response.
     pub(super) fn answered(&mut self, id: u32, status: u16) {
+        self.leave_auto_limit(id, |micros| AttemptEnd::Answered { micros, status });
         let micros = self.micros();
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
@@ -225,6 +235,7 @@ impl World<'_> {
     /// Handles the timeout of an attempt.
     pub(super) fn too_late(&mut self, job: Job) {
         let id = job.request;
+        self.leave_auto_limit(id, |micros| AttemptEnd::Abandoned { micros });
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
         let worker = WorkerId(request.worker);
@@ -271,7 +282,9 @@ impl World<'_> {
 
     /// Ends the attempt of a request as far as its node is concerned; returns its backend.
     pub(super) fn release_backend(&mut self, id: u32) -> Option<BackendIndex> {
+        self.leave_auto_limit(id, |_| AttemptEnd::Dropped);
         let request = &mut self.requests[id as usize];
+        request.in_flight = None;
         request.permits.request = None;
         let index = request.backend.take()?;
         self.balancers[request.balancer as usize].leave(index, request.worker);
@@ -319,6 +332,9 @@ impl World<'_> {
 
     /// Records the result that the client of a request sees, once.
     pub(super) fn record(&mut self, id: u32, failed: Option<Failed>) {
+        if failed.is_some() {
+            self.resend(id);
+        }
         let is_measured = self.kind_of(id).measured;
         let request = &mut self.requests[id as usize];
         if !std::mem::take(&mut request.counts) {

@@ -54,6 +54,7 @@ impl World<'_> {
         }
         self.begin_propagation();
         self.begin_kinds();
+        self.plan_auto_limit();
         self.plan_arrival();
     }
 
@@ -118,6 +119,7 @@ impl World<'_> {
                 self.contend(backend as usize);
                 self.plan_antagonist(backend as usize);
             }
+            Event::AutoLimit => self.adjust_auto_limit(),
             Event::Closes(job) => {
                 if World::is_alive(&self.requests, job) {
                     self.leave(job.request);
@@ -138,6 +140,7 @@ impl World<'_> {
                 let node = self.places.below(self.up.len());
                 self.enter(id, node);
             }
+            Event::Resends(submission) => self.submit(&submission),
             Event::Sends(kind, client) => self.send(kind, client),
             Event::Snapshot => {
                 for balancer in &self.balancers {
@@ -321,6 +324,11 @@ impl World<'_> {
                     self.reschedule(one);
                 }
                 OutageKind::Node => self.lose_node(one),
+                OutageKind::Shrink { factor } => {
+                    self.backends[one].shrunk = factor;
+                    self.backends[one].apply_factors(self.now);
+                    self.reschedule(one);
+                }
                 OutageKind::Slow { factor } => {
                     self.backends[one].slow = factor;
                     self.backends[one].apply_factors(self.now);
@@ -345,6 +353,11 @@ impl World<'_> {
                     self.backends[one].behaviour = Behaviour::Well;
                 }
                 OutageKind::Node => self.up[one] = true,
+                OutageKind::Shrink { .. } => {
+                    self.backends[one].shrunk = 1.0;
+                    self.backends[one].apply_factors(self.now);
+                    self.reschedule(one);
+                }
                 OutageKind::Slow { .. } => {
                     self.backends[one].slow = 1.0;
                     self.backends[one].apply_factors(self.now);

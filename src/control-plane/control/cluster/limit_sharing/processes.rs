@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use weir_balance::table::Table;
+use weir_base::auto_limit::LimitState;
 use weir_cluster::quota::{LimitedSlots as _, ProcessSlots, SlotGrant, SlotUse};
 
 use super::{LimitSharing, Shared};
@@ -36,6 +37,9 @@ pub struct HandedLimits {
     slots: BTreeMap<u64, u32>,
     /// What the old process still uses.
     uses: BTreeMap<u64, SlotUse>,
+    /// What the controllers of automatic limits have found.
+    #[serde(default)]
+    automatic: BTreeMap<u64, LimitState>,
 }
 
 impl Processes {
@@ -56,6 +60,7 @@ impl LimitSharing {
 
     /// Continues with the slots of the node, except those that the old process still uses.
     pub(crate) fn take_over(&self, handed: &HandedLimits) {
+        self.automatic.take_over(&handed.automatic);
         let mut shared = self.lock();
         if let Some(processes) = &mut shared.processes {
             processes.role = ProcessRole::Main;
@@ -82,6 +87,7 @@ impl LimitSharing {
         HandedLimits {
             slots: slots.unwrap_or_default(),
             uses: shared.uses(),
+            automatic: self.automatic.hand_over(),
         }
     }
 

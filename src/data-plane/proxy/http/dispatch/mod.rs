@@ -28,6 +28,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::queue::Call;
@@ -369,6 +370,13 @@ impl Dispatcher {
         }
         if let Some(group) = exchange.placement().group() {
             event.count(group, &replaced, worker, now.micros);
+            replaced.leave_auto_limit(group, worker, |sent_micros| {
+                let micros = now.micros.saturating_sub(sent_micros);
+                match event {
+                    Event::Answered { status } => AttemptEnd::Answered { micros, status },
+                    _ => AttemptEnd::Abandoned { micros },
+                }
+            });
             replaced.end(group, worker);
             let probe = &mut replaced.permits.probe;
             let named = exchange.info().named_client;
@@ -481,12 +489,16 @@ fn assign_connection<D: Driver>(
     state.exchange = Some(id);
     state.untouched = true;
     state.keeps_alive = false;
+    if let Some(limit) = unlikely(group.auto_limit.as_ref()) {
+        limit.enter(parts.worker);
+    }
     Some(SentAttempt {
         backend,
         upstream: Some(upstream),
         permits: attempt.permits,
         reason: attempt.reason,
         is_hedge: attempt.reason == SelectionReason::Hedge,
+        uses_auto_limit: group.auto_limit.is_some(),
         bucket: group.concurrency_bucket(backend, now.unix_micros()),
         sent_micros: now.micros,
         connect_micros,
@@ -500,6 +512,13 @@ pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Excha
         && exchange.blames_backend()
     {
         backend.stats.of(parts.worker).faults[fault as usize].inc();
+    }
+    if matches!(
+        fault,
+        Fault::ClientAborted | Fault::DeadlineExceeded | Fault::UpstreamTimeout
+    ) {
+        let now = parts.conns.clock.now.micros;
+        exchange.placement_mut().abandoned(parts.worker, now);
     }
     let other = exchange.attempts_mut().end_other(parts.worker);
     let selected = exchange.placement_mut().end_attempt(parts.worker);

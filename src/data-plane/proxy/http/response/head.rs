@@ -65,6 +65,8 @@ pub(super) fn interim_response<D: Driver>(
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
         }
         exchange.upgraded();
+        let now = parts.conns.clock.now.micros;
+        exchange.placement_mut().answered(parts.worker, 101, now);
         parts.journal.capture(&mut exchange.log_mut().record, head);
         parts.record_result(exchange, ExchangeResult::Answered);
         let mut written = write_head(exchange, head, true, &date);
@@ -143,6 +145,9 @@ pub(super) fn begin_response<D: Driver>(
             exchange.response_mut().accept_legacy();
         }
     }
+    exchange
+        .placement_mut()
+        .answered(worker, judged.unwrap_or(status), now.micros);
     if let Some(status) = judged {
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }

@@ -485,6 +485,9 @@ fn groups() -> Vec<Feature> {
                 breaker.retries_max = 50",
             )
             .with_tcp(),
+        Feature::new("automatic limit")
+            .set(Group, "requests_max = 'auto'")
+            .with_tcp(),
         Feature::new("labels")
             .topic("selection")
             .set(Route, "require = 'gpu'")

@@ -148,6 +148,7 @@ fn group_of(
         retry_allowance: RetryAllowance::default(),
         hedge: None,
         breaker: CircuitBreaker::default(),
+        auto_limit: None,
         standing: GroupStanding::new(WORKERS),
     }
 }
