@@ -84,6 +84,7 @@ fn candidates(c: &mut Criterion) {
             load_total: 100_000,
             weight_total: 1_000,
             percent: 125,
+            floor: 0,
         };
         let mut at = 0;
         bench.bench_function(format!("{algorithm:?}_third/1000"), |b| {

@@ -12,7 +12,6 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::claim::Fairness;
-use weir_balance::backends::latency::Norms;
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::outlier::Outlier;
@@ -21,6 +20,7 @@ use weir_balance::backends::policy::{
 };
 use weir_balance::backends::queue::WaitQueue;
 use weir_balance::backends::retry_budget::RetryAllowance;
+use weir_balance::backends::trust::Norms;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::shard::key::Plain;
 use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse};

@@ -1,14 +1,8 @@
 //! The adaptive policy and shadow policies, tested end to end.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use crate::support::{Answer, Settings, Upstream, eventually};
-
-fn answering_after(name: &'static str, delay: Duration) -> Upstream {
-    Upstream::http(move |_| Answer::text(name).after(delay))
-}
 
 /// Sends `count` requests, one after the other; returns how many each of three backends got.
 fn shares(proxy: &crate::support::Proxy, count: usize, names: [&str; 3]) -> [usize; 3] {
@@ -27,48 +21,32 @@ fn adaptive(upstreams: [&Upstream; 3], retries: &str) -> Settings {
 }
 
 #[test]
-fn slow_backend_gets_few_requests_and_its_estimate_is_reported() {
-    let quick = Duration::from_millis(10);
-    let (one, two) = (answering_after("one", quick), answering_after("two", quick));
-    let slow = answering_after("slow", Duration::from_millis(400));
-    let proxy = adaptive([&one, &two, &slow], "2").start();
-    let shares = shares(&proxy, 120, ["one", "two", "slow"]);
-    // Which of two equal backends serves more depends on the machine's load during the first
-    // responses.
-    assert!(shares[0] + shares[1] > 100, "{shares:?}");
-    assert!((1..12).contains(&shares[2]), "{shares:?}");
+fn failing_backend_is_avoided_and_says_so() {
+    let (one, two) = (Upstream::named("one"), Upstream::named("two"));
+    let broken = Upstream::http(|_| Answer::new(404, "", b"broken"));
+    let proxy = adaptive([&one, &two, &broken], "0").start();
+    let line = "backend app/slow is avoided: its rate of errors";
+    eventually("the backend is reported", || {
+        shares(&proxy, 10, ["one", "two", "broken"]);
+        proxy.stderr().contains(line)
+    });
+    let shares = shares(&proxy, 90, ["one", "two", "broken"]);
+    assert!(shares[2] < 15, "{shares:?}");
+    assert_eq!(proxy.stderr().matches(line).count(), 1);
 
+    let backends = proxy.api().get("/v1/backends").expect(200);
+    let reason = backends["items"][2]["avoided"].as_str();
+    assert!(
+        reason.is_some_and(|why| why.contains("errors")),
+        "{backends}"
+    );
+    let status = proxy.api().get("/v1/status").expect(200);
+    assert!(status["attention"].to_string().contains(line), "{status}");
     let said = proxy.api().post("/v1/explain", json!({})).expect(200);
-    assert_eq!(said["policy"], "adaptive");
-    let estimate = |at: usize, key: &str| said["candidates"][at]["estimate"][key].as_f64().unwrap();
-    assert_eq!(said["candidates"][2]["id"], "slow");
-    for quick in [0, 1] {
-        assert!(
-            estimate(2, "score") > 2.0 * estimate(quick, "score"),
-            "{said}"
-        );
-        assert!(estimate(quick, "latency_ms") >= 5.0, "{said}");
-    }
-    // Compares only the order: the size of the difference depends on how many responses of the slow
-    // backend are part of the baseline.
-    let metrics = proxy.metrics();
-    let pace = |id: &str| metrics.count("weir_backend_pace_ratio", &[("backend", id)]);
-    assert!(pace("slow") > pace("one"), "{}", metrics.text());
-    let latency = "weir_backend_expected_latency_seconds";
-    assert!(metrics.count(latency, &[("backend", "slow")]) > 0.02);
-}
-
-#[test]
-fn backend_that_fails_fast_gets_few_requests() {
-    let quick = Duration::from_millis(20);
-    for status in [429, 500] {
-        let (one, two) = (answering_after("one", quick), answering_after("two", quick));
-        let broken = Upstream::http(move |_| Answer::new(status, "", b"broken"));
-        let settings = adaptive([&one, &two, &broken], "0");
-        let proxy = settings.ejecting_nobody().start();
-        let shares = shares(&proxy, 100, ["one", "two", "broken"]);
-        assert!((1..10).contains(&shares[2]), "{status}: {shares:?}");
-    }
+    let trust = said["candidates"][2]["estimate"]["trust"].as_f64();
+    assert!(trust.is_some_and(|trust| trust < 0.5), "{said}");
+    let pace = "weir_backend_pace_ratio";
+    assert!(proxy.metrics().count(pace, &[("backend", "one")]) > 0.0);
 }
 
 #[test]

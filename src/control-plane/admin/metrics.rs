@@ -7,14 +7,13 @@ use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::limit::Limited;
 use weir_balance::backends::policy::estimate;
 use weir_balance::table::{BackendState, Table};
-use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
+use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::Priority;
 use weir_control::cluster::ClusterHandle;
 use weir_control::health::HealthHandle;
 use weir_control::process;
 use weir_control::tables::metadata::TableMetadata;
 use weir_health::status::HealthStatus;
-use weir_runtime::clock::unix_time;
 use weir_telemetry::exposition::{
     self, BackendFacts, EstimateFacts, GroupFacts, ListenerFacts, MetricsSnapshot, PageParts,
     RouteFacts,
@@ -171,13 +170,12 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
 /// Returns the adaptive policies' estimates of backends, and whether their group has a shadow
 /// policy.
 fn estimates(table: &Table) -> HashMap<BackendSlot, (Option<EstimateFacts>, bool)> {
-    let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(0);
     let groups = table
         .whole_groups()
         .filter(|group| group.adaptive().is_some() || group.shadow.is_some());
     let estimates = groups.flat_map(|group| {
         (0_u32..).zip(&group.backends).map(move |(at, backend)| {
-            let estimate = estimate(group, BackendIndex(at), WorkerId(0), now_micros);
+            let estimate = estimate(group, BackendIndex(at));
             let facts = estimate.map(|estimate| EstimateFacts {
                 latency_micros: estimate.latency_micros as u64,
                 pace_permille: (estimate.pace * 1000.0) as u64,

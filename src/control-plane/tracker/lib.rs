@@ -10,6 +10,7 @@
 
 mod adopting;
 pub mod auto_limit;
+pub mod avoidance;
 pub mod backend;
 pub mod check_queue;
 mod ejections;
@@ -176,6 +177,7 @@ impl HealthTracker {
         ejections::open_failing_circuits(table, now);
         weights::adjust(table, now);
         ejections::eject_outliers(table, now);
+        avoidance::look(table, now);
         table.judge_groups();
         if let Some(exchange) = exchange {
             for slot in &table.changing {

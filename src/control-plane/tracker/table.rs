@@ -15,6 +15,7 @@ use weir_health::Moment;
 use weir_health::panic::HealthCounts;
 use weir_telemetry::stats::ControlStats;
 
+use crate::avoidance::AvoidedBackends;
 use crate::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::check_queue::{CheckQueue, NextChecks};
 use crate::group::TrackedGroup;
@@ -31,6 +32,7 @@ pub struct TrackedTable {
     pub routing: Option<Arc<Table>>,
     pub backends: BTreeMap<BackendSlot, TrackedBackend>,
     pub groups: BTreeMap<GroupSlot, TrackedGroup>,
+    pub avoided: AvoidedBackends,
     /// The id, the group and the slot of each backend. All addresses of one name have the same id.
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
     /// Indexes of the groups that have backends in maintenance.
@@ -298,6 +300,7 @@ impl TrackedTable {
         self.queue
             .reschedule(entry.group, backend.next_checks(), NextChecks::default());
         self.changing.remove(&slot);
+        self.avoided.forget(slot);
         self.unjudged.insert(entry.group);
         self.names
             .remove(&(Arc::clone(&entry.id), Arc::clone(&entry.group_name), slot));

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use weir_balance::backends::latency::Decay;
 use weir_base::id::GroupSlot;
 use weir_health::Moment;
 use weir_health::dynamic_weight::{self, DynamicWeight};
@@ -109,11 +108,10 @@ pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) 
         let entry = &table.backends[slot].entry;
         let (sum, count) = sums[&entry.group];
         let group = table.groups.get(&entry.group).filter(|_| count > 1);
-        if let Some(adaptive) = group.and_then(|group| group.compiled.adaptive()) {
+        if group.is_some_and(|group| group.compiled.adaptive().is_some()) {
             let pace = latency * f64::from(count) / sum;
             let micros = unix_micros(table.origin + now);
-            let decay = Decay::new(micros, adaptive.decay.as_secs_f32() * 1e6);
-            entry.load.latency().observe_pace(pace as f32, decay);
+            entry.load.reputation().observe_pace(pace as f32, micros);
         }
     }
 }

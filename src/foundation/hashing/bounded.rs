@@ -6,6 +6,12 @@
 //! its own. But the counters of several workers are read one after the other, so the total may be
 //! wrong and all members may seem full. Then the first candidate gets the key: the bound only
 //! spreads load. Requests are rejected only by hard limits, in the caller's filter.
+//!
+//! With few requests in flight, chance alone exceeds a member's share all the time, although no
+//! member is busy. So a member below a floor keeps its keys.
+
+/// The default floor.
+pub const FLOOR: u32 = 8;
 
 /// The least percentage at which the members can hold the whole load.
 pub const PERCENT_MIN: u32 = 100;
@@ -33,6 +39,8 @@ pub struct LoadBound {
     pub weight_total: u64,
     /// The largest load of a member, in percent of its share.
     pub percent: u32,
+    /// A member with less load than this is never skipped.
+    pub floor: u32,
 }
 
 impl LoadBound {
@@ -40,7 +48,8 @@ impl LoadBound {
     #[inline]
     #[must_use]
     pub fn admits(&self, load: u64, weight: u32) -> bool {
-        load < capacity(self.load_total, weight, self.weight_total, self.percent)
+        weight > 0 && load < u64::from(self.floor)
+            || load < capacity(self.load_total, weight, self.weight_total, self.percent)
     }
 }
 

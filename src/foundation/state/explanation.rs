@@ -118,5 +118,6 @@ pub struct Estimate {
     pub latency_ms: f64,
     /// Slowness relative to the group.
     pub pace: f64,
-    pub score: f64,
+    /// Share of the picks in which it has no handicap, from 0.01 to 1.
+    pub trust: f64,
 }

@@ -21,7 +21,8 @@ pub struct Status {
     pub cluster: Vec<Member>,
     /// The requests of all nodes together in the last minute.
     pub system: SystemTraffic,
-    /// One sentence for each overloaded group, and for each listener with a high share of errors.
+    /// One sentence for each overloaded group, for each listener of this node with a high share of
+    /// errors, and for the first five backends that are avoided.
     #[serde(default)]
     pub attention: Vec<String>,
     pub profile: Profile,

@@ -42,12 +42,12 @@ use crate::backends::availability::{
 };
 use crate::backends::breaker::CircuitBreaker;
 use crate::backends::connection_settings::ConnectionSettings;
-use crate::backends::latency::GroupNorm;
 use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
 use crate::backends::load::BackendLoad;
 use crate::backends::policy::{Policy, Shadow};
 use crate::backends::retry_budget::RetryAllowance;
 use crate::backends::sticky::Sticky;
+use crate::backends::trust::GroupNorm;
 use crate::route::handshake::{TlsBySite, WithheldHosts};
 use crate::route::hosts::HostMap;
 use crate::route::matcher::Destination;
@@ -400,7 +400,7 @@ pub struct Group {
     pub rules: Option<Arc<MessageRules>>,
     /// The requests in flight at all backends of the group, by any route.
     pub load: BackendLoad,
-    /// The usual response times.
+    /// The usual response times and errors.
     pub norm: GroupNorm,
     /// The seed for hashing keys that place requests on backends.
     pub key_seed: u64,

@@ -507,7 +507,7 @@ fn choice(
             .iter()
             .enumerate()
             .map(|(at, backend)| CandidateBackend {
-                estimate: estimate(group, BackendIndex(at as u32), WorkerId(0), now_micros),
+                estimate: estimate(group, BackendIndex(at as u32)),
                 ..standing(group, backend)
             })
             .collect(),

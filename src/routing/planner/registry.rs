@@ -25,11 +25,11 @@ use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::backends::availability::{AvailabilityBoard, BackendAvailability, GroupStanding};
 use weir_balance::backends::breaker::Overflows;
-use weir_balance::backends::latency::{GroupNorm, Norms};
 use weir_balance::backends::limit::LimitCounter;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::policy::{Policy, PolicySettings};
 use weir_balance::backends::queue::WaitQueue;
+use weir_balance::backends::trust::{GroupNorm, Norms};
 use weir_balance::route::site::RouteAccount;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
@@ -342,8 +342,7 @@ impl Registry {
     pub fn memory_bytes(&self) -> usize {
         self.group_loads.memory_bytes()
             + self.backend_loads.memory_bytes()
-            + self.backend_loads.latencies().memory_bytes()
-            + self.backend_loads.elsewhere().memory_bytes()
+            + self.backend_loads.shared_memory_bytes()
             + self.standings.memory_bytes()
             + self.norms.memory_bytes()
             + self.groups.memory_bytes()

@@ -169,7 +169,10 @@ fn status_of(backend: &Backend) -> String {
         ("unknown", None) if backend.slot.is_none() && !reason.is_empty() => reason,
         _ => status,
     };
-    text + if backend.backup { ", backup" } else { "" }
+    match &backend.avoided {
+        Some(why) => format!("{text}, avoided: {}", in_one_line(why)),
+        None => text + if backend.backup { ", backup" } else { "" },
+    }
 }
 
 fn certificates(certificates: &[Certificate]) -> String {

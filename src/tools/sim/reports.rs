@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use weir_balance::backends::latency::{CONCURRENCY_BUCKETS, bucket_of};
-
+/// Number of ranges of concurrency: 1, 2 to 3, 4 to 7 requests and so on, and 64 or more.
+const CONCURRENCY_BUCKETS: usize = 7;
 /// Number of samples kept per backend.
 const SAMPLES: usize = 64;
 /// Share of a new sample in the mean of its range, once there are several.
@@ -56,4 +56,8 @@ impl Reports {
             }
         })
     }
+}
+
+fn bucket_of(requests: u32) -> usize {
+    (requests.max(1).ilog2() as usize).min(CONCURRENCY_BUCKETS - 1)
 }

@@ -7,6 +7,7 @@
 mod auto_limit;
 mod breaker;
 mod kinds;
+mod mixed;
 mod target;
 mod telling;
 

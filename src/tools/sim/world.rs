@@ -14,7 +14,9 @@ use std::collections::VecDeque;
 use std::task::Waker;
 
 use weir_balance::backends::attempt::{Attempts, BackendPermits};
+use weir_balance::backends::policy::response_observer::AttemptProgress;
 use weir_balance::backends::queue::{Calls, InFlightGuard, Ticket};
+use weir_base::decision::SelectionReason;
 use weir_base::id::BackendIndex;
 use weir_config::Config;
 use weir_health::Moment;
@@ -106,8 +108,9 @@ struct Request {
     last: Option<u32>,
     /// Number of requests that were at the backend when this request arrived there.
     met: u32,
-    /// The concurrency bucket of that number, as the policy counts it.
-    bucket: u8,
+    /// Why the current backend was chosen.
+    reason: SelectionReason,
+    progress: AttemptProgress,
     arrived: f64,
     handed: f64,
     work: f64,

@@ -63,6 +63,9 @@ section! {
         /// Maximum load of a backend, in percent of its share; beyond that, its clients go to the
         /// next backend. For the hashing policies only.
         bounded_load: Option<u32>, in 101..=10_000;
+        /// A backend with fewer requests in flight than this keeps its clients, whatever
+        /// bounded_load says. Set it to the number of requests that a backend serves at once.
+        bounded_load_floor: u32 = weir_hashing::bounded::FLOOR, in 0..=1_000_000;
         /// The key that the hashing policies hash, written as in a shard rule, but without json,
         /// form, random and sni. A request without such a key may go to any backend. Default, and
         /// always on tcp listeners: the client's address.
@@ -238,7 +241,13 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     if !policies.into_iter().any(PolicyKind::needs_key) {
         let what = "applies only to maglev, ring_hash and rendezvous";
         let fix = "remove it, or write policy = \"rendezvous\"";
-        group.refuse("bounded_load hash_on", keys, what, fix, reader);
+        group.refuse(
+            "bounded_load bounded_load_floor hash_on",
+            keys,
+            what,
+            fix,
+            reader,
+        );
     }
     if !matches!(group.policy, PolicyKind::Random | PolicyKind::RoundRobin) {
         let what = "applies only to round_robin and random";

@@ -1,8 +1,5 @@
 //! `group.policy` and `[group.adaptive]`: how a backend is chosen.
 
-use std::time::Duration;
-
-use crate::reader::fields::{HOUR, MILLISECOND, SECOND};
 use crate::reader::macros::{choices, section};
 
 choices! {
@@ -25,10 +22,10 @@ choices! {
         /// time and requests in flight. A slow response counts at once, and is forgotten within
         /// about 10 seconds.
         PeakEwma = "peak_ewma",
-        /// The backend with the lowest product of response time and requests in flight (over all
-        /// workers, relative to its weight). In a group of up to 16 backends all are compared, in a
-        /// larger one 7 drawn at random. Backends that are slow or that fail fast get less traffic.
-        /// Equal ones take turns by weight, and so do TCP connections, which have no response time.
+        /// Like "least_connections", but idle WebSockets, long polls and other old requests do not
+        /// count, and a backend that is slower or returns more errors (4xx too) than the others
+        /// gets less traffic. Equal backends take turns by weight, and so do TCP connections. In a
+        /// group of up to 16 backends all are compared, in a larger one 7 drawn at random.
         Adaptive = "adaptive",
         /// By a hash of the client's address (or see hash_on), with the most even shares. If the
         /// backend drains, is full or was already tried, the hashing policies take the next one, in
@@ -58,19 +55,6 @@ section! {
     pub struct Adaptive {
         /// Number of backends compared for each request; in a group of up to 16 all are compared.
         choices: u8 = 7, in 2..=16;
-        /// How long a backend is remembered as slow or fast: the time constant with which its
-        /// measurements decay towards the average of its group. A slow backend is tried again after
-        /// a few times this value. If responses are rare the time constant is longer: the time a
-        /// backend takes for fifty responses, but at most six times this value.
-        decay: Duration = 5 * SECOND, in MILLISECOND..=HOUR;
-        /// How much slower or faster than average, in percent, a backend may be and still count as
-        /// average. Among equal backends the differences are noise, and following them makes queues
-        /// longer. With less than one request in flight per backend the tolerance is smaller, down
-        /// to a third.
-        latency_tolerance_percent: u16 = 30, in 0..=1000;
-        /// A failure (as in [group.outlier], and status 429) counts as a response that took this
-        /// many times the average.
-        failure_penalty: u16 = 20, in 1..=1000;
         /// Number of nodes that send to the same backends. Each node sees only its own requests in
         /// flight, and assumes that the others have as many.
         nodes: u16 = 1, in 1..=1000;

@@ -201,7 +201,7 @@ section! {
         /// The groups, each once.
         groups: Vec<HashGroup>, like [{ group = "a" }, { group = "b" }];
         /// Skips a group that has more than this percentage of its share of the requests in flight
-        /// on this node.
+        /// on this node, unless it has fewer than 8.
         bounded_load: Option<u32>, in 101..=1000, like 125;
     }
     then check_hash

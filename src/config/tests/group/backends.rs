@@ -173,16 +173,13 @@ fn each_policy_is_read_by_its_name() {
 #[test]
 fn how_adaptive_chooses_and_what_picks_beside() {
     let text = "policy = \"random\"\nshadow = \"adaptive\"\nshadow_every = 4\n\
-                backends = [\"127.0.0.1:1\"]\n[group.adaptive]\ndecay = \"500ms\"\nnodes = 3\n";
+                backends = [\"127.0.0.1:1\"]\n[group.adaptive]\nchoices = 5\nnodes = 3\n";
     let group = group(text);
     assert_eq!(
         (group.shadow, group.shadow_every),
         (Some(PolicyKind::Adaptive), 4)
     );
-    assert_eq!(
-        (group.adaptive.decay, group.adaptive.nodes),
-        (Duration::from_millis(500), 3)
-    );
+    assert_eq!((group.adaptive.choices, group.adaptive.nodes), (5, 3));
     let wrong = [
         (
             "policy = \"random\"\n[group.adaptive]\nnodes = 2\n",
@@ -194,14 +191,6 @@ fn how_adaptive_chooses_and_what_picks_beside() {
         (
             "policy = \"adaptive\"\n[group.adaptive]\nnodes = 0\n",
             "from 1 to 1000",
-        ),
-        (
-            "policy = \"adaptive\"\n[group.adaptive]\ndecay = \"2h\"\n",
-            "decay: 2h is out of range",
-        ),
-        (
-            "policy = \"adaptive\"\n[group.adaptive]\nlatency_tolerance_percent = 1001\n",
-            "from 0 to 1000",
         ),
         (
             "policy = \"adaptive\"\n[group.adaptive]\nspeed = 1\n",

@@ -206,7 +206,7 @@ export function backendsTable(place, open) {
   const reason = {
     make: () => el("span"),
     show: (node, row) => {
-      put(node, isUsed(row.state) ? (row.backup ? "backup" : "") : row.reason);
+      put(node, isUsed(row.state) && !row.avoided ? (row.backup ? "backup" : "") : row.reason);
       set(node, "title", row.reason);
     },
   };

@@ -118,6 +118,7 @@ fn counted(entry: &BackendEntry, health: HealthBrief, filter: &BackendFilter) ->
         since_ms: health.since_ms,
         ejected_until_ms: health.ejected_until_ms,
         used_in_panic: health.used_in_panic,
+        avoided: health.avoided.map(|why| why.to_string()),
         response_ms: latency(&buckets, micros),
         buckets: if filter.latency.contains(&entry.slot) {
             buckets.flat()

@@ -31,6 +31,9 @@ use weir_control::tables::publisher::{LifecyclePhase, PublishProgress};
 use weir_runtime::clock::unix_time;
 use weir_store::{Following, Reachability};
 
+/// Maximum number of avoided backends among the things that need attention.
+const AVOIDED_MAX: usize = 5;
+
 /// Maximum number of health transitions returned: the latest ones of all backends together.
 const EVENTS_MAX: usize = 50;
 
@@ -64,6 +67,7 @@ pub(super) async fn status(
     let groups = view.map(|view| groups(view, health)).unwrap_or_default();
     let mut attention = overload::sentences(&groups);
     attention.extend(super::recent::failing_listeners(sources));
+    attention.extend(health.avoided(AVOIDED_MAX));
     state::Status {
         at_ms: millis_since_1970(),
         node: node::this(sources, &progress),

@@ -314,7 +314,7 @@ fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
             estimate: standing.estimate.map(|estimate| state::Estimate {
                 latency_ms: rounded(estimate.latency_micros / 1000.0),
                 pace: rounded(estimate.pace),
-                score: rounded(estimate.score / 1000.0),
+                trust: rounded(estimate.trust),
             }),
             requests_max: backend.requests_max,
             connections_max: backend.connections_max,
@@ -368,8 +368,8 @@ fn why(policy: &PolicySettings, choice: &BackendChoice) -> String {
 fn why_of(policy: &PolicySettings, choice: &BackendChoice) -> String {
     match policy.kind {
         PolicyKind::Adaptive => format!(
-            "lowest score (requests in flight times expected latency) of {} backends drawn, or of \
-             all in a small group; equal ones take turns",
+            "fewest recent requests of {} backends drawn, or of all in a small group, with a \
+             handicap for slow or failing ones; equal ones take turns",
             policy.adaptive.choices
         ),
         PolicyKind::LeastConnections => "fewest requests in flight for its weight".to_owned(),

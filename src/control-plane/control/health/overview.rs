@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use weir_balance::backends::policy::Avoidance;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_health::Moment;
 use weir_health::status::{HealthReason, HealthSource, HealthStatus, OperatorState};
@@ -25,6 +26,8 @@ pub struct HealthBrief {
     pub ejected_until_ms: Option<u64>,
     /// True if the backend is ejected but used, because its group is in panic mode.
     pub used_in_panic: bool,
+    /// Why the policy avoids the backend, if it does.
+    pub avoided: Option<Avoidance>,
 }
 
 impl HealthHandle {
@@ -51,10 +54,26 @@ impl HealthHandle {
                     since_ms: millis(table.origin + backend.record.since()),
                     ejected_until_ms: until.map(|until| millis(table.origin + until)),
                     used_in_panic: panics && backend.health_counts().ejected > 0,
+                    avoided: table.avoided.reason(*slot),
                 };
                 (*slot, brief)
             })
             .collect()
+    }
+
+    /// Returns a sentence for each of the first `most` backends that their policies avoid.
+    #[must_use]
+    pub fn avoided(&self, most: usize) -> Vec<String> {
+        let tracker = self.tracker();
+        let table = &tracker.table;
+        let texts = table.avoided.iter().filter_map(|(slot, why)| {
+            let entry = &table.backends.get(&slot)?.entry;
+            Some(format!(
+                "backend {}/{} is avoided: {why}",
+                entry.group_name, entry.id
+            ))
+        });
+        texts.take(most).collect()
     }
 
     /// Returns the status of every backend.

@@ -1,7 +1,6 @@
 //! Tests the effect of events on backends, as the workers see it.
 
 use weir_balance::backends::availability::{Availability, EjectionCause};
-use weir_balance::backends::latency::Decay;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
@@ -315,11 +314,7 @@ fn group_whose_checks_hang_does_not_delay_those_of_another() {
 fn reported_latencies_are_compared_and_dropped_after_recovery() {
     let lines = "policy = \"adaptive\"\n[group.check]\nheartbeat_timeout = \"5s\"\n";
     let mut world = World::new(&format!("{THREE}{lines}"));
-    let pace = |world: &World, at: usize| {
-        let adaptive = world.group().adaptive().unwrap();
-        let fading = Decay::new(0, adaptive.decay.as_secs_f32() * 1e6);
-        world.group().backends[at].load.latency().pace(fading)
-    };
+    let pace = |world: &World, at: usize| world.group().backends[at].load.reputation().pace();
     for sequence in 1..=20 {
         for (at, latency) in [(0, Some(90.0)), (1, Some(30.0)), (2, None)] {
             let claim = Heartbeat {
@@ -331,14 +326,45 @@ fn reported_latencies_are_compared_and_dropped_after_recovery() {
         }
         world.pass(TICK, |_| true);
     }
-    assert!((1.3..1.6).contains(&pace(&world, 0)), "{}", pace(&world, 0));
-    assert!((0.5..0.7).contains(&pace(&world, 1)), "{}", pace(&world, 1));
+    assert!(
+        (1.15..1.6).contains(&pace(&world, 0)),
+        "{}",
+        pace(&world, 0)
+    );
+    assert!((0.5..0.8).contains(&pace(&world, 1)), "{}", pace(&world, 1));
     assert_eq!(pace(&world, 2), 1.0, "it says nothing");
     world.pass(7 * SECOND, |_| true);
     assert_eq!(world.status(0), HealthStatus::Down);
     world.accept_heartbeat(21, 50.0).unwrap();
     assert_eq!(world.status(0), HealthStatus::Up);
     assert_eq!(pace(&world, 0), 1.0);
+}
+
+#[test]
+fn avoided_backend_is_reported_after_two_seconds_and_until_it_recovers() {
+    let mut world = World::new(THREE);
+    let slow = world.group().backends[1].clone();
+    let observe =
+        |pace, count| (0..count).for_each(|_| slow.load.reputation().observe_pace(pace, 0));
+    let reason = |world: &World| {
+        let reason = world.tracker.table.avoided.reason(slow.slot);
+        reason.map(|why| why.to_string())
+    };
+    observe(50.0, 100);
+    world.pass(SECOND, |_| true);
+    assert_eq!(reason(&world), None);
+    world.pass(3 * SECOND, |_| true);
+    assert_eq!(
+        reason(&world).unwrap(),
+        "it takes 50 times as long as its group"
+    );
+    observe(1.0, 4);
+    assert!((0.1..0.5).contains(&slow.load.reputation().trust()));
+    world.pass(2 * SECOND, |_| true);
+    assert!(reason(&world).is_some());
+    observe(1.0, 100);
+    world.pass(2 * SECOND, |_| true);
+    assert_eq!(reason(&world), None);
 }
 
 #[test]

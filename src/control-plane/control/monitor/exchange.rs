@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use weir_base::id::{BackendSlot, WorkerId};
+use weir_base::id::BackendSlot;
 use weir_cluster::{Measurement, Moment, NodeStats};
 use weir_tracker::backend::load_reports::RemoteStats;
 
@@ -111,8 +111,8 @@ impl StatsExchange {
             };
             let (group, index) = counted.place;
             let group = &table.groups[group];
-            let usual = group.norm.usual(WorkerId(0));
-            if usual.is_some_and(|usual| usual[0] >= OFTEN * period) {
+            let usual = group.norm.usual_micros();
+            if usual.is_some_and(|usual| usual >= OFTEN * period) {
                 group.record_remote_load(index, others, micros);
             }
         }

@@ -209,7 +209,7 @@ impl TrackedBackend {
             let has_returned = change.to == HealthStatus::Up;
             // After a failure or maintenance, earlier behaviour does not count.
             if has_returned && change.from != HealthStatus::Drain {
-                entry.load.latency().forget();
+                entry.load.reputation().forget();
                 entry.standing.forget_rows();
                 self.passive.forget_traffic(entry);
             }

@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_base::cold::unlikely;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
@@ -120,12 +119,14 @@ impl ExchangeAttempts {
             let stats = group.backends[backend.index()].stats.of(worker);
             stats.hedges_won.inc();
             if let Some(other) = &self.other {
-                let lasted = ResponseSample {
-                    micros: now.micros.saturating_sub(other.sent_micros),
-                    bucket: other.bucket,
-                    status: 200,
-                };
-                group.answered(other.backend, worker, lasted, now.unix_micros());
+                let lasted = now.micros.saturating_sub(other.sent_micros);
+                group.overtaken(
+                    other.backend,
+                    worker,
+                    other.reason,
+                    lasted,
+                    now.unix_micros(),
+                );
             }
         }
         self.end_other(worker)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use weir_balance::backends::attempt::BackendPermits;
 use weir_balance::backends::availability::ExchangeResult;
+use weir_balance::backends::policy::response_observer::AttemptProgress;
 use weir_balance::backends::queue::Calls;
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
@@ -64,7 +65,7 @@ fn attempt(backend: u32, upstream: Key) -> SentAttempt {
         reason: SelectionReason::Policy,
         is_hedge: false,
         uses_auto_limit: false,
-        bucket: 0,
+        progress: AttemptProgress::default(),
         sent_micros: 0,
         connect_micros: Some(0),
     }

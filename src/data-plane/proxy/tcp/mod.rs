@@ -21,6 +21,7 @@ use std::os::fd::OwnedFd;
 use rustix::io::Errno;
 use weir_balance::backends::attempt::Attempt;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
+use weir_balance::backends::policy::response_observer::AttemptProgress;
 use weir_balance::backends::sticky::affinity_of_client;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{Listener, OnDown, Table};
@@ -655,7 +656,7 @@ impl Relay {
             reason: attempt.reason,
             is_hedge: false,
             uses_auto_limit: false,
-            bucket: 0,
+            progress: AttemptProgress::default(),
             sent_micros: parts.conns.clock.now.micros,
             connect_micros: None,
         });

@@ -276,6 +276,21 @@ fn upgraded_connection_carries_bytes_until_both_ends_close() {
 }
 
 #[test]
+fn upgraded_connections_are_no_load_for_the_default_policy() {
+    let mut world = World::site(2, "", "policy = \"adaptive\"");
+    let switch = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    world.backend(1, move |_, _| vec![send(switch), Act::Tunnel, Act::Echo]);
+    let request = "GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
+    for _ in 0..6 {
+        let client = world.connect();
+        world.go_on(&client, vec![send(request)]);
+        world.run_for(millis(5));
+    }
+    // Only the first backend upgrades, and it gets every second request nevertheless.
+    assert_eq!([1, 2].map(|number| world.seen_by(number).len()), [3, 3]);
+}
+
+#[test]
 fn switch_that_was_not_asked_for_gives_502() {
     let mut world = World::site(1, "", "");
     let switch = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";

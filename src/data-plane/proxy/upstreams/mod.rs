@@ -332,13 +332,18 @@ impl Upstreams {
         if is_backend_error(error) {
             let probe = &mut attempt.permits.probe;
             let result = ExchangeResult::ConnectFailed;
+            group.failed(
+                attempt.backend,
+                self.worker,
+                attempt.reason,
+                now.unix_micros(),
+            );
             self.record_at(
                 group,
                 attempt.backend,
                 result,
                 || ClientMark::from(None),
                 probe,
-                now,
             );
             let reason = reason_of(error, false);
             let failures = &mut self.failures;
@@ -716,11 +721,19 @@ impl Upstreams {
             return;
         };
         let group = placement.table.group(group);
+        if unlikely(!result.is_success()) {
+            group.failed(
+                attempt.backend,
+                self.worker,
+                attempt.reason,
+                now.unix_micros(),
+            );
+        }
         let probe = &mut attempt.permits.probe;
-        self.record_at(group, attempt.backend, result, client, probe, now);
+        self.record_at(group, attempt.backend, result, client, probe);
     }
 
-    /// Records what an attempt shows about a backend, and ends its half-open probe.
+    /// Records what an attempt shows about the health of a backend, and ends its half-open probe.
     #[inline(always)]
     pub(super) fn record_at(
         &mut self,
@@ -729,10 +742,8 @@ impl Upstreams {
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
         probe: &mut HalfOpenProbe,
-        now: LoopTime,
     ) {
-        let now = now.unix_micros();
-        let report = group.record_result(backend, self.worker, result, client, probe, now);
+        let report = group.record_result(backend, self.worker, result, client, probe);
         if let Some(report) = unlikely(report) {
             self.report(report);
         }

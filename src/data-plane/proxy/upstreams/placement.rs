@@ -9,6 +9,7 @@ use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::policy::response_observer::{AttemptProgress, ResponseSample};
 use weir_balance::backends::queue::{
     Calls, FreedCapacity, InFlightGuard, LineId, Ticket, TicketRequest, Waiter,
 };
@@ -27,6 +28,7 @@ use weir_config::{Priority, QueueOrder};
 use weir_http::Method;
 use weir_link::worker_side;
 
+use crate::transport::clock::LoopTime;
 use crate::transport::pooling::ConnectionNeeds;
 
 /// The longest time that a request or a connection in a queue does not notice a new table.
@@ -79,8 +81,7 @@ pub(crate) struct SentAttempt {
     pub(crate) is_hedge: bool,
     /// True while it counts against the automatic limit of its group.
     pub(crate) uses_auto_limit: bool,
-    /// The concurrency bucket of the backend when the attempt was sent.
-    pub(crate) bucket: u8,
+    pub(crate) progress: AttemptProgress,
     pub(crate) sent_micros: u64,
     /// Time from the start of the attempt until its connection was established; `None` before that.
     pub(crate) connect_micros: Option<u32>,
@@ -93,6 +94,7 @@ impl SentAttempt {
     pub(crate) fn end(&mut self, group: &Group, worker: WorkerId) {
         group.leave(self.backend, worker);
         self.leave_auto_limit(group, worker, |_| AttemptEnd::Dropped);
+        group.ended(self.backend, worker, &mut self.progress);
         // A permit notifies the queue when it is returned. There is no permit if the backend
         // reports its own capacity, or if the request began before there was a limit.
         let queue = &group.queue.waiting;
@@ -243,6 +245,30 @@ impl Placement {
         self.attempt.as_ref()?.upstream
     }
 
+    /// Tells the policies and the automatic limit of the group that the response to the attempt
+    /// has begun. An upgraded connection is no load for the policies from here on.
+    #[inline(always)]
+    pub(crate) fn answered(&mut self, status: u16, worker: WorkerId, now: LoopTime) {
+        let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) else {
+            return;
+        };
+        let group = self.table.group(group);
+        let sample = ResponseSample {
+            micros: now.micros.saturating_sub(attempt.sent_micros),
+            status,
+            reason: attempt.reason,
+        };
+        let progress = &mut attempt.progress;
+        group.answered(attempt.backend, worker, progress, sample, now.unix_micros());
+        if unlikely(status == 101) {
+            group.ended(attempt.backend, worker, progress);
+        }
+        self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Answered {
+            micros: now.micros.saturating_sub(sent_micros),
+            status,
+        });
+    }
+
     /// Ends the attempt in flight, if there is one, and returns its connection.
     #[inline(always)]
     pub(crate) fn end_attempt(&mut self, worker: WorkerId) -> Option<Key> {
@@ -297,15 +323,6 @@ impl Placement {
             Fault::GroupFull => queue.count_refused(priority),
             _ => {}
         }
-    }
-
-    /// Records for the automatic limit of its group that a response head has arrived.
-    #[inline(always)]
-    pub(crate) fn answered(&mut self, worker: WorkerId, status: u16, now_micros: u64) {
-        self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Answered {
-            micros: now_micros.saturating_sub(sent_micros),
-            status,
-        });
     }
 
     /// Records for the automatic limit of its group that no response is awaited any more.

@@ -32,6 +32,7 @@ fn first_candidate_below_capacity_is_picked_else_the_first() {
         load_total: 0,
         weight_total: 3,
         percent: 125,
+        floor: 0,
     };
     assert_eq!(pick([2, 0, 1].into_iter(), &bound, |_| (9, 1)), Some(2));
     assert_eq!(
@@ -58,6 +59,7 @@ fn fill(seed: u64, percent: u32, total_of: impl Fn(u64) -> u64) -> (f64, u64) {
             load_total,
             weight_total: u64::from(count),
             percent,
+            floor: 0,
         };
         let load_of = |index: u32| {
             passed_over.set(passed_over.get() + 1);
@@ -120,7 +122,7 @@ proptest! {
         let placement = MemberPlacement::new(algorithm, &given);
         let mut loads = vec![0_u64; count];
         for (load_total, hash) in (0..).zip(hashes(seed, 500)) {
-            let bound = LoadBound { load_total, weight_total, percent };
+            let bound = LoadBound { load_total, weight_total, percent, floor: 0 };
             let load_of = |index: u32| (loads[index as usize], given[index as usize].weight);
             let chosen = pick(placement.candidates(hash), &bound, load_of).unwrap();
             let (load, weight) = load_of(chosen);

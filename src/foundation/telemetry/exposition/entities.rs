@@ -230,7 +230,7 @@ fn estimates(all: &mut Families<'_, BackendFacts<'_>>) {
     all.page.family(
         "weir_backend_expected_latency_seconds",
         MetricKind::Gauge,
-        "Response time the adaptive policy expects for one more request.",
+        "Typical response time, as estimated by the adaptive policy.",
     );
     all.samples(MetricsWriter::seconds, |facts| {
         Some(facts.estimate?.latency_micros)

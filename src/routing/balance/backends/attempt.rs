@@ -542,7 +542,7 @@ fn by_policy(
         && local.shadow.is_due(shadow)
     {
         let chosen = local.shadow.pick(group, shadow, &ask);
-        group.compare(local.worker, served, chosen, request.now_micros);
+        group.compare(local.worker, served, chosen);
     }
     found
 }
@@ -653,16 +653,11 @@ impl Group {
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
         probe: &mut HalfOpenProbe,
-        now_micros: u64,
     ) -> Option<HealthReport> {
-        let success = result.is_success();
-        if unlikely(!success) {
-            self.failed(index, now_micros);
-        }
         let cause = self.conclude(index, worker, result, client);
         let backend = &self.backends[index.index()];
         if unlikely(probe.is_some()) {
-            return self.end_probe(backend, probe, success);
+            return self.end_probe(backend, probe, result.is_success());
         }
         unlikely(cause).map(|cause| HealthReport::Ejected {
             backend: backend.slot,

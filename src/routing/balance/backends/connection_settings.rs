@@ -66,6 +66,7 @@ impl ConnectionSettings {
             policy: _,
             choices: _,
             bounded_load: _,
+            bounded_load_floor: _,
             hash_on: _,
             hash_name: _,
             shadow: _,

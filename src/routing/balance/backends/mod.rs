@@ -15,7 +15,6 @@ pub mod breaker;
 pub mod claim;
 pub mod connection_settings;
 mod fair_order;
-pub mod latency;
 pub mod limit;
 pub mod lines;
 pub mod load;
@@ -31,3 +30,4 @@ pub mod source_addresses;
 pub mod sticky;
 #[cfg(test)]
 mod tests;
+pub mod trust;

@@ -10,7 +10,7 @@ use weir_balance::rules::MessageRules;
 use weir_balance::rules::redirect::RedirectTarget;
 use weir_config::{
     Authentication, Config, ListenerConfig, Protocol, Redirect, RouteAction, RouteConfig,
-    RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch,
+    RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch, is_trial_name,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;

@@ -154,6 +154,7 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
         let over = over.unwrap_or(1.0);
         let answered = more(|of| of.response_ms.count);
         let took_ms = was.map_or(0.0, |was| total_ms(is) - total_ms(was));
+        let avoided = is.avoided.as_ref().map(|why| format!("avoided: {why}"));
         let is_hidden = is.ejected && is_used(&is.status);
         BackendRates {
             group: is.group.clone(),
@@ -162,7 +163,7 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
             reason: match is_used(&is.status) {
                 true if is.ejected => "ejected by a worker",
                 true if is.backup => "backup",
-                true => "",
+                true => avoided.as_deref().unwrap_or_default(),
                 false => &is.reason,
             }
             .to_owned(),

@@ -335,6 +335,8 @@ fn policy(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
                 factor.word(1).parse().unwrap_or(0),
                 factor.id,
             );
+            // HAProxy applies the bound to idle servers too.
+            keys.set("bounded_load_floor", 0, factor.id);
         }
     }
 }

@@ -65,7 +65,7 @@ pub struct Nodes {
     /// The requests that a pick takes into account.
     pub view: LoadView,
     /// Interval in seconds at which all nodes tell each other how many requests they have in
-    /// flight.
+    /// flight. `adaptive` uses `gossip` instead.
     pub mesh: Option<f64>,
     /// Interval in seconds of weir's gossip messages, from which `adaptive` learns the requests in
     /// flight of other nodes.
@@ -86,6 +86,7 @@ pub enum LoadView {
     /// Requests of the node that picks, as in weir.
     Node,
     /// The real load of all backends at the last snapshot, without the node's own requests since.
+    /// `adaptive` ignores snapshots.
     Snapshot {
         /// Seconds between snapshots.
         period: f64,

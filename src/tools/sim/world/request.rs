@@ -72,6 +72,7 @@ impl World<'_> {
             let local = &mut self.balancers[balancer].workers[usize::from(request.worker)];
             request.attempts.sent(group, local, &attempt, micros);
             request.permits = attempt.permits;
+            request.reason = attempt.reason;
             if self.backends[index.index()].behaviour == Behaviour::Crashed {
                 let stats = &group.backends[index.index()].stats;
                 stats.of(WorkerId(request.worker)).connect_failures.inc();
@@ -154,10 +155,8 @@ impl World<'_> {
             prober.requests += 1;
         }
         let micros = self.micros();
-        let bucket = self.balancers[balancer]
-            .group()
-            .concurrency_bucket(index, micros);
-        self.requests[id as usize].bucket = bucket;
+        let group = self.balancers[balancer].group();
+        self.requests[id as usize].progress = group.sent(index, WorkerId(worker), micros);
         self.deadlines.push_back((self.now + self.timeout, job));
         let there = &mut self.backends[backend];
         match there.behaviour {
@@ -192,7 +191,6 @@ impl World<'_> {
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
         let worker = WorkerId(request.worker);
-        let request_bucket = request.bucket;
         let Some(index) = request.backend else { return };
         let took = self.now - request.handed;
         let latency = (took * 1e6) as u64;
@@ -209,12 +207,13 @@ impl World<'_> {
             self.show(id, index, Shown::of_status(status));
             return self.retry(id, index, Fault::UpstreamBadResponse);
         }
+        let request = &mut self.requests[id as usize];
         let answer = ResponseSample {
             micros: latency,
-            bucket: request_bucket,
             status,
+            reason: request.reason,
         };
-        group.answered(index, worker, answer, micros);
+        group.answered(index, worker, &mut request.progress, answer, micros);
         self.show(id, index, Shown::of_status(status));
         self.record(id, (status >= 400).then_some(Failed::Error));
         let response = self.kind_of(id).response;
@@ -226,10 +225,25 @@ impl World<'_> {
                 generation: request.generation,
             };
             self.events.add(self.now + open, Event::Closes(job));
+            group.ended(index, worker, &mut request.progress);
         } else if !request.working {
-            self.leave(id);
-            self.over(id, None);
+            self.complete(id);
         }
+    }
+
+    /// Handles the end of a response.
+    pub(super) fn complete(&mut self, id: u32) {
+        let request = &self.requests[id as usize];
+        let took = ((self.now - request.handed) * 1e6) as u64;
+        let group = self.balancers[request.balancer as usize].group();
+        group.completed(
+            WorkerId(request.worker),
+            &request.progress,
+            took,
+            self.micros(),
+        );
+        self.leave(id);
+        self.over(id, None);
     }
 
     /// Handles the timeout of an attempt.
@@ -287,7 +301,11 @@ impl World<'_> {
         request.in_flight = None;
         request.permits.request = None;
         let index = request.backend.take()?;
-        self.balancers[request.balancer as usize].leave(index, request.worker);
+        let balancer = &mut self.balancers[request.balancer as usize];
+        balancer.leave(index, request.worker);
+        balancer
+            .group()
+            .ended(index, WorkerId(request.worker), &mut request.progress);
         Some(index)
     }
 
@@ -311,14 +329,11 @@ impl World<'_> {
             _ => request.number,
         };
         let probe = &mut request.permits.probe;
-        if let Some(report) = group.record_result(
-            index,
-            worker,
-            shown,
-            || ClientMark::from(client),
-            probe,
-            micros,
-        ) {
+        if !shown.is_success() {
+            group.failed(index, worker, request.reason, micros);
+        }
+        let report = group.record_result(index, worker, shown, || ClientMark::from(client), probe);
+        if let Some(report) = report {
             balancer.tracker.reported(report, now);
         }
     }

@@ -122,8 +122,7 @@ impl World<'_> {
             Event::AutoLimit => self.adjust_auto_limit(),
             Event::Closes(job) => {
                 if World::is_alive(&self.requests, job) {
-                    self.leave(job.request);
-                    self.over(job.request, None);
+                    self.complete(job.request);
                 }
             }
             Event::Fails(failure) => self.fails(failure),
@@ -185,8 +184,7 @@ impl World<'_> {
         }
         self.reschedule(backend);
         if is_awaited && has_head {
-            self.leave(id);
-            self.over(id, None);
+            self.complete(id);
         } else if is_awaited {
             self.answered(id, kind.status);
         }

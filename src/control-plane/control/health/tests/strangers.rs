@@ -50,7 +50,7 @@ impl World {
         let stats = backend.stats.of(worker);
         let mark = || ClientMark::from(client);
         let mut record = |result| {
-            let report = group.record_result(index, worker, result, mark, &mut permits.probe, 0);
+            let report = group.record_result(index, worker, result, mark, &mut permits.probe);
             if let Some(report) = report {
                 self.tracker.reported(report, self.now);
             }

@@ -378,6 +378,9 @@ impl Dispatcher {
                 }
             });
             replaced.end(group, worker);
+            if !result.is_success() {
+                group.failed(replaced.backend, worker, replaced.reason, now.unix_micros());
+            }
             let probe = &mut replaced.permits.probe;
             let named = exchange.info().named_client;
             let key = exchange.client();
@@ -388,7 +391,6 @@ impl Dispatcher {
                 result,
                 || ClientMark::from(named.or_else(|| conns.address(key))),
                 probe,
-                now,
             );
             if let Event::TimedOut(_) = event {
                 parts.upstreams.failures.add_silent(group, replaced.backend);
@@ -499,7 +501,7 @@ fn assign_connection<D: Driver>(
         reason: attempt.reason,
         is_hedge: attempt.reason == SelectionReason::Hedge,
         uses_auto_limit: group.auto_limit.is_some(),
-        bucket: group.concurrency_bucket(backend, now.unix_micros()),
+        progress: group.sent(backend, parts.worker, now.unix_micros()),
         sent_micros: now.micros,
         connect_micros,
     })

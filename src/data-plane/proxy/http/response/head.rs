@@ -6,7 +6,6 @@
 //! backend is set if the client did not send it.
 
 use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_balance::rules::head::HeadText;
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
@@ -65,8 +64,8 @@ pub(super) fn interim_response<D: Driver>(
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
         }
         exchange.upgraded();
-        let now = parts.conns.clock.now.micros;
-        exchange.placement_mut().answered(parts.worker, 101, now);
+        let now = parts.conns.clock.now;
+        exchange.placement_mut().answered(101, parts.worker, now);
         parts.journal.capture(&mut exchange.log_mut().record, head);
         parts.record_result(exchange, ExchangeResult::Answered);
         let mut written = write_head(exchange, head, true, &date);
@@ -135,19 +134,13 @@ pub(super) fn begin_response<D: Driver>(
         let stats = group.backends[attempt.backend.index()].stats.of(worker);
         stats.requests.inc(status);
         stats.latency.record_micros(latency);
-        let sample = ResponseSample {
-            micros: latency,
-            bucket: attempt.bucket,
-            status: judged.unwrap_or(status),
-        };
-        group.answered(attempt.backend, worker, sample, now.unix_micros());
         if unlikely(group.legacy_responses) {
             exchange.response_mut().accept_legacy();
         }
     }
     exchange
         .placement_mut()
-        .answered(worker, judged.unwrap_or(status), now.micros);
+        .answered(judged.unwrap_or(status), worker, now);
     if let Some(status) = judged {
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }

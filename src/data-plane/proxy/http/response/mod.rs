@@ -269,6 +269,9 @@ impl<D: Driver> ResponseReader<'_, D> {
             && let Some(group) = exchange.placement().group()
         {
             group.succeeded(attempt.backend, ExchangeResult::Whole);
+            let now = parts.conns.clock.now;
+            let took = now.micros.saturating_sub(attempt.sent_micros);
+            group.completed(parts.worker, &attempt.progress, took, now.unix_micros());
         }
         // A request that is still buffered was not sent completely.
         let is_cut = unlikely(exchange.request().is_buffered());

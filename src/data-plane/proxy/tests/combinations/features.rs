@@ -504,7 +504,8 @@ fn groups() -> Vec<Feature> {
             .with_tcp(),
         Feature::new("hashing").topic("affinity").set(
             Group,
-            "policy = 'maglev'\nhash_on = { header = 'x-id' }\nhash_name = 'a'\nbounded_load = 150",
+            "policy = 'maglev'\nhash_on = { header = 'x-id' }\nhash_name = 'a'\n\
+             bounded_load = 150\nbounded_load_floor = 1",
         ),
         Feature::new("sticky")
             .topic("affinity")

@@ -339,7 +339,7 @@ fn probe_that_passes_or_fails_for_several_clients_is_spent_and_reported() {
             let client = || ClientMark::from(*client);
             let report = case
                 .group
-                .record_result(index, WORKER, *result, client, probe, 0);
+                .record_result(index, WORKER, *result, client, probe);
             let backend = BackendSlot(0);
             let expected = passed.map(|passed| HealthReport::Probed { backend, passed });
             assert_eq!(report, expected);
@@ -368,7 +368,7 @@ fn failures_that_eject_a_backend_are_reported_once() {
         let (index, probe) = (BackendIndex(backend), &mut HalfOpenProbe::default());
         let client = || ClientMark::from(1);
         case.group
-            .record_result(index, WORKER, result, client, probe, 0)
+            .record_result(index, WORKER, result, client, probe)
     };
     assert_eq!(record(1, ExchangeResult::Connected), None);
     let failed = ExchangeResult::ConnectFailed;

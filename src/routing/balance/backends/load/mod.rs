@@ -11,9 +11,10 @@
 //! with a mean lifetime of [`DECAY_MILLIS`], even without new observations. Each worker keeps its
 //! own average, and readers use the highest, so a slow response that one worker saw counts for all.
 //!
-//! Response times by concurrency are in [`super::latency`]; the requests in flight that other nodes
-//! have sent are in [`remote`].
+//! The adaptive policy counts only [`recent`] requests, and judges backends by [`super::trust`].
+//! The requests in flight that other nodes have sent are in [`remote`].
 
+mod recent;
 pub(super) mod remote;
 
 use std::sync::Arc;
@@ -22,10 +23,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use weir_base::id::WorkerId;
 use weir_telemetry::counter::Gauge;
 
+pub(crate) use self::recent::Period;
+use self::recent::{RecentRequests, WHOLE};
 use self::remote::{RemoteLoad, RemoteLoads};
-use super::latency::{Latencies, Latency};
+use super::trust::{Reputation, Reputations, SharedReputation};
 
-/// Number of backend slots in a chunk, which takes 3 KiB for each worker.
+/// Number of backend slots in a chunk, which takes 6 KiB for each worker.
 const CHUNK_SLOTS: usize = 256;
 
 /// Mean lifetime of an observed response time (Finagle's and Linkerd's default).
@@ -48,6 +51,9 @@ const HALF_TO_THE: [f32; 4] = [-0.693_069_6, 0.239_482_5, -0.053_251_63, 0.006_8
 #[repr(align(128))]
 struct WorkerCells {
     in_flight: [Gauge; CHUNK_SLOTS],
+    recent: [RecentRequests; CHUNK_SLOTS],
+    /// Requests whose response has not begun, for the adaptive policy.
+    awaiting: [Gauge; CHUNK_SLOTS],
     /// The peak EWMA in microseconds as an f32 in the lower half, and the stamp of the observation
     /// in the upper half; 0 before the first one.
     cost: [AtomicU64; CHUNK_SLOTS],
@@ -57,6 +63,8 @@ impl Default for WorkerCells {
     fn default() -> Self {
         WorkerCells {
             in_flight: std::array::from_fn(|_| Gauge::default()),
+            recent: std::array::from_fn(|_| RecentRequests::default()),
+            awaiting: std::array::from_fn(|_| Gauge::default()),
             cost: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
@@ -70,7 +78,7 @@ type Chunk = Arc<[WorkerCells]>;
 pub struct LoadBoard {
     workers: usize,
     chunks: Arc<[Chunk]>,
-    latencies: Latencies,
+    reputations: Reputations,
     elsewhere: RemoteLoads,
 }
 
@@ -81,7 +89,7 @@ impl LoadBoard {
         LoadBoard {
             workers,
             chunks: Arc::default(),
-            latencies: Latencies::default(),
+            reputations: Reputations::default(),
             elsewhere: RemoteLoads::default(),
         }
     }
@@ -103,16 +111,25 @@ impl LoadBoard {
         BackendLoad {
             chunk,
             at,
-            latency: self.latencies.claim(slot),
+            reputation: self.reputations.claim(slot),
             others: self.elsewhere.claim(slot),
         }
     }
 
-    /// Returns the response times of all slots by concurrency.
+    /// Returns the reputation of a slot that was claimed.
     #[inline]
-    #[must_use]
-    pub fn latencies(&self) -> &Latencies {
-        &self.latencies
+    pub(crate) fn reputation(&self, slot: u32) -> &Reputation {
+        self.reputations.of(slot)
+    }
+
+    /// Returns the recent requests in flight at a slot that was claimed, over all workers.
+    #[inline]
+    pub(crate) fn recent(&self, slot: u32, now_micros: u64) -> u32 {
+        let (chunk, at) = place(slot);
+        let workers = self.chunks[chunk].iter();
+        let weights = workers.map(|worker| worker.recent[at].weight(now_micros));
+        // Rounded, so that a request that has almost faded does not cost its backend a turn.
+        weights.fold(WHOLE / 2, u32::saturating_add) / WHOLE
     }
 
     /// Returns the requests in flight that this node has not sent, for all slots.
@@ -138,6 +155,12 @@ impl LoadBoard {
         cost(self.chunks.get(chunk)?, at, now_micros)
     }
 
+    /// Returns the memory of the values that all workers share, in bytes.
+    #[must_use]
+    pub fn shared_memory_bytes(&self) -> usize {
+        self.reputations.memory_bytes() + self.elsewhere.memory_bytes()
+    }
+
     /// Returns the memory of the values that each worker keeps for itself, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
@@ -151,7 +174,7 @@ impl LoadBoard {
 pub struct BackendLoad {
     chunk: Chunk,
     at: usize,
-    latency: Latency,
+    reputation: SharedReputation,
     others: RemoteLoad,
 }
 
@@ -187,11 +210,47 @@ impl BackendLoad {
         &self.others
     }
 
-    /// Returns the backend's response times by concurrency.
+    /// Returns what the adaptive policy knows about the backend.
     #[inline]
     #[must_use]
-    pub fn latency(&self) -> &Latency {
-        &self.latency
+    pub fn reputation(&self) -> &Reputation {
+        self.reputation.get()
+    }
+
+    /// Counts a request as recent for about `patience_micros`, and as awaiting its response. Only
+    /// `worker` itself may call it.
+    #[inline]
+    pub(crate) fn add_recent(
+        &self,
+        worker: WorkerId,
+        now_micros: u64,
+        patience_micros: u64,
+    ) -> Period {
+        let cells = &self.chunk[worker.index()];
+        cells.awaiting[self.at].up();
+        cells.recent[self.at].add(now_micros, patience_micros)
+    }
+
+    /// Removes a recent request. Only `worker` itself may call it.
+    #[inline]
+    pub(crate) fn remove_recent(&self, worker: WorkerId, period: Period) {
+        self.chunk[worker.index()].recent[self.at].remove(period);
+    }
+
+    /// Removes a request that awaited its response. Only `worker` itself may call it.
+    #[inline]
+    pub(crate) fn remove_awaiting(&self, worker: WorkerId) {
+        self.chunk[worker.index()].awaiting[self.at].down();
+    }
+
+    /// Returns the requests whose response has not begun, over all workers.
+    #[must_use]
+    pub fn awaiting(&self) -> u32 {
+        let workers = self
+            .chunk
+            .iter()
+            .map(|worker| worker.awaiting[self.at].read());
+        workers.fold(0, u32::wrapping_add)
     }
 
     /// Records a response time of `micros`. Only `worker` itself may call it. The clock must be the
@@ -257,7 +316,7 @@ fn decay(then: u32, now: u32) -> f32 {
     scale * (1.0 + rest * (linear + rest * (square + rest * (cube + rest * fourth))))
 }
 
-pub(super) fn unpack(packed: u64) -> Option<(f32, u32)> {
+fn unpack(packed: u64) -> Option<(f32, u32)> {
     let cost = f32::from_bits(packed as u32);
     (packed != 0).then_some((cost, (packed >> 32) as u32))
 }
@@ -351,11 +410,11 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_backends_take_less_than_sixteen_kilobytes_per_worker() {
+    fn a_thousand_backends_take_at_most_25_kilobytes_per_worker() {
         let mut board = LoadBoard::new(1);
         let _ = board.claim(999);
         assert!(
-            board.memory_bytes() <= 16 * 1024,
+            board.memory_bytes() <= 25 * 1024,
             "{}",
             board.memory_bytes()
         );

@@ -1,6 +1,12 @@
-//! The adaptive policy: availability first, then capacity, then latency. Among the eligible
-//! backends it takes the one with the least product of requests in flight, including the new
-//! request, and expected response time.
+//! The adaptive policy: least connections, in which old requests do not count, and a backend that
+//! does worse than its peers has a bounded handicap in some picks.
+//!
+//! The score of a backend is one plus its load, and the least score wins. The load consists of the
+//! recent requests of this node, so idle WebSockets, long polls and relayed TCP connections are not
+//! part of it. Each pick draws one random number. A backend whose [trust](crate::backends::trust)
+//! is below that number has its score multiplied by a handicap, and a broken one is the last
+//! resort. Since the handicap is bounded, a distrusted backend still gets requests when the others
+//! are busy; a client that manages to discredit some backends cannot overload the rest.
 //!
 //! In a small group all backends are compared, and those with equal scores take turns by weight. In
 //! a large one only a few are: the group is divided into equal parts, beginning at a random
@@ -8,93 +14,41 @@
 //! equally likely. With unequal weights backends are drawn by weight instead, and drawing one twice
 //! does no harm. If scores are equal, the backend drawn first wins.
 //!
-//! Until a worker has seen a response of the group, the requests in flight from this node do not
-//! count. So relayed TCP connections, which have no responses and may last for days, take turns;
-//! otherwise a backend that has just started would get every new one.
+//! Nodes that do not know of each other's requests each see only a part of them. The number of
+//! nodes can be configured: a node then assumes that the others have the same load. Or the node
+//! learns the real number of requests in flight, by probes or from the other nodes: see
+//! [`Outside`]. Requests of direct clients, as far as the backend reports them, always count.
 //!
-//! The expected time comes from [`crate::backends::latency`]. Within `tolerance` of the group's
-//! usual time it counts as usual: among equal backends the difference is noise, and following it
-//! would make the queues longer than ignoring it. Requests to an idle group then go to all
-//! backends, and a backend that looked slow is tried again once its time has decayed into the
-//! tolerance. A difference of less than a millisecond always counts as noise: the schedulers of the
-//! machines cause such delays, and following them would send nearly all requests of a second to one
-//! of several equal backends. While a small group has no request in flight, the tolerance is wider:
-//! requests that come one at a time all go to the best backend, so one late response would keep a
-//! backend out of use for seconds.
-//!
-//! A backend that serves several requests at a time takes no longer for one more while it has
-//! capacity. So a constant is added to the requests in flight of each backend, which gives the
-//! response times more influence: half of the group's usual number of requests in flight, at most
-//! one.
-//!
-//! Nodes that do not know of each other's requests each see only a part of them, and each of fifty
-//! nodes has almost none in flight. Then the policy must rely on response times, which show how
-//! busy a backend is. So the tolerance shrinks with the requests in flight here, and observations
-//! live for at least fifty responses, unless those take very long. The number of nodes can be
-//! configured: a node then assumes that the others have the same load. Or the node learns the real
-//! number of requests in flight, by probes or from the other nodes: see [`Outside`]. Requests of
-//! direct clients, as far as the backend reports them, always count.
-//!
-//! The rule was chosen by simulating a uniform and a mixed fleet; README.md has the figures, and
-//! the rejected alternatives.
+//! README.md has the figures, and the rejected alternatives.
 
-use weir_base::id::{BackendIndex, WorkerId};
+use weir_base::cold::unlikely;
+use weir_base::id::BackendIndex;
 use weir_config::Adaptive;
 
 use super::alias::below;
 use super::external_load::Outside;
 use super::least_load::EXACT_MAX;
 use super::weighted_schedule::Cycle;
-use super::{CHOICES_MAX, Choice, Lottery, PickState, Policy, around};
-use crate::backends::latency::{
-    CONCURRENCY_BUCKETS, Decay, GroupBaseline, GroupTraffic, bucket_of,
-};
+use super::{CHOICES_MAX, Choice, Lottery, PickState, Policy, Rule, around};
 use crate::backends::load::stamp;
-use crate::table::Group;
+use crate::backends::trust::Norm;
 
 /// Maximum number of draws to find an eligible backend in each part of a group.
 const DRAWS_MAX: usize = 4;
 
-/// Minimum mean lifetime of an observation, as a number of responses of the backend.
-const LIFE_ANSWERS: f32 = 50.0;
+/// The share of picks that ignore that a backend is stalled, to find out whether it still is.
+const STALL_PROBES: f32 = 1.0 / 32.0;
 
-/// The largest factor by which [`LIFE_ANSWERS`] extends the configured lifetime.
-const LIFE_STRETCH_MAX: f32 = 6.0;
-
-/// The fraction of the group's usual requests in flight that is added to those of each backend.
-const ADDED_SHARE: f32 = 0.5;
-
-/// The largest number of requests added. With more requests in flight a larger number is not
-/// needed, and would only lengthen the queues of fast backends.
-const ADDED_MAX: f32 = 1.0;
-
-/// The part of the tolerance that remains when almost nothing is in flight.
-const TOLERANCE_LEAST: f32 = 1.0 / 3.0;
-
-/// Differences of expected times below this are noise.
-const NOISE_MICROS: f32 = 1000.0;
-
-/// In an idle group, times within this factor or this difference of the usual one count as usual.
-const IDLE_WITHIN: f32 = 2.0;
-const IDLE_NOISE_MICROS: f32 = 5000.0;
+/// The handicap of a broken backend, which exceeds any load.
+const LAST_RESORT: f32 = 1e12;
 
 /// Minimum number of recently probed backends to choose among. With fewer, the candidates come from
 /// the whole group.
 const PROBED_LEAST: usize = 2;
 
-/// The usual times before any observation. The value does not matter, as long as it is the same for
-/// all buckets.
-const UNSEEN: GroupBaseline = [1.0; CONCURRENCY_BUCKETS];
-
 /// The rule as built for one group.
-pub(crate) struct AdaptiveRule {
+pub(super) struct AdaptiveRule {
     choices: u8,
-    /// Mean lifetime of an observed time.
-    life_micros: f32,
-    /// The tolerance, as a fraction.
-    tolerance: f32,
-    /// A failure counts as a response of this many times the usual time.
-    pub(crate) failure_penalty: f32,
     /// The number of nodes that send to the same backends, this one included.
     nodes: u32,
     pub(super) lottery: Lottery,
@@ -115,9 +69,6 @@ impl AdaptiveRule {
         let is_even = matches!(lottery, Lottery::Even);
         AdaptiveRule {
             choices: adaptive.choices,
-            life_micros: adaptive.decay.as_secs_f32() * 1e6,
-            tolerance: f32::from(adaptive.latency_tolerance_percent) / 100.0,
-            failure_penalty: f32::from(adaptive.failure_penalty),
             nodes: u32::from(adaptive.nodes),
             lottery,
             cycle: Cycle::new(if count <= EXACT_MAX { weights } else { &[] }),
@@ -128,125 +79,15 @@ impl AdaptiveRule {
     }
 }
 
-/// The reference values for expected times.
-struct Scale {
-    usual: GroupBaseline,
-    fading: Decay,
-    /// Times within this factor of the usual one count as usual.
-    within: f32,
-    /// So do times that differ from it by less than this.
-    noise_micros: f32,
-    /// The number added to the requests in flight of a backend. It includes the new request.
-    beside: f32,
-    /// True if the requests in flight of other nodes are taken into account.
-    crowded: bool,
-    /// True if a response was observed.
-    has_times: bool,
-}
-
-impl AdaptiveRule {
-    /// Returns the decay of observed times, slower for backends that respond rarely.
-    pub(crate) fn fading(&self, now_micros: u64, traffic: Option<GroupTraffic>) -> Decay {
-        let life = self.life_micros;
-        let answers = traffic.map_or(0.0, |traffic| traffic.interval_micros * LIFE_ANSWERS);
-        Decay::new(now_micros, answers.clamp(life, life * LIFE_STRETCH_MAX))
-    }
-
-    /// Returns whether backends respond so rarely that observations live longer than configured.
-    pub(crate) fn is_seldom(&self, traffic: Option<GroupTraffic>) -> bool {
-        traffic.is_some_and(|traffic| traffic.interval_micros * LIFE_ANSWERS > self.life_micros)
-    }
-
-    /// Returns the requests in flight at a backend: this node has sent `handed` of them, and has
-    /// not sent `others`. If `others` is unknown, each other node is assumed to have as many as
-    /// this one.
-    #[inline]
-    fn under_way(&self, handed: u32, others: Option<u32>) -> u32 {
-        match others {
-            Some(others) => handed.saturating_add(others),
-            None => handed.saturating_mul(self.nodes),
-        }
-    }
-
-    fn scale(&self, group: &Group, worker: WorkerId, now_micros: u64) -> Scale {
-        let traffic = group.norm.traffic(worker);
-        let crowded = self.outside.mean_if_crowded(stamp(now_micros));
-        let own = traffic.map_or(1.0, |traffic| traffic.under_way);
-        let busy = crowded.unwrap_or(own);
-        let within = 1.0 + self.tolerance * busy.clamp(TOLERANCE_LEAST, 1.0);
-        let usual = group.norm.usual(worker);
-        Scale {
-            usual: usual.unwrap_or(UNSEEN),
-            has_times: usual.is_some(),
-            fading: self.fading(now_micros, traffic),
-            within,
-            noise_micros: NOISE_MICROS,
-            beside: 1.0 + (ADDED_SHARE * busy).min(ADDED_MAX),
-            crowded: crowded.is_some(),
-        }
-    }
-}
-
-impl Scale {
-    /// Returns `expected`, or the usual time if the two are close.
-    #[inline]
-    fn tolerant(&self, expected: f32, bucket: usize) -> f32 {
-        let usual = self.usual[bucket];
-        let near = expected * self.within > usual && expected < usual * self.within;
-        if near || (expected - usual).abs() < self.noise_micros {
-            usual
-        } else {
-            expected
-        }
-    }
-}
-
-/// The adaptive policy's estimate for one backend.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Estimate {
-    /// The expected response time of one more request, in microseconds.
-    pub latency_micros: f32,
-    /// The ratio of the backend's times to its group's: 2 is twice as slow.
-    pub pace: f32,
-    /// The value that the policy minimises.
-    pub score: f32,
-}
-
-/// Returns the estimate of the adaptive policy of `group`, or of its shadow policy, for a
-/// backend, as `worker` sees it; `None` before the first observed response.
-#[must_use]
-pub fn estimate(
-    group: &Group,
-    index: BackendIndex,
-    worker: WorkerId,
-    now_micros: u64,
-) -> Option<Estimate> {
-    let mut policies = group.policies();
-    let (policy, rule) = policies.find_map(|policy| Some((policy, policy.adaptive_rule()?)))?;
-    let latency = group.backends.get(index.index())?.load.latency();
-    let _ = group.norm.usual(worker)?;
-    let scale = rule.scale(group, worker, now_micros);
-    let handed = policy.in_flight(index.0);
-    let others = policy.others(index.0, &scale);
-    let bucket = bucket_of(rule.under_way(handed, others).saturating_add(1));
-    Some(Estimate {
-        latency_micros: latency.expect(bucket, &scale.usual, scale.fading),
-        pace: latency.pace(scale.fading),
-        score: score(policy, rule, &scale, index.0),
-    })
-}
-
 pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRule) -> Option<u32> {
     let ready = &choice.policy.ready;
     if let [only] = **ready {
         return choice.is_eligible(only).then_some(only);
     }
-    let group = choice.group;
-    let now_micros = choice.ask.now_micros;
-    let scale = rule.scale(group, state.worker(), now_micros);
+    let scorer = Scorer::new(choice, state, rule);
     let mut found = EligibleBackends::default();
-    if scale.crowded {
-        for index in rule.outside.fresh(state.random(), scale.fading.now()) {
+    if scorer.is_crowded {
+        for index in rule.outside.fresh(state.random(), stamp(scorer.now_micros)) {
             // All backends are probed, even those that get no requests.
             let is_ready = choice.policy.candidates[index as usize].ready;
             if is_ready && choice.is_eligible(index) {
@@ -256,7 +97,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
     }
     if found.count < PROBED_LEAST {
         if ready.len() <= EXACT_MAX {
-            return best_of_all(choice, state, rule, scale);
+            return best_of_all(choice, state, &scorer);
         }
         match &rule.lottery {
             Lottery::Even => each_part(choice, state, rule, &mut found),
@@ -269,12 +110,111 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
             }
         }
     }
-    let best = found.best(|index| score(choice.policy, rule, &scale, index));
-    if best.is_some() {
-        return best;
+    scorer.best(found.all()).or_else(|| {
+        let start = below(state.random(), ready.len()) as u32;
+        choice.first_from(start).map(|(_, index)| index)
+    })
+}
+
+/// Scores backends for one pick.
+struct Scorer<'c> {
+    choice: &'c Choice<'c>,
+    rule: &'c AdaptiveRule,
+    norm: &'c Norm,
+    now_micros: u64,
+    /// The trust that a backend needs in this pick: a random number below 1.
+    trust_needed: f32,
+    /// True if the requests in flight of other nodes are taken into account.
+    is_crowded: bool,
+}
+
+impl<'c> Scorer<'c> {
+    /// The score of an idle backend without a handicap; there is no lower one.
+    const IDLE: f32 = 1.0;
+
+    #[inline]
+    fn new(choice: &'c Choice<'c>, state: &mut PickState, rule: &'c AdaptiveRule) -> Scorer<'c> {
+        let now_micros = choice.ask.now_micros;
+        Scorer {
+            choice,
+            rule,
+            norm: choice.group.norm.of(state.worker()),
+            now_micros,
+            trust_needed: (state.random() >> 40) as u32 as f32 / (1 << 24) as f32,
+            is_crowded: rule.outside.is_crowded(stamp(now_micros)),
+        }
     }
-    let start = below(state.random(), ready.len()) as u32;
-    choice.first_from(start).map(|(_, index)| index)
+
+    /// Returns the backend with the least score, or the first of several equal ones. The bits of
+    /// positive floats are ordered as the numbers are, so score and position are packed into one
+    /// number, and the search is a minimum without unpredictable branches.
+    #[inline]
+    fn best(&self, backends: &[u32]) -> Option<u32> {
+        let mut least = u64::MAX;
+        for (order, index) in (0_u64..).zip(backends) {
+            let score = self.score(*index);
+            least = least.min(u64::from(score.to_bits()) << 32 | order);
+            if score <= Self::IDLE {
+                break;
+            }
+        }
+        backends.get(least as u32 as usize).copied()
+    }
+
+    #[inline]
+    fn score(&self, index: u32) -> f32 {
+        let policy = self.choice.policy;
+        let slot = policy.candidates[index as usize].slot;
+        let reputation = policy.board.reputation(slot);
+        let mut own = policy.board.recent(slot, self.now_micros);
+        if reputation.is_stalled(self.norm, self.now_micros) && self.trust_needed > STALL_PROBES {
+            own = own.max(self.choice.group.backends[index as usize].load.awaiting());
+        }
+        let score = Self::IDLE + self.load(index, own);
+        if reputation.trust() >= self.trust_needed {
+            score
+        } else if reputation.is_broken(self.now_micros) {
+            score * LAST_RESORT
+        } else {
+            score * reputation.handicap()
+        }
+    }
+
+    /// Returns the load of a backend relative to its weight, if this node has sent `own` requests.
+    /// Without reports, each other node is assumed to have as many as this one.
+    #[inline]
+    fn load(&self, index: u32, own: u32) -> f32 {
+        let policy = self.choice.policy;
+        let slot = policy.candidates[index as usize].slot;
+        let reported = self.is_crowded.then(|| {
+            policy
+                .board
+                .elsewhere()
+                .in_flight(slot, stamp(self.now_micros))
+        });
+        let of_all_nodes = match reported.flatten() {
+            Some(others) => own.saturating_add(others),
+            None => own.saturating_mul(self.rule.nodes),
+        };
+        let load = policy.word(index).felt(of_all_nodes) as f32;
+        match self.rule.per_weight {
+            Some(per_weight) => load / (per_weight * f32::from(policy.weight(index))),
+            None => load,
+        }
+    }
+
+    /// Returns whether all of three or more backends but one are distrusted in this pick, and only
+    /// for being slow. The fast one may have lost its application and serve a default page.
+    #[inline]
+    fn has_lone_favourite(&self, backends: &[u32]) -> bool {
+        let policy = self.choice.policy;
+        let mut others = backends.iter().filter(|index| {
+            let slot = policy.candidates[**index as usize].slot;
+            let reputation = policy.board.reputation(slot);
+            reputation.trust() >= self.trust_needed || reputation.excess_errors().is_some()
+        });
+        backends.len() >= 3 && others.next().is_some() && others.next().is_none()
+    }
 }
 
 /// The eligible backends among those that are compared.
@@ -298,44 +238,30 @@ impl EligibleBackends {
         }
     }
 
-    /// Returns the backend with the least score, or the first of several equal ones. The bits of
-    /// non-negative floats are ordered as the numbers are, so score and position are packed into
-    /// one number, and the search is a minimum without unpredictable branches.
     #[inline]
-    fn best(&self, score: impl Fn(u32) -> f32) -> Option<u32> {
-        let found = &self.indices[..self.count];
-        let keys = (0_u64..)
-            .zip(found)
-            .map(|(order, index)| u64::from(score(*index).max(0.0).to_bits()) << 32 | order);
-        let least = keys.min()?;
-        found.get(least as u32 as usize).copied()
+    fn all(&self) -> &[u32] {
+        &self.indices[..self.count]
     }
 }
 
 /// Compares all eligible backends. Of equal ones, it returns the one whose turn is next.
-fn best_of_all(
-    choice: &Choice<'_>,
-    state: &mut PickState,
-    rule: &AdaptiveRule,
-    mut scale: Scale,
-) -> Option<u32> {
+fn best_of_all(choice: &Choice<'_>, state: &mut PickState, scorer: &Scorer<'_>) -> Option<u32> {
     let ready = &choice.policy.ready;
-    let cycle = &rule.cycle;
-    if !scale.crowded
-        && ready
-            .iter()
-            .all(|index| choice.policy.in_flight(*index) == 0)
-    {
-        scale.within = scale.within.max(IDLE_WITHIN);
-        scale.noise_micros = IDLE_NOISE_MICROS;
-    }
+    let cycle = &scorer.rule.cycle;
     let turn = state.start(cycle.len());
     let (before, from) = ready.split_at(cycle.at(turn) as usize);
     let mut found = EligibleBackends::default();
     let all = from.iter().chain(before).copied();
     all.filter(|index| choice.is_eligible(*index))
         .for_each(|index| found.add(index));
-    let best = found.best(|index| score(choice.policy, rule, &scale, index))?;
+    let backends = found.all();
+    if unlikely(scorer.has_lone_favourite(backends)) {
+        // With two choices, the favourite wins at most twice its share.
+        let other = backends[1 + below(state.random(), backends.len() - 1)];
+        state.advance(turn, cycle.len());
+        return scorer.best(&[backends[0], other]);
+    }
+    let best = scorer.best(backends)?;
     // Turns that were passed over are not made up for, or they would all go to the next backend.
     let mut turns = around(turn, cycle.len()).take(EXACT_MAX);
     let taken = turns.find(|turn| ready[cycle.at(*turn) as usize] == best);
@@ -371,45 +297,7 @@ fn each_part(
     }
 }
 
-#[inline]
-fn score(policy: &Policy, rule: &AdaptiveRule, scale: &Scale, index: u32) -> f32 {
-    let slot = policy.candidates[index as usize].slot;
-    let handed = policy.board.in_flight(slot) * u32::from(scale.has_times);
-    let others = policy.others(index, scale);
-    let bucket = bucket_of(rule.under_way(handed, others).saturating_add(1));
-    let latencies = policy.board.latencies();
-    let expected = latencies.expect(slot, bucket, &scale.usual, scale.fading);
-    let word = policy.word(index);
-    let others = others.map(|others| word.scaled(others));
-    let own = rule.under_way(word.scaled(handed), others);
-    let mut felt = own as f32 + f32::from(word.others());
-    if let Some(per_weight) = rule.per_weight {
-        felt /= per_weight * f32::from(policy.weight(index));
-    }
-    (felt + scale.beside) * scale.tolerant(expected, bucket)
-}
-
 impl Policy {
-    /// Returns the rule, if this is the adaptive policy.
-    #[inline]
-    pub(crate) fn adaptive_rule(&self) -> Option<&AdaptiveRule> {
-        match &self.rule {
-            super::Rule::Adaptive(rule) => Some(rule),
-            _ => None,
-        }
-    }
-
-    /// Returns the requests in flight at a backend that this node has not sent, if the policy takes
-    /// them into account.
-    #[inline]
-    fn others(&self, index: u32, scale: &Scale) -> Option<u32> {
-        let slot = self.candidates[index as usize].slot;
-        scale
-            .crowded
-            .then(|| self.board.elsewhere().in_flight(slot, scale.fading.now()))
-            .flatten()
-    }
-
     /// Records the requests in flight at a backend: those of this node, and those of others as a
     /// probe or the other nodes reported them. Workers must not call it.
     pub(crate) fn record_load(
@@ -420,7 +308,7 @@ impl Policy {
         probed: bool,
         now_micros: u64,
     ) {
-        if let Some(rule) = self.adaptive_rule() {
+        if let Rule::Adaptive(rule) = &self.rule {
             let now = stamp(now_micros);
             rule.outside.record(own, others, now);
             if probed {
@@ -428,18 +316,4 @@ impl Policy {
             }
         }
     }
-}
-
-/// Returns the concurrency bucket of a request that was just sent to a backend, for the adaptive
-/// policy of `group` or its shadow policy; 0 if neither is adaptive.
-#[inline]
-pub(crate) fn concurrency_bucket(group: &Group, index: BackendIndex, now_micros: u64) -> u8 {
-    let found = group.policies().find_map(Policy::adaptive_rule);
-    let Some(rule) = found else { return 0 };
-    let load = &group.backends[index.index()].load;
-    let crowded = rule.outside.mean_if_crowded(stamp(now_micros)).is_some();
-    let others = crowded.then(|| load.others().in_flight(now_micros));
-    let handed = load.in_flight().saturating_sub(1);
-    let before = rule.under_way(handed, others.flatten());
-    bucket_of(before.saturating_add(1)) as u8
 }

@@ -5,7 +5,7 @@
 //! exact and current, and the other nodes do the same. In the simulator that is as good as complete
 //! knowledge, and better than reports that are a tenth of a second old. If there are many nodes,
 //! each one sees almost nothing, so there the requests of the others count
-//! ([`Outside::mean_if_crowded`]).
+//! ([`Outside::is_crowded`]).
 //!
 //! A report is useful for about as long as a response takes; an older one would send all requests
 //! to the backend that was idle then. So with probes, a pick chooses among the last few backends
@@ -69,16 +69,16 @@ impl Outside {
         self.updated.store(now, Relaxed);
     }
 
-    /// Returns the mean number of requests in flight at one backend, if this node sees too few of
-    /// them and has recent reports of the rest.
+    /// Returns whether this node sees too few of the requests in flight, and has recent reports of
+    /// the rest.
     #[inline]
-    pub(super) fn mean_if_crowded(&self, now: u32) -> Option<f32> {
+    pub(super) fn is_crowded(&self, now: u32) -> bool {
         let packed = self.means.load(Relaxed);
         if packed == 0 || age(self.updated.load(Relaxed), now) > BELIEVED {
-            return None;
+            return false;
         }
         let (own, others) = unpack(packed);
-        (others > own * OTHERS_FACTOR).then_some(own + others)
+        others > own * OTHERS_FACTOR
     }
 
     /// Returns the recently probed backends, beginning with a random one.
@@ -110,20 +110,14 @@ mod tests {
     #[test]
     fn external_load_counts_while_it_is_recent() {
         let outside = Outside::default();
-        assert_eq!(outside.mean_if_crowded(1000), None);
+        assert!(!outside.is_crowded(1000));
         outside.record(1, 5, 1000);
-        assert_eq!(outside.mean_if_crowded(1000), None, "a sixth is much");
+        assert!(!outside.is_crowded(1000), "a sixth is much");
         for _ in 0..500 {
             outside.record(0, 6, 1000);
         }
-        let mean = outside.mean_if_crowded(1000).unwrap();
-        assert!((5.9..6.1).contains(&mean), "{mean}");
-        assert!(outside.mean_if_crowded(1000 + 900).is_some());
-        assert_eq!(
-            outside.mean_if_crowded(1000 + 1100),
-            None,
-            "the reports are too old"
-        );
+        assert!(outside.is_crowded(1000 + 900));
+        assert!(!outside.is_crowded(1000 + 1100), "the reports are too old");
     }
 
     #[test]

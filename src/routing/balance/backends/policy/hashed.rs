@@ -7,7 +7,7 @@
 //! An exchange without a key gets a random one, so such exchanges are distributed by weight.
 //!
 //! With a bound on the load ([`bounded`]) a key moves on to the next candidate if the first has
-//! more than its share of the group's requests in flight.
+//! more than its share of the group's requests in flight, and is not nearly idle.
 
 use std::sync::Arc;
 
@@ -77,6 +77,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, places: &Places) 
         load_total: u64::from(choice.group.load.in_flight()),
         weight_total: places.weight_total,
         percent,
+        floor: policy.settings.bounded_load_floor,
     };
     let candidates = places.placement.candidates(hash).filter(may_be_chosen);
     bounded::pick(candidates.take(BOUNDED_MAX), &bound, |index| {

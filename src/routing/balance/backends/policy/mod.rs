@@ -25,6 +25,7 @@
 mod adaptive;
 mod alias;
 mod attempted;
+mod avoidance;
 mod external_load;
 pub(super) mod hashed;
 mod least_load;
@@ -39,8 +40,8 @@ mod weighted_schedule;
 
 use std::cell::Cell;
 
-pub use adaptive::{Estimate, estimate};
 pub use attempted::{AttemptedBackends, TRIED_MAX};
+pub use avoidance::{Avoidance, Estimate, estimate};
 pub use settings::PolicySettings;
 pub use shadow::{Shadow, ShadowState};
 pub use state::PickState;

@@ -4,23 +4,45 @@
 //! ignore them.
 
 use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::{Adaptive, PolicyKind};
 
-use super::adaptive::concurrency_bucket;
-use super::{Policy, estimate};
+use super::Policy;
 use crate::backends::availability::{AvailabilityBits, ExchangeResult};
-use crate::backends::latency::bucket_of;
-use crate::table::Group;
+use crate::backends::load::Period;
+use crate::backends::trust::Norm;
+use crate::table::{Backend, Group};
+
+/// The time that a probed backend reports is used only if this node has not observed the backend
+/// for this long. Its own observations are better, because a report derives from few requests.
+const SELDOM_MICROS: u64 = 100_000;
 
 /// The measurements of one response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseSample {
     /// Time from sending the request to the head of the response.
     pub micros: u64,
-    /// The concurrency bucket of the request: see [`Group::concurrency_bucket`].
-    pub bucket: u8,
     pub status: u16,
+    /// Why the request was sent to its backend.
+    pub reason: SelectionReason,
+}
+
+/// How the adaptive policy counts an attempt, from [`Group::sent`] to [`Group::ended`]. The default
+/// is not at all.
+#[derive(Debug, Default)]
+pub struct AttemptProgress {
+    stage: ResponseStage,
+    period: Period,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ResponseStage {
+    #[default]
+    Uncounted,
+    AwaitingResponse,
+    GoodResponse,
+    BadResponse,
 }
 
 /// The load that a backend reports when it is probed.
@@ -43,9 +65,6 @@ impl ExchangeResult {
         }
     }
 }
-
-/// Too Many Requests (RFC 6585): a fast response of an overloaded backend.
-const TOO_MANY_REQUESTS: u16 = 429;
 
 impl Group {
     /// Returns whether a backend with this availability may be used, possibly only by panic mode.
@@ -77,62 +96,169 @@ impl Group {
         adaptive.map(|policy| policy.settings().adaptive)
     }
 
-    /// Returns the concurrency bucket of a request that was just sent to `backend`; 0 if no policy
-    /// needs it.
+    /// Returns whether the serving policy or its shadow is adaptive.
     #[inline]
-    #[must_use]
-    pub fn concurrency_bucket(&self, backend: BackendIndex, now_micros: u64) -> u8 {
-        concurrency_bucket(self, backend, now_micros)
+    pub(super) fn is_adaptive(&self) -> bool {
+        self.policies()
+            .any(|policy| policy.kind() == PolicyKind::Adaptive)
     }
 
-    /// Records a response for the policies that use it. A 429 means that the backend is
-    /// overloaded and counts as a failure; other failures are recorded by [`Group::failed`]. Only
-    /// `worker` itself may call it.
+    /// Records that `worker` sends an HTTP request to a backend. Only `worker` itself may call this
+    /// and the following methods.
+    #[inline(always)]
+    #[must_use]
+    pub fn sent(&self, index: BackendIndex, worker: WorkerId, now_micros: u64) -> AttemptProgress {
+        if !self.is_adaptive() {
+            return AttemptProgress::default();
+        }
+        let load = &self.backends[index.index()].load;
+        load.reputation().note_request(now_micros);
+        let patience = self.norm.of(worker).patience_micros();
+        AttemptProgress {
+            stage: ResponseStage::AwaitingResponse,
+            period: load.add_recent(worker, now_micros, patience),
+        }
+    }
+
+    /// Records the head of a response. A status from 500 on must also be passed to
+    /// [`Group::failed`], like other failures.
     #[inline(always)]
     pub fn answered(
         &self,
         index: BackendIndex,
         worker: WorkerId,
+        progress: &mut AttemptProgress,
         answer: ResponseSample,
         now_micros: u64,
     ) {
-        let Some(backend) = self.backends.get(index.index()) else {
+        let backend = &self.backends[index.index()];
+        self.observe_peak(backend, worker, answer.micros, now_micros);
+        if progress.stage != ResponseStage::AwaitingResponse {
             return;
-        };
+        }
+        backend.load.remove_awaiting(worker);
+        let reputation = backend.load.reputation();
+        let norm = self.norm.of(worker);
+        norm.count_answer();
+        let is_prompt = answer.micros <= norm.patience_micros();
+        if is_prompt {
+            reputation.note_prompt_response(now_micros);
+        }
+        if unlikely(answer.status >= 400) {
+            progress.stage = ResponseStage::BadResponse;
+            if answer.status < 500 {
+                self.observe(backend, norm, answer.reason, None, now_micros);
+            }
+            return;
+        }
+        progress.stage = ResponseStage::GoodResponse;
+        reputation.note_good_response(now_micros);
+        // A late response among prompt ones was a long poll or a slow URL.
+        if is_prompt || reputation.is_stalled(norm, now_micros) {
+            self.observe(
+                backend,
+                norm,
+                answer.reason,
+                Some(answer.micros),
+                now_micros,
+            );
+        }
+    }
+
+    /// Records that a hedge has won against an attempt that had taken `micros` by then.
+    #[cold]
+    pub fn overtaken(
+        &self,
+        index: BackendIndex,
+        worker: WorkerId,
+        reason: SelectionReason,
+        micros: u64,
+        now_micros: u64,
+    ) {
+        let backend = &self.backends[index.index()];
+        self.observe_peak(backend, worker, micros, now_micros);
+        if self.is_adaptive() {
+            self.observe(
+                backend,
+                self.norm.of(worker),
+                reason,
+                Some(micros),
+                now_micros,
+            );
+        }
+    }
+
+    /// Records a failed attempt.
+    #[cold]
+    pub fn failed(
+        &self,
+        index: BackendIndex,
+        worker: WorkerId,
+        reason: SelectionReason,
+        now_micros: u64,
+    ) {
+        if self.is_adaptive() {
+            let backend = &self.backends[index.index()];
+            self.observe(backend, self.norm.of(worker), reason, None, now_micros);
+        }
+    }
+
+    /// Records that a response is complete, `micros` after its request was sent.
+    #[inline(always)]
+    pub fn completed(
+        &self,
+        worker: WorkerId,
+        progress: &AttemptProgress,
+        micros: u64,
+        now_micros: u64,
+    ) {
+        if progress.stage == ResponseStage::GoodResponse {
+            self.norm.of(worker).observe_duration(micros, now_micros);
+        }
+    }
+
+    /// Stops counting an attempt, because it has ended or its connection was upgraded.
+    #[inline(always)]
+    pub fn ended(&self, index: BackendIndex, worker: WorkerId, progress: &mut AttemptProgress) {
+        let AttemptProgress { stage, period } = std::mem::take(progress);
+        if stage == ResponseStage::Uncounted {
+            return;
+        }
+        let load = &self.backends[index.index()].load;
+        load.remove_recent(worker, period);
+        if unlikely(stage == ResponseStage::AwaitingResponse) {
+            load.remove_awaiting(worker);
+        }
+    }
+
+    #[inline(always)]
+    fn observe_peak(&self, backend: &Backend, worker: WorkerId, micros: u64, now_micros: u64) {
         if self
             .policies()
             .any(|policy| policy.kind() == PolicyKind::PeakEwma)
         {
-            backend.load.observe(worker, answer.micros, now_micros);
-        }
-        if unlikely(answer.status == TOO_MANY_REQUESTS) {
-            self.failed(index, now_micros);
-        } else if answer.status < 500
-            && let Some(adaptive) = self.policies().find_map(Policy::adaptive_rule)
-        {
-            let took = answer.micros.max(1) as f32;
-            let bucket = usize::from(answer.bucket);
-            if self.norm.observe(worker, bucket, took) {
-                let count = self.backends.len();
-                let under_way = self.load.in_flight();
-                self.norm.look(worker, count, under_way, now_micros);
-            }
-            if let Some(usual) = self.norm.usual(worker) {
-                let fading = adaptive.fading(now_micros, self.norm.traffic(worker));
-                backend.load.latency().observe(bucket, took, &usual, fading);
-            }
+            backend.load.observe(worker, micros, now_micros);
         }
     }
 
-    /// Records a failed exchange at `backend`, for the policies that use it.
-    pub fn failed(&self, backend: BackendIndex, now_micros: u64) {
-        let adaptive = self.policies().find_map(Policy::adaptive_rule);
-        if let (Some(backend), Some(adaptive)) = (self.backends.get(backend.index()), adaptive) {
-            // The values of any worker are good enough.
-            let usual = self.norm.usual(WorkerId(0));
-            let fading = adaptive.fading(now_micros, self.norm.traffic(WorkerId(0)));
-            let latency = backend.load.latency();
-            latency.observe_failure(adaptive.failure_penalty, usual.as_ref(), fading);
+    /// Compares a result with those of the group, unless the backend was observed in this
+    /// millisecond. `good_micros` is the time of a good response. Requests whose backend the client
+    /// has chosen are left out, or it could discredit any backend.
+    #[inline]
+    fn observe(
+        &self,
+        backend: &Backend,
+        norm: &Norm,
+        reason: SelectionReason,
+        good_micros: Option<u64>,
+        now_micros: u64,
+    ) {
+        let reputation = backend.load.reputation();
+        if reputation.unobserved_micros(now_micros) > 0
+            && reason != SelectionReason::Sticky
+            && !self.policy.kind().needs_key()
+        {
+            reputation.observe(norm.compare(backend.slot, good_micros), now_micros);
         }
     }
 
@@ -143,19 +269,12 @@ impl Group {
         };
         let others = load.in_flight.saturating_sub(backend.load.in_flight());
         self.record_others(index, others, true, now_micros);
-        let worker = WorkerId(0);
-        let adaptive = self.policies().find_map(Policy::adaptive_rule);
-        let (Some(adaptive), Some(micros)) = (adaptive, load.latency_micros) else {
-            return;
-        };
-        // The reported time is used only if this node sees few responses. If it sees many, its own
-        // observations are better than the report, which the backend derives from few requests.
-        let traffic = self.norm.traffic(worker);
-        if let (true, Some(usual)) = (adaptive.is_seldom(traffic), self.norm.usual(worker)) {
-            let bucket = bucket_of(load.in_flight.saturating_add(1));
-            let fading = adaptive.fading(now_micros, traffic);
-            let took = micros.max(1) as f32;
-            backend.load.latency().observe(bucket, took, &usual, fading);
+        let reputation = backend.load.reputation();
+        if let Some(micros) = load.latency_micros
+            && reputation.unobserved_micros(now_micros) >= SELDOM_MICROS
+            && let Some(pace) = self.norm.of_busiest().pace_of(micros)
+        {
+            reputation.observe_pace(pace, now_micros);
         }
     }
 
@@ -176,13 +295,7 @@ impl Group {
     }
 
     /// Counts a pick that the shadow policy has repeated, and whether it chose another backend.
-    pub fn compare(
-        &self,
-        worker: WorkerId,
-        served: BackendIndex,
-        chosen: Option<BackendIndex>,
-        now_micros: u64,
-    ) {
+    pub fn compare(&self, worker: WorkerId, served: BackendIndex, chosen: Option<BackendIndex>) {
         let stats = self.backends[served.index()].stats.of(worker);
         stats.shadow_compared.inc();
         if chosen != Some(served) {
@@ -191,9 +304,11 @@ impl Group {
         if let Some(chosen) = chosen {
             let stats = self.backends[chosen.index()].stats.of(worker);
             stats.shadow_chosen.inc();
-            let expected = estimate(self, chosen, worker, now_micros);
-            let micros = expected.map_or(0, |estimate| estimate.latency_micros as u64);
-            stats.shadow_busy_micros.add(micros);
+            let pace = self.backends[chosen.index()].load.reputation().pace();
+            let micros = self.norm.of(worker).micros_at(pace);
+            stats
+                .shadow_busy_micros
+                .add(micros.unwrap_or_default() as u64);
         }
     }
 }

@@ -10,6 +10,8 @@ pub struct PolicySettings {
     pub choices: u8,
     /// The largest load of a backend in percent of its share, for policies that place by a key.
     pub bounded_load: Option<u32>,
+    /// The load below which `bounded_load` does not apply.
+    pub bounded_load_floor: u32,
     pub adaptive: Adaptive,
 }
 
@@ -21,6 +23,7 @@ impl PolicySettings {
             kind,
             choices: group.choices,
             bounded_load: group.bounded_load,
+            bounded_load_floor: group.bounded_load_floor,
             adaptive: group.adaptive,
         }
     }

@@ -244,6 +244,7 @@ impl Hashed {
             load_total,
             weight_total,
             percent,
+            floor: bounded::FLOOR,
         };
         bounded::pick(self.placement.candidates(hash), &bound, |index| {
             let (target, weight) = self.targets[index as usize];

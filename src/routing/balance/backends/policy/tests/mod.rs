@@ -12,11 +12,11 @@ use super::*;
 use crate::backends::availability::{Availability, GroupStanding};
 use crate::backends::breaker::CircuitBreaker;
 use crate::backends::claim::Fairness;
-use crate::backends::latency::Norms;
 use crate::backends::limit::{Limited, QueueLimit};
 use crate::backends::outlier::Outlier;
 use crate::backends::queue::WaitQueue;
 use crate::backends::retry_budget::RetryAllowance;
+use crate::backends::trust::Norms;
 use crate::table::{Backend, GroupTimeouts, OnDown, Reuse};
 
 mod adaptive;

@@ -80,7 +80,7 @@ fn bounded_load_spreads_a_hot_key_and_is_never_exceeded() {
         for placed_before in 0..1000_u64 {
             let chosen = placed(&group, &mut state, 42).unwrap();
             let load = u64::from(group.backends[chosen.index()].load.in_flight());
-            let most = (125 * (placed_before + 1)).div_ceil(1000);
+            let most = (125 * (placed_before + 1)).div_ceil(1000).max(8);
             assert!(load < most, "{load} {most}");
             group.enter(chosen, WorkerId(0));
         }
@@ -91,6 +91,23 @@ fn bounded_load_spreads_a_hot_key_and_is_never_exceeded() {
             assert_eq!(chosen, one);
             unbounded.enter(chosen.unwrap(), WorkerId(0));
         }
+    }
+}
+
+#[test]
+fn bounded_load_moves_a_key_only_from_its_floor_on() {
+    for bounded_load_floor in [1, 8] {
+        let settings = PolicySettings {
+            bounded_load_floor,
+            ..bounded(PolicyKind::Rendezvous, Some(125))
+        };
+        let group = even(settings, 10);
+        let home = placed(&group, &mut seeded(1), 42).unwrap();
+        for _ in 0..bounded_load_floor {
+            assert_eq!(placed(&group, &mut seeded(1), 42).unwrap(), home);
+            group.enter(home, WorkerId(0));
+        }
+        assert_ne!(placed(&group, &mut seeded(1), 42).unwrap(), home);
     }
 }
 
