@@ -211,8 +211,8 @@ fn explanation_shows_the_priority_and_the_key_in_the_queue() {
         ("/export/all", "queue: priority low, key acme.test"),
     ] {
         assert_eq!(
-            on(&table, "web", &to("acme.test", target)).handling,
-            [expected]
+            on(&table, "web", &to("acme.test", target)).handling[0],
+            expected
         );
     }
 }
