@@ -58,19 +58,23 @@ impl ActiveCheck {
         before: &TrackedGroup,
         context: StepContext<'_>,
     ) -> Option<ActiveCheck> {
-        let is_same = before.check_hash == context.group.check_hash
-            && before.checks_on_demand == context.group.checks_on_demand;
+        let is_same = before.check_hash == context.group.check_hash;
         match old {
-            Some(mut check) if is_same => {
+            Some(mut check) if is_same && check.is_on_demand == context.group.checks_on_demand => {
                 if before.pace != context.group.pace {
                     check.probe.change_pace(&context.group.pace, context.now);
                 }
                 Some(check)
             }
-            _ => Some(ActiveCheck {
-                is_in_flight: old.is_some_and(|old| old.is_in_flight),
-                ..ActiveCheck::new(entry, context)?
-            }),
+            old => {
+                let mut check = ActiveCheck::new(entry, context)?;
+                check.is_in_flight = old.as_ref().is_some_and(|old| old.is_in_flight);
+                // Only the occasions for the check have changed, so a dead backend stays out.
+                if is_same && let Some(Opinion::Down(reason)) = old.map(|old| old.opinion) {
+                    check.restore(reason, context);
+                }
+                Some(check)
+            }
         }
     }
 
@@ -137,9 +141,10 @@ impl ActiveCheck {
             Some(reason) if is_gone || reason == CONNECTION_REFUSED => {
                 entry.standing.begin_refusing(unix_micros(context.unix));
             }
-            // Requests keep waiting until the backend may be used again.
+            // Requests keep waiting until the backend may be used again. On demand there are none,
+            // and a mark that stayed would keep the check running.
             None if self.probe.opinion() == CheckState::Up
-                && entry.standing.get().available
+                && (self.is_on_demand || entry.standing.get().available)
                 && entry.standing.end_refusing() =>
             {
                 context.group.compiled.queue.waiting.open();

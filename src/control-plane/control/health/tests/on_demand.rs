@@ -62,6 +62,31 @@ fn relayed_backend_that_is_down_returns_after_an_upgrade() {
 }
 
 #[test]
+fn dead_backend_stays_out_when_http_requests_begin_or_cease_to_reach_its_group() {
+    let web = "[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:80\"\n\
+               [[site]]\ngroup = \"app\"\n";
+    let mut world = world_of(&relayed(web));
+    world.pass(MINUTE, |address| !is_second(address));
+    for more in ["", web, ""] {
+        world.publish_text(&relayed(more), |_, _| ());
+        assert!(!world.standing(1).available, "{more}");
+    }
+    assert_eq!(world.pass(MINUTE, |_| true), 2, "rise");
+    assert!(world.standing(1).available);
+}
+
+#[test]
+fn relayed_backend_that_passes_is_not_marked_as_refusing_while_it_is_ejected() {
+    let mut world = world_of(&relayed(""));
+    world.group().backends[1].standing.begin_refusing(1);
+    world.eject(1, EjectionCause::ServerFailures);
+    fail_to_connect(&world, 1);
+    assert_eq!(world.pass(2 * SECOND, |_| true), 1);
+    assert!(world.is_ejected(1));
+    assert_eq!(world.group().backends[1].standing.refusing_since(), None);
+}
+
+#[test]
 fn regular_checks_follow_whether_http_requests_can_reach_the_group() {
     let web = "[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:80\"\n[[site]]\n";
     let shard = "shard = \"s\"\n[[shard]]\nname = \"s\"\nkey = { header = \"x\" }\n\
