@@ -39,6 +39,8 @@ backends = ["127.0.0.1:9"]
 fn weir() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
     command.stdin(Stdio::null()).env_remove("WEIR_LOG");
+    // Keeps the nodes away from the admin socket of a real one.
+    command.env("RUNTIME_DIRECTORY", env!("CARGO_TARGET_TMPDIR"));
     command
 }
 

@@ -68,6 +68,7 @@ fn move_from(old: &Path, port: &Port, listener: &str, difference: &str) {
     let text = fs::read_to_string(&new).unwrap();
     fs::write(&new, format!("workers = 1\n{listen}\n{text}")).unwrap();
     let mut command = Command::new(WEIR);
+    command.env("RUNTIME_DIRECTORY", path("run"));
     let _weir = Running::start(
         command.args(["run", "-c", &new]).stdout(Stdio::null()),
         &beside,

@@ -2,6 +2,7 @@
 more connections than these allow, and prints how many were served and how many refused. Must run in
 a network namespace of its own."""
 
+import os
 import pathlib
 import socket
 import subprocess
@@ -44,6 +45,7 @@ with tempfile.TemporaryDirectory() as folder:
     path = pathlib.Path(folder) / "weir.toml"
     path.write_text(CONFIG)
     log = open(pathlib.Path(folder) / "log", "w")
+    os.environ["RUNTIME_DIRECTORY"] = folder
     weir = subprocess.Popen([sys.argv[1], "run", "-c", path], stdout=log, stderr=log)
     try:
         served, refused, open_ones = [], 0, []

@@ -55,6 +55,8 @@ impl Settings {
 }
 
 fn spawn(command: &mut Command, directory: &Path) -> Child {
+    // Keeps the node out of the directory of a real one.
+    command.env("RUNTIME_DIRECTORY", directory.join("run"));
     let path = directory.join("stderr");
     let stderr = std::fs::File::options()
         .create(true)
