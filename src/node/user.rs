@@ -34,6 +34,9 @@ pub(super) fn switch(
 ) -> io::Result<Option<BindPrivilege>> {
     let Some(account) = account_to_assume(config)? else {
         warn_of_current_user(config);
+        if user::is_root() {
+            warn_of_admin_socket(config, admin_paths::socket_of(config.admin.as_ref()));
+        }
         return Ok(None);
     };
     // The reader keeps what root has read. Errors in the directory are logged later.
@@ -42,9 +45,11 @@ pub(super) fn switch(
     if written
         .iter()
         .any(|path| path.starts_with(admin_paths::SYSTEM))
+        && admin_paths::owner_of_system_directory().is_some_and(|owner| owner != account.id())
     {
-        admin_paths::remove_abandoned_directory();
+        admin_paths::remove_abandoned_directory(Path::new(admin_paths::SYSTEM));
     }
+    let expected = admin_paths::socket_of(config.admin.as_ref());
     for directory in OWN_DIRECTORIES {
         if written.iter().any(|path| path.starts_with(directory))
             && let Err(error) = account.create_directory(Path::new(directory))
@@ -57,6 +62,7 @@ pub(super) fn switch(
         io::Error::new(error.kind(), text)
     })?;
     tracing::info!("running as user {}", user::name());
+    warn_of_admin_socket(config, expected);
     // A node would start without these, and serve self-signed certificates in place of its own.
     let directory = config.tls.certificate_directory.as_ref();
     for path in directory.into_iter().chain(acme_storage(config)) {
@@ -79,6 +85,30 @@ fn warn_of_current_user(config: &Config) {
             tracing::warn!("user = {name:?} is ignored: weir runs as {current}, and is not root");
         }
         _ => {}
+    }
+}
+
+/// Warns if `weir ctl`, run by root, looks for this node at `expected` and may find something else.
+fn warn_of_admin_socket(config: &Config, expected: Option<PathBuf>) {
+    let system = admin_paths::SYSTEM;
+    let socket = admin_paths::socket_of(config.admin.as_ref());
+    let Some((socket, expected)) = socket.zip(expected) else {
+        return;
+    };
+    if socket != expected {
+        tracing::warn!(
+            "user {} cannot write to {system}; weir ctl finds this node with --admin {}",
+            user::name(),
+            socket.display()
+        );
+    } else if user::is_root()
+        && socket.starts_with(system)
+        && let Some(owner) = admin_paths::owner_of_system_directory().filter(|owner| *owner != 0)
+    {
+        tracing::warn!(
+            "{system} belongs to user {owner}, who can replace the admin socket and pose as this \
+             node; remove the directory, or set [admin] unix"
+        );
     }
 }
 

@@ -181,7 +181,7 @@ impl Interface {
         {
             private_socket::adopt(fd)
         } else if is_default {
-            admin_paths::create_directory("set [admin] unix")
+            admin_paths::create_directory_for("unix")
                 .and_then(|()| private_socket::open(&path, "admin"))
         } else {
             private_socket::open(&path, "admin")

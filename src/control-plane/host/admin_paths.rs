@@ -5,12 +5,14 @@ use std::env;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
+use socket2::{Domain, SockAddr, Socket, Type};
 use weir_config::Admin;
 use weir_runtime::user::{self, Permission};
 
@@ -20,6 +22,9 @@ pub const SYSTEM: &str = "/run/weir";
 /// The name of the default socket in its directory.
 const SOCKET: &str = "admin.sock";
 
+/// The files that a node leaves in its directory, and that the next node can do without.
+const LEFTOVERS: [&str; 2] = [SOCKET, "quic.key"];
+
 /// The end of the names of files with generated tokens.
 const TOKEN: &str = ".token";
 
@@ -28,9 +33,8 @@ const TOKEN: &str = ".token";
 /// without a session gets /run/weir if it is writable, and otherwise a directory in /tmp.
 #[must_use]
 pub fn directory() -> PathBuf {
-    let given = env::var("RUNTIME_DIRECTORY").unwrap_or_default();
-    if let Some(first) = given.split(':').find(|path| !path.is_empty()) {
-        return first.into();
+    if let Some(given) = service_directory() {
+        return given;
     }
     if user::is_root() {
         return SYSTEM.into();
@@ -49,6 +53,14 @@ pub fn directory() -> PathBuf {
     }
 }
 
+fn service_directory() -> Option<PathBuf> {
+    let given = env::var("RUNTIME_DIRECTORY").ok()?;
+    given
+        .split(':')
+        .find(|path| !path.is_empty())
+        .map(PathBuf::from)
+}
+
 fn is_writable(directory: &Path) -> bool {
     access(directory, Access::WRITE_OK).is_ok()
 }
@@ -58,51 +70,88 @@ fn temporary_directory() -> PathBuf {
     format!("/tmp/weir-{}", geteuid().as_raw()).into()
 }
 
-/// Reports whether a result of [`directory`] may be used. Any user can create the one in /tmp, to
-/// pose as a node.
+/// Reports whether a result of [`directory`] may be used. Any user can create one in /tmp, to pose
+/// as a node, and `XDG_RUNTIME_DIR` may be /tmp as well.
 fn is_trusted(directory: &Path) -> bool {
-    directory != temporary_directory() || is_private(directory)
+    directory == Path::new(SYSTEM)
+        || service_directory().is_some_and(|given| given == directory)
+        || sole_writer(directory) == Some(geteuid().as_raw())
 }
 
-/// Reports whether this user owns a directory, and no other may enter it.
-fn is_private(directory: &Path) -> bool {
-    fs::symlink_metadata(directory).is_ok_and(|found| {
-        found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o077 == 0
-    })
+/// Returns the owner of a directory, unless it is a link or others may write to it.
+fn sole_writer(directory: &Path) -> Option<u32> {
+    let found = fs::symlink_metadata(directory).ok()?;
+    (found.is_dir() && found.mode() & 0o022 == 0).then(|| found.uid())
 }
 
-/// Returns the directories in which a client looks for a node.
+/// Returns the directories in which a client looks for a node. A node that was started outside of
+/// the client's session may be in /tmp.
+fn candidates() -> [PathBuf; 3] {
+    [directory(), SYSTEM.into(), temporary_directory()]
+}
+
 fn directories_of_nodes() -> impl Iterator<Item = PathBuf> {
-    let directories = [directory(), SYSTEM.into()].into_iter();
-    directories.filter(|directory| is_trusted(directory))
+    candidates()
+        .into_iter()
+        .filter(|directory| is_trusted(directory))
 }
 
-/// Removes /run/weir if it only has the socket of a node that ran as this user and has ended. Root
-/// can then create the directory for another user.
-pub fn remove_abandoned_directory() {
-    let directory = Path::new(SYSTEM);
-    let socket = directory.join(SOCKET);
-    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    if is_private(directory) && UnixStream::connect(&socket).is_err_and(is_refused) {
-        let _ = fs::remove_file(socket).and_then(|()| fs::remove_dir(directory));
+/// Returns the id of the user to whom /run/weir belongs, if nobody else may write to it.
+#[must_use]
+pub fn owner_of_system_directory() -> Option<u32> {
+    sole_writer(Path::new(SYSTEM))
+}
+
+/// Removes a directory if it has nothing but the leftovers of a node that has ended. Root can then
+/// create it for another user.
+pub fn remove_abandoned_directory(directory: &Path) {
+    let is_leftover = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| LEFTOVERS.iter().any(|name| entry.file_name() == *name))
+    };
+    let has_ended = connect_now(&directory.join(SOCKET)).is_err_and(|error| {
+        matches!(
+            error.kind(),
+            io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
+        )
+    });
+    if has_ended && fs::read_dir(directory).is_ok_and(|mut entries| entries.all(is_leftover)) {
+        for name in LEFTOVERS {
+            let _ = fs::remove_file(directory.join(name));
+        }
+        let _ = fs::remove_dir(directory);
     }
 }
 
+/// Connects to a unix socket. Fails with `WouldBlock` if its backlog is full, where a blocking call
+/// would wait for as long as the listening process likes.
+pub fn connect_now(path: &Path) -> io::Result<UnixStream> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    socket.connect(&SockAddr::unix(path)?)?;
+    Ok(OwnedFd::from(socket).into())
+}
+
 /// Creates the directory for sockets and tokens if it does not exist, accessible to its owner only.
-/// An error ends with `fix`.
-pub fn create_directory(fix: &str) -> io::Result<()> {
+pub fn create_directory() -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     let path = directory();
     let mut created = builder.recursive(true).mode(0o700).create(&path);
     if created.is_ok() && !is_trusted(&path) {
-        created = Err(io::Error::other("it exists, and other users have access"));
+        created = Err(io::Error::other(
+            "it exists, and other users may write to it",
+        ));
     }
     created.map_err(|error| {
         let error = Permission::Write.explain(error);
-        let name = path.display();
-        let text = format!("cannot create {name} for the admin interface: {error}; {fix}");
+        let text = format!("cannot create {}: {error}", path.display());
         io::Error::new(error.kind(), text)
     })
+}
+
+/// Creates the directory for a file of the admin interface, whose path `key` would configure.
+pub fn create_directory_for(key: &str) -> io::Result<()> {
+    create_directory()
+        .map_err(|error| io::Error::new(error.kind(), format!("{error}; set [admin] {key}")))
 }
 
 /// Returns the path of the admin socket, unless it is turned off.
@@ -120,10 +169,10 @@ pub fn socket() -> PathBuf {
     directory().join(SOCKET)
 }
 
-/// Returns the default sockets for a client: that of a node of the same user, and the system's.
+/// Returns the default sockets for a client: those of a node of the same user, and the system's.
 #[must_use]
-pub fn sockets_of_nodes() -> [PathBuf; 2] {
-    [socket(), Path::new(SYSTEM).join(SOCKET)]
+pub fn sockets_of_nodes() -> [PathBuf; 3] {
+    candidates().map(|directory| directory.join(SOCKET))
 }
 
 /// Returns the default socket for a client: the first one that exists, or else the system's.
@@ -159,7 +208,7 @@ pub fn address_with_token() -> Option<String> {
 
 /// Returns the file for the generated token of an address, and creates its directory.
 pub fn token_file(address: SocketAddr) -> io::Result<PathBuf> {
-    create_directory("set [admin] token_file")?;
+    create_directory_for("token_file")?;
     Ok(directory().join(file_name(address)))
 }
 
@@ -196,16 +245,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_or_open_directory_is_not_private() {
+    fn link_or_open_directory_is_not_trusted() {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path();
         let link = directory.join("link");
         symlink(directory, &link).unwrap();
-        fs::set_permissions(directory, fs::Permissions::from_mode(0o700)).unwrap();
-        assert!(is_private(directory));
-        assert!(!is_private(&link));
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(is_trusted(directory));
+        assert!(!is_trusted(&link));
         fs::set_permissions(directory, fs::Permissions::from_mode(0o770)).unwrap();
-        assert!(!is_private(directory));
+        assert!(!is_trusted(directory));
+    }
+
+    #[test]
+    fn directory_is_removed_only_if_it_has_just_the_leftovers_of_an_ended_node() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path();
+        let key = directory.join("quic.key");
+        let token = directory.join("a.token");
+        fs::write(&key, "").unwrap();
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
+        socket
+            .bind(&SockAddr::unix(directory.join(SOCKET)).unwrap())
+            .unwrap();
+        fs::write(&token, "").unwrap();
+        remove_abandoned_directory(directory);
+        assert!(key.exists());
+        fs::remove_file(token).unwrap();
+        socket.listen(0).unwrap();
+        // The second call finds the backlog full.
+        for _ in 0..2 {
+            remove_abandoned_directory(directory);
+            assert!(key.exists());
+        }
+        drop(socket);
+        remove_abandoned_directory(directory);
+        assert!(!directory.exists());
     }
 
     #[test]

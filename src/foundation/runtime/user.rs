@@ -67,6 +67,12 @@ impl UserAccount {
         }
     }
 
+    /// Returns the number of the user.
+    #[must_use]
+    pub fn id(self) -> u32 {
+        self.uid
+    }
+
     /// Reports whether the process runs as this user.
     #[must_use]
     pub fn is_current(self) -> bool {

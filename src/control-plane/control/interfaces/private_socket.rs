@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use weir_host::admin_paths::connect_now;
 use weir_runtime::user::Permission;
 
 /// Only the owner of the process may connect.
@@ -28,11 +29,15 @@ pub fn adopt(fd: OwnedFd) -> io::Result<UnixListener> {
 /// users can never connect.
 pub fn open(path: &Path, what: &str) -> io::Result<UnixListener> {
     let name = path.display();
-    if let Ok(stream) = std::os::unix::net::UnixStream::connect(path) {
+    let connected = connect_now(path);
+    let is_full = |error: &io::Error| error.kind() == io::ErrorKind::WouldBlock;
+    if connected.as_ref().err().is_none_or(is_full) {
         let text = format!(
             "{what} cannot listen on {name}: {} is listening there; if it is draining, start again \
              when it has ended",
-            listening_process(stream)
+            connected
+                .ok()
+                .and_then(listening_process)
                 .as_deref()
                 .unwrap_or("another process")
         );
@@ -62,7 +67,6 @@ fn bind(hidden: &Path, path: &Path) -> io::Result<UnixListener> {
 
 /// Describes the process that a stream is connected to, such as "weir, pid 4711,".
 fn listening_process(stream: std::os::unix::net::UnixStream) -> Option<String> {
-    stream.set_nonblocking(true).ok()?;
     let pid = UnixStream::from_std(stream).ok()?.peer_cred().ok()?.pid()?;
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     Some(format!("{}, pid {pid},", name.trim_end()))
