@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use weir_base::auto_limit::{LimitState, LimitUsage, ResponseTimes};
+use weir_base::auto_limit::{LimitState, LimitUsage, TimeSamples};
 
 use super::wire::{MalformedValue, WireReader};
 
@@ -98,8 +98,8 @@ fn read_report(from: &mut WireReader<'_>) -> Result<LimitReport, MalformedValue>
         usage: LimitUsage {
             in_flight: from.u32()?,
             waiting: from.u32()?,
-            answered: ResponseTimes::from_bits(from.u64()?),
-            abandoned: ResponseTimes::from_bits(from.u64()?),
+            answered: TimeSamples::from_bits(from.u64()?),
+            abandoned: TimeSamples::from_bits(from.u64()?),
         },
     })
 }
@@ -136,8 +136,8 @@ mod tests {
             usage: LimitUsage {
                 in_flight: 1,
                 waiting: 2,
-                answered: ResponseTimes::of_micros(30_000),
-                abandoned: ResponseTimes::of_micros(400_000),
+                answered: TimeSamples::of_micros(30_000),
+                abandoned: TimeSamples::of_micros(400_000),
             },
         };
         for message in [

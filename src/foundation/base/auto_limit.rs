@@ -21,19 +21,19 @@ const SUM_BITS: u32 = 38;
 /// Both fit into one word, and two sets are joined by adding their words. So a worker records a
 /// response with one atomic addition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ResponseTimes(u64);
+pub struct TimeSamples(u64);
 
-impl ResponseTimes {
+impl TimeSamples {
     /// Returns a set of one duration.
     #[must_use]
-    pub fn of_micros(micros: u64) -> ResponseTimes {
+    pub fn of_micros(micros: u64) -> TimeSamples {
         let log = (micros.max(TIME_MIN_MICROS) as f64).ln() * LOG_SCALE;
-        ResponseTimes(1 << SUM_BITS | (log + 0.5) as u64)
+        TimeSamples(1 << SUM_BITS | (log + 0.5) as u64)
     }
 
     #[must_use]
-    pub fn from_bits(bits: u64) -> ResponseTimes {
-        ResponseTimes(bits)
+    pub fn from_bits(bits: u64) -> TimeSamples {
+        TimeSamples(bits)
     }
 
     #[must_use]
@@ -58,8 +58,8 @@ impl ResponseTimes {
     }
 }
 
-impl AddAssign for ResponseTimes {
-    fn add_assign(&mut self, other: ResponseTimes) {
+impl AddAssign for TimeSamples {
+    fn add_assign(&mut self, other: TimeSamples) {
         self.0 = self.0.wrapping_add(other.0);
     }
 }
@@ -72,9 +72,9 @@ pub struct LimitUsage {
     /// Requests that wait because of the limit.
     pub waiting: u32,
     /// The times until the heads of responses arrived.
-    pub answered: ResponseTimes,
+    pub answered: TimeSamples,
     /// The times after which the client or a timeout ended requests that had no response.
-    pub abandoned: ResponseTimes,
+    pub abandoned: TimeSamples,
 }
 
 impl AddAssign for LimitUsage {
@@ -103,10 +103,10 @@ mod tests {
 
     #[test]
     fn typical_time_is_the_geometric_mean() {
-        let mut times = ResponseTimes::default();
+        let mut times = TimeSamples::default();
         assert_eq!(times.typical(), None);
         for micros in [10_000, 1_000_000, 0, 2_000_000] {
-            times += ResponseTimes::of_micros(micros);
+            times += TimeSamples::of_micros(micros);
         }
         assert_eq!(times.count(), 4);
         let typical = times.typical().unwrap().as_secs_f64();

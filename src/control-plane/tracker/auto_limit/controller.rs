@@ -3,14 +3,14 @@
 //! `base` is the typical response time of backends that have no queue. While responses take less
 //! than three times as long, there is no limit. Beyond that, the limit is adjusted so that they
 //! take twice as long: the backends are then busy, and the rest of the queue is in weir, which can
-//! choose whom to serve. Backends may also have become slower; a [`Probe`] tells the difference.
+//! choose whom to serve. Backends may also have become slower; a [`LimitProbe`] tells which it is.
 
 use std::time::Duration;
 
 use weir_base::Moment;
 use weir_base::auto_limit::{LimitState, LimitUsage};
 
-use super::probe::{Finding, Probe, agrees};
+use super::probe::{LimitProbe, ProbeFinding, agrees};
 use super::window::{FULL_WINDOW, OpenWindow, QUICK_WINDOW, Window};
 
 /// A window is suspect if its time is this many times `base`.
@@ -52,7 +52,7 @@ const PROBE_UNCONFIRMED_EVERY: f64 = 5.0;
 
 /// The controller of one group. Times are in seconds.
 #[derive(Debug)]
-pub(super) struct Controller {
+pub(super) struct LimitController {
     base: Option<f64>,
     /// The last `base` that was steady without a limit, or on which a probe agreed.
     confirmed_base: Option<f64>,
@@ -74,15 +74,15 @@ pub(super) struct Controller {
 enum Mode {
     Unlimited,
     Limited(f64),
-    Probing(Probe),
+    Probing(LimitProbe),
 }
 
-impl Controller {
+impl LimitController {
     /// Creates a controller that continues from `state`.
-    pub(super) fn new(state: LimitState, now: Moment) -> Controller {
+    pub(super) fn new(state: LimitState, now: Moment) -> LimitController {
         let now = now.as_secs_f64();
         let limit = state.limit.map(|limit| f64::from(limit).max(LIMIT_MIN));
-        Controller {
+        LimitController {
             base: state.base.map(|base| base.as_secs_f64()),
             confirmed_base: state.confirmed_base.map(|base| base.as_secs_f64()),
             window: OpenWindow::new(now),
@@ -224,7 +224,7 @@ impl Controller {
     fn adjust(&mut self, limit: f64, window: Window, now: f64) {
         // Clients that give up may keep the requests in flight below any limit.
         if (window.has_waiting || !window.has_responses) && self.is_probe_due(now) {
-            let probe = Probe::start(limit, window, self.base, now);
+            let probe = LimitProbe::start(limit, window, self.base, now);
             return self.enter(Mode::Probing(probe), now);
         }
         let Some(base) = self.base.filter(|_| window.has_responses) else {
@@ -255,7 +255,7 @@ impl Controller {
             || now >= self.probed_at + self.stretched(interval)
     }
 
-    fn conclude(&mut self, finding: Finding, now: f64) {
+    fn conclude(&mut self, finding: ProbeFinding, now: f64) {
         if let Some(time) = finding.time {
             let known = self.base.filter(|base| agrees(time, *base));
             self.confirmed_base = known.map(|base| base.midpoint(time));

@@ -26,7 +26,7 @@ use weir_base::auto_limit::{LimitState, LimitUsage};
 use weir_cluster::quota::divide;
 use weir_cluster::{AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport};
 
-use self::controller::Controller;
+use self::controller::LimitController;
 
 /// Interval at which [`AutoLimits::step`] is to be called.
 pub const STEP_EVERY: Duration = Duration::from_millis(100);
@@ -47,12 +47,12 @@ pub struct AutoLimits {
 struct LimitedGroup {
     name: Arc<str>,
     shared: Arc<AutoLimit>,
-    role: Role,
+    role: ControllerRole,
 }
 
-enum Role {
+enum ControllerRole {
     /// The node controls its own requests, because it hears from no leader.
-    Alone(Controller),
+    Alone(LimitController),
     Follower {
         assigned_at: Moment,
     },
@@ -60,7 +60,7 @@ enum Role {
 }
 
 struct Leader {
-    controller: Controller,
+    controller: LimitController,
     own: NodeUsage,
     followers: BTreeMap<Arc<str>, NodeUsage>,
 }
@@ -113,7 +113,7 @@ impl AutoLimits {
             let group = LimitedGroup {
                 name: Arc::clone(&group.name),
                 shared: Arc::clone(shared),
-                role: Role::Alone(Controller::new(state, now)),
+                role: ControllerRole::Alone(LimitController::new(state, now)),
             };
             self.groups.insert(key, group);
         }
@@ -164,7 +164,7 @@ impl AutoLimits {
                 key: assignment.key,
                 usage: group.shared.take_usage(),
             };
-            group.role = Role::Follower { assigned_at: now };
+            group.role = ControllerRole::Follower { assigned_at: now };
             group.publish(assignment.state, assignment.part);
             Some(report)
         });
@@ -175,7 +175,7 @@ impl AutoLimits {
     pub fn reported(&mut self, from: &str, reports: &[LimitReport], now: Moment) {
         for report in reports {
             if let Some(group) = self.groups.get_mut(&report.key)
-                && let Role::Leader(leader) = &mut group.role
+                && let ControllerRole::Leader(leader) = &mut group.role
                 && let Some(follower) = leader.followers.get_mut(from)
             {
                 follower.record(report.usage, now);
@@ -196,7 +196,7 @@ impl AutoLimits {
     pub fn take_over(&mut self, states: &BTreeMap<u64, LimitState>, now: Moment) {
         for (key, state) in states {
             if let Some(group) = self.groups.get_mut(key) {
-                group.role = Role::Alone(Controller::new(*state, now));
+                group.role = ControllerRole::Alone(LimitController::new(*state, now));
                 group.publish(*state, state.limit);
             }
         }
@@ -206,30 +206,31 @@ impl AutoLimits {
 impl LimitedGroup {
     fn step(&mut self, now: Moment) {
         match &mut self.role {
-            Role::Alone(controller) => {
+            ControllerRole::Alone(controller) => {
                 controller.step(self.shared.take_usage(), now);
                 let state = controller.state();
                 self.publish(state, state.limit);
             }
-            Role::Follower { assigned_at } if now < *assigned_at + SILENCE_MAX => {}
-            Role::Follower { .. } | Role::Leader(_) => {
+            ControllerRole::Follower { assigned_at } if now < *assigned_at + SILENCE_MAX => {}
+            ControllerRole::Follower { .. } | ControllerRole::Leader(_) => {
                 // These responses are from before the first window.
                 let _ = self.shared.take_usage();
-                self.role = Role::Alone(Controller::new(own_state(&self.shared), now));
+                self.role =
+                    ControllerRole::Alone(LimitController::new(own_state(&self.shared), now));
             }
         }
     }
 
     /// Runs the controller for all nodes, and returns the parts of the followers.
     fn lead(&mut self, followers: &[Arc<str>], now: Moment) -> Vec<Option<u32>> {
-        let Role::Leader(leader) = &mut self.role else {
+        let ControllerRole::Leader(leader) = &mut self.role else {
             let mut state = self.shared.state();
-            if matches!(self.role, Role::Alone(_)) {
+            if matches!(self.role, ControllerRole::Alone(_)) {
                 let nodes = 1 + followers.len() as u32;
                 state.limit = state.limit.map(|limit| limit.saturating_mul(nodes));
             }
-            self.role = Role::Leader(Leader {
-                controller: Controller::new(state, now),
+            self.role = ControllerRole::Leader(Leader {
+                controller: LimitController::new(state, now),
                 own: NodeUsage::default(),
                 followers: BTreeMap::new(),
             });

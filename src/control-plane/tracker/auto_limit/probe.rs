@@ -49,10 +49,10 @@ const MEASUREMENTS_MAX: u32 = 8;
 
 /// A probe in progress. Times are in seconds.
 #[derive(Debug)]
-pub(super) struct Probe {
+pub(super) struct LimitProbe {
     /// The base that was known before the probe.
     base: Option<f64>,
-    phase: Phase,
+    phase: ProbePhase,
     limit: f64,
     /// The limit before the first cut, and the time that was measured with it.
     first_limit: f64,
@@ -70,7 +70,7 @@ pub(super) struct Probe {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ProbePhase {
     /// More requests are in flight than the limit permits.
     Draining,
     /// Responses may still be to requests from before the cut.
@@ -80,7 +80,7 @@ enum Phase {
 
 /// The result of a probe.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Finding {
+pub(super) struct ProbeFinding {
     /// The response time without a queue, if there were responses.
     pub(super) time: Option<f64>,
     /// The limit to continue with.
@@ -92,12 +92,12 @@ pub(super) fn agrees(time: f64, base: f64) -> bool {
     AGREEMENT.contains(&(time / base))
 }
 
-impl Probe {
+impl LimitProbe {
     /// Makes the first cut of `limit`, with which `window` was measured.
-    pub(super) fn start(limit: f64, window: Window, base: Option<f64>, now: f64) -> Probe {
-        let mut probe = Probe {
+    pub(super) fn start(limit: f64, window: Window, base: Option<f64>, now: f64) -> LimitProbe {
+        let mut probe = LimitProbe {
             base,
-            phase: Phase::Draining,
+            phase: ProbePhase::Draining,
             limit,
             first_limit: limit,
             first_time: window.time,
@@ -124,22 +124,22 @@ impl Probe {
         usage: LimitUsage,
         is_confirmed: bool,
         now: f64,
-    ) -> Option<Finding> {
+    ) -> Option<ProbeFinding> {
         self.window.add(usage);
         self.since_cut += usage;
-        if self.phase == Phase::Draining {
+        if self.phase == ProbePhase::Draining {
             self.drain(f64::from(usage.in_flight), now);
         }
         match self.phase {
-            Phase::Draining => None,
-            Phase::Settling => {
+            ProbePhase::Draining => None,
+            ProbePhase::Settling => {
                 if now >= self.cut_at + self.previous.time {
-                    self.phase = Phase::Measuring;
+                    self.phase = ProbePhase::Measuring;
                     self.window = OpenWindow::new(now);
                 }
                 None
             }
-            Phase::Measuring => self.measure(is_confirmed, now),
+            ProbePhase::Measuring => self.measure(is_confirmed, now),
         }
     }
 
@@ -147,7 +147,7 @@ impl Probe {
         self.previous_limit = self.limit;
         self.previous = window;
         self.limit = self.cut_limit(0.0);
-        self.phase = Phase::Draining;
+        self.phase = ProbePhase::Draining;
         self.cut_at = now;
         self.since_cut = LimitUsage::default();
         self.window = OpenWindow::new(now);
@@ -172,7 +172,7 @@ impl Probe {
     /// not end, the limit makes room beside them.
     fn drain(&mut self, in_flight: f64, now: f64) {
         if in_flight <= self.limit {
-            self.phase = Phase::Settling;
+            self.phase = ProbePhase::Settling;
             return;
         }
         let length = self.window.length(now);
@@ -184,7 +184,7 @@ impl Probe {
         }
         if is_stuck {
             self.limit = self.cut_limit(in_flight);
-            self.phase = Phase::Settling;
+            self.phase = ProbePhase::Settling;
         }
     }
 
@@ -197,7 +197,7 @@ impl Probe {
         (TARGET_FACTOR * scaled.max(self.limit)).min(self.previous_limit)
     }
 
-    fn measure(&mut self, is_confirmed: bool, now: f64) -> Option<Finding> {
+    fn measure(&mut self, is_confirmed: bool, now: f64) -> Option<ProbeFinding> {
         // Requests that hang may have taken all of the few places.
         if self.window.length(now) > MEASURE_SECONDS * self.previous.time.max(1.0) {
             return Some(self.give_up());
@@ -240,15 +240,15 @@ impl Probe {
             || is_wasting
     }
 
-    fn give_up(&self) -> Finding {
-        Finding {
+    fn give_up(&self) -> ProbeFinding {
+        ProbeFinding {
             time: None,
             limit: self.previous_limit,
         }
     }
 
-    fn finding(&self, window: Window) -> Finding {
-        Finding {
+    fn finding(&self, window: Window) -> ProbeFinding {
+        ProbeFinding {
             time: Some(window.time),
             limit: self.limit_for(window.time),
         }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use weir_base::auto_limit::{LimitState, LimitUsage, ResponseTimes};
+use weir_base::auto_limit::{LimitState, LimitUsage, TimeSamples};
 use weir_base::id::WorkerId;
 
 use super::queue::{FreedCapacity, WaitQueue};
@@ -87,7 +87,7 @@ impl AutoLimit {
     pub fn leave(&self, worker: WorkerId, end: AttemptEnd) {
         let usage = &self.workers[worker.index()];
         let record = |times: &AtomicU64, micros| {
-            times.fetch_add(ResponseTimes::of_micros(micros).to_bits(), Relaxed);
+            times.fetch_add(TimeSamples::of_micros(micros).to_bits(), Relaxed);
         };
         match end {
             AttemptEnd::Abandoned { micros }
@@ -117,8 +117,8 @@ impl AutoLimit {
             usage += LimitUsage {
                 in_flight: worker.in_flight.load(Relaxed),
                 waiting: 0,
-                answered: ResponseTimes::from_bits(worker.answered.swap(0, Relaxed)),
-                abandoned: ResponseTimes::from_bits(worker.abandoned.swap(0, Relaxed)),
+                answered: TimeSamples::from_bits(worker.answered.swap(0, Relaxed)),
+                abandoned: TimeSamples::from_bits(worker.abandoned.swap(0, Relaxed)),
             };
         }
         if self.was_reached.swap(false, Relaxed) {
