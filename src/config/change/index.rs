@@ -45,6 +45,8 @@ pub struct ObjectIndex {
     pub(crate) with_paths: OrdSet<usize>,
     pub(crate) rate_zones: RateZones,
     pub(crate) room: TableSpace,
+    /// True if a change has met so many warnings that some may have been left out.
+    pub(super) omits_warnings: bool,
     /// As in [`Reader`], but including objects that were removed since everything was read.
     pub(crate) regex_bytes: usize,
     pub(crate) route_lookups: usize,
@@ -83,6 +85,7 @@ impl ObjectIndex {
             with_paths: OrdSet::new(),
             rate_zones: RateZones::beside_sites(config),
             room,
+            omits_warnings: false,
             regex_bytes: reader.regex_bytes,
             route_lookups: reader.route_lookups,
         };

@@ -150,10 +150,6 @@ impl Config {
     #[must_use]
     pub fn changed(&self, changes: &ObjectChanges<'_>) -> Option<Config> {
         let index = Option::clone(&self.index)?;
-        // With this many, others may have been left out.
-        if self.warnings.len() >= KEPT_MAX {
-            return None;
-        }
         debug_assert!(
             self.trial.is_none(),
             "a joined configuration is not changed"
@@ -522,9 +518,13 @@ impl ChangedConfig<'_> {
                 None => {}
             }
         }
-        if warnings.len() >= KEPT_MAX {
+        // The newest are kept, so that a change shows its own. Those that were left out are found
+        // again when no others remain.
+        self.index.omits_warnings |= self.before.warnings.len().max(warnings.len()) >= KEPT_MAX;
+        if self.index.omits_warnings && warnings.is_empty() {
             return None;
         }
+        warnings.drain(..warnings.len().saturating_sub(KEPT_MAX));
         self.config.warnings = Derived(warnings);
         self.config.index = Derived(Some(self.index));
         Some(self.config)

@@ -541,6 +541,30 @@ fn changes_of_sites_and_groups_read_nothing_else() {
 }
 
 #[test]
+fn changes_among_many_warnings_read_everything_only_to_find_those_left_out() {
+    let process = Section::new();
+    let path = |number| format!("groups/unused{number}");
+    let unused = |number| put(&path(number), json!({"backends": "127.0.0.1:9001"}));
+    let ops: Vec<Operation> = (0..120).map(unused).collect();
+    let mut document = split(FILE).unwrap().document.apply(&ops).unwrap();
+    let mut config = validate(&process, &document).unwrap();
+    let mut apply = |op| {
+        let next = document.apply(&[op]).unwrap();
+        let found = changes(&document, &next).and_then(|changes| config.changed(&changes));
+        let is_cheap = found.is_some();
+        config = found.unwrap_or_else(|| validate(&process, &next).unwrap());
+        document = next;
+        (is_cheap, config.warnings.to_vec())
+    };
+    let (is_cheap, warnings) = apply(unused(120));
+    assert!(is_cheap && warnings.len() == 100 && warnings[99].file == path(120));
+    apply(delete(&path(120)));
+    let removals: Vec<_> = (0..115).map(|at| apply(delete(&path(at)))).collect();
+    assert_eq!(removals.iter().filter(|(cheap, _)| !cheap).count(), 1);
+    assert!(removals[114].1.iter().any(|left| left.file == path(119)));
+}
+
+#[test]
 fn simulated_entries_of_a_long_map_are_stored_validated_and_routed_like_the_whole_map() {
     for_seeds("entries_of_a_long_map", 2, |seed| {
         let mut rng = SeededRng::new(seed);
