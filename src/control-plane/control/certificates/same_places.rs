@@ -1,9 +1,11 @@
 //! Keeps the places of certificates if a change of the configuration does not affect them. Most
 //! changes do not, and determining all places takes long with thousands of hosts.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use weir_config::{Config, GroupTls, SiteCertificate, SiteConfig};
+use weir_config::{ClientAuth, Config, GroupTls, SiteCertificate, SiteConfig};
 
 use super::CertificatePlaces;
 use super::groups::{all_authorities, identities_of};
@@ -21,6 +23,7 @@ impl CertificatePlaces {
             && (&before.store, &before.cluster) == (&config.store, &config.cluster)
             && (has_same_groups(before, config) || known.have_groups_of(config))
             && has_same_sites(before, config)
+            && known.have_client_files_of(before, config)
             && (known.orders || !may_need_orders(before, config));
         if is_same {
             known
@@ -33,6 +36,35 @@ impl CertificatePlaces {
         self.identities == identities_of(config)
             && self.authorities == all_authorities(config, &self.issuers)
     }
+
+    /// Reports whether the sites that differ name no new file for the certificates of clients, and
+    /// give up none that nothing else names.
+    fn have_client_files_of(&self, before: &Config, config: &Config) -> bool {
+        let [added, removed] = [(config, before), (before, config)].map(|(one, other)| {
+            one.sites_not_in(other)
+                .filter_map(|site| client_files(site.client_auth()?))
+                .collect::<BTreeSet<_>>()
+        });
+        let are_known = added.iter().all(|[ca_file, crl_file]| {
+            (ca_file.is_none() || self.issuers.contains(*ca_file))
+                && crl_file.iter().all(|file| self.revocations.contains(file))
+        });
+        let mut unused = &removed - &added;
+        let mut named = config
+            .client_auths()
+            .filter_map(|(_, auth)| client_files(auth));
+        while !unused.is_empty()
+            && let Some(files) = named.next()
+        {
+            unused.remove(&files);
+        }
+        are_known && unused.is_empty()
+    }
+}
+
+/// Returns the files of the authorities and of their revocation lists, if there are any.
+fn client_files(auth: &ClientAuth) -> Option<[&Option<PathBuf>; 2]> {
+    (auth.ca_file.is_some() || auth.crl_file.is_some()).then_some([&auth.ca_file, &auth.crl_file])
 }
 
 /// Reports whether the groups that differ have the same TLS settings.
@@ -47,25 +79,21 @@ fn tls_of<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTls> {
     settings.map(|(_, tls)| tls).collect()
 }
 
-/// Reports whether the sites that differ name the same certificates and files.
+/// Reports whether the sites that differ name the same certificates for the same hosts.
 fn has_same_sites(before: &Config, after: &Config) -> bool {
     let former = with_places(before, after);
     let present = with_places(after, before);
     former.len() == present.len()
         && former.into_iter().zip(present).all(|(one, other)| {
             (&one.hosts, &one.certificate) == (&other.hosts, &other.certificate)
-                && one.client_auth() == other.client_auth()
         })
 }
 
-/// Returns the sites that name a certificate or an authority, and that `other` lacks.
+/// Returns the sites that name a certificate, and that `other` lacks.
 fn with_places<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c SiteConfig> {
     config
         .sites_not_in(other)
-        .filter(|site| {
-            matches!(site.certificate, Some(SiteCertificate::Named(_)))
-                || site.client_auth().is_some()
-        })
+        .filter(|site| matches!(site.certificate, Some(SiteCertificate::Named(_))))
         .collect()
 }
 
@@ -110,6 +138,36 @@ mod tests {
             let _ = write!(text, "[[group]]\nname = \"g{at}\"\n{backends}\n{tls}");
         }
         weir_config::load(&text, "weir.toml").unwrap_or_else(|errors| panic!("{errors}"))
+    }
+
+    #[test]
+    fn sites_with_client_certificates_keep_the_places_if_they_name_the_same_files() {
+        let with_sites = |files: &[&str]| {
+            let mut text = String::new();
+            for (at, files) in files.iter().enumerate() {
+                let _ = write!(
+                    text,
+                    "[[site]]\nhosts = \"h{at}.test\"\nreturn.status = 200\n\
+                     tls.client_auth = {{ {files} }}\n"
+                );
+            }
+            weir_config::load(&text, "weir.toml").unwrap_or_else(|errors| panic!("{errors}"))
+        };
+        let first = "ca_file = '/a.pem'";
+        for (second, is_kept) in [
+            (first, true),
+            ("ca_file = '/b.pem'", false),
+            ("ca_file = '/a.pem', crl_file = '/a.crl'", false),
+        ] {
+            let one = with_sites(&[first]);
+            let two = with_sites(&[first, second]).sharing(&one);
+            for (before, after) in [(&one, &two), (&two, &one)] {
+                let known = Arc::new(CertificatePlaces::of(before));
+                let places = CertificatePlaces::after(before, Arc::clone(&known), after);
+                assert_eq!(*places, CertificatePlaces::of(after));
+                assert_eq!(Arc::ptr_eq(&places, &known), is_kept, "{second}");
+            }
+        }
     }
 
     #[test]
