@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 use weir_balance::backends::claim::Claim;
-use weir_balance::backends::limit::Permit;
+use weir_balance::backends::limit::{Limited, Permit};
 use weir_balance::backends::queue::{Call, Calls, Ticket, TicketRequest, Waiter};
 use weir_balance::route::site::Site;
 use weir_balance::route::successors::SiteSuccessors;
@@ -645,8 +645,18 @@ impl ListenerState {
         let is_same_limit =
             previous.is_some_and(|previous| Arc::ptr_eq(&previous.gate, &listener.gate));
         self.table = PinnedTable::clone(table);
-        // The address has passed to another listener, whose permits are announced in its own queue.
-        if !is_same_limit && self.ticket.take().is_some() {
+        if is_same_limit {
+            return;
+        }
+        // The address has passed to another listener. Its connections count there from now on, even
+        // beyond the limit, and its waiting clients queue there.
+        let was_waiting = self.ticket.take().is_some();
+        for permit in &mut self.open {
+            if let Ok(moved) = listener.gate.take(Limited::Connections, u32::MAX) {
+                *permit = moved;
+            }
+        }
+        if was_waiting {
             self.wait_for_permit(listener.slot, calls);
         }
     }

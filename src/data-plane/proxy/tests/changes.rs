@@ -98,7 +98,8 @@ fn requests_in_flight_count_for_the_limit_of_a_renamed_group() {
 fn client_that_waits_for_a_permit_follows_its_address_to_another_listener() {
     let with_two = |first: &str, second: &str| {
         let other = format!("[[listener]]\nname = '{second}'\naddress = '192.0.2.1:81'\n");
-        let text = site(1, "connections_max = 1", "") + &other;
+        let max = if first == "web" { 1 } else { 2 };
+        let text = site(1, &format!("connections_max = {max}"), "") + &other;
         load(&text.replace("\"web\"", &format!("'{first}'")))
     };
     let mut world = World::site(1, "", "");
@@ -111,6 +112,26 @@ fn client_that_waits_for_a_permit_follows_its_address_to_another_listener() {
     assert!(world.seen_by(1).is_empty());
     world.publish(&with_two("api", "web"));
     assert_eq!(world.wait_for(&waiting, 0).unwrap().status(), 200);
+}
+
+#[test]
+fn connections_count_for_the_listener_that_has_their_address_now() {
+    let with_two = |first: &str, second: &str| {
+        let other = format!("[[listener]]\nname = '{second}'\naddress = '192.0.2.1:81'\n");
+        let text = site(1, "connections_max = 1", "") + &other + "connections_max = 1\n";
+        load(&text.replace("\"web\"", &format!("'{first}'")))
+    };
+    let mut world = World::site(1, "", "");
+    world.publish(&with_two("web", "api"));
+    world.run_for(millis(10));
+    let _open = world.connect();
+    world.publish(&with_two("api", "web"));
+    world.run_for(millis(10));
+    let _waiting = world.client(WEB, vec![send(&request("GET", "/"))]);
+    world.run_for(millis(10));
+    assert!(world.seen_by(1).is_empty());
+    let other = world.client("192.0.2.1:81", vec![send(&request("GET", "/"))]);
+    assert_eq!(world.wait_for(&other, 0).unwrap().status(), 200);
 }
 
 #[test]
