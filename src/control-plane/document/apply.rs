@@ -15,7 +15,7 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, parts_of};
-use super::{handover, map_entries, secrets};
+use super::{handover, map_entries, secrets, unnamed};
 
 /// A change to one object, or to all objects of a merged file.
 #[derive(Clone, Debug, PartialEq)]
@@ -120,6 +120,9 @@ pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, 
         match op {
             Operation::Delete { path } => delete(&mut next, path)?,
             Operation::Merge { file, prune } => {
+                if !prune {
+                    unnamed::check_routes(&file.document, &next)?;
+                }
                 next.merge(file, *prune);
                 keep_acme_storage(&mut next, document);
                 next = next.with_applied(&file.document);
@@ -461,7 +464,7 @@ fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), OperationErr
     Ok(())
 }
 
-fn misshapen<T>(
+pub(super) fn misshapen<T>(
     path: &ObjectPath,
     field: impl Into<String>,
     problem: &str,

@@ -385,6 +385,7 @@ impl Document {
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
         let changed = renames::with_state_of(self.apply(ops)?, self).with_drains_since(self, now);
+        renames::check_new_names(&changed, self)?;
         handover::with_handovers_since(changed, self, ops, now).beside_trial_of(self)
     }
 

@@ -11,8 +11,9 @@ use serde_json::Value;
 use weir_config::FORMER_NAMES_MAX;
 use weir_planner::renames;
 
+use super::apply::{OperationError, misshapen};
 use super::merge::merged;
-use super::{Document, Entry, Family, ObjectPath};
+use super::{Document, Entry, Family, ObjectPath, Section};
 
 /// The key of a listener that lists the names it had, oldest first.
 pub const FORMER_NAMES_KEY: &str = "former_names";
@@ -113,19 +114,38 @@ pub(super) fn with_state_of(mut document: Document, before: &Document) -> Docume
     document
 }
 
-/// Returns the former names of the listener that had the path `old`.
-fn former_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<String> {
-    let listed = before
-        .value(old)
-        .and_then(|keys| keys.get(FORMER_NAMES_KEY));
-    let listed = match listed {
+/// Rejects a new listener that has a former name of another one. On each node whose `listen` still
+/// has that name, it would take over the other's address, with the clients there.
+pub(super) fn check_new_names(after: &Document, before: &Document) -> Result<(), OperationError> {
+    for (path, entry) in after.entries_of(&Family::Listeners) {
+        for name in listed_names(&entry.value) {
+            let taker = Family::Listeners.member(name);
+            if taker != *path && after.contains(&taker) && !before.contains(&taker) {
+                let problem = format!("has {name:?}, which is the name of a new listener");
+                let fix = "choose another name, or set former_names = [] once no node has that \
+                           name in `listen`";
+                return misshapen(path, FORMER_NAMES_KEY, &problem, fix);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn listed_names(listener: &Section) -> impl Iterator<Item = &str> {
+    let listed = match listener.get(FORMER_NAMES_KEY) {
         Some(Value::Array(names)) => &names[..],
         Some(name) => std::slice::from_ref(name),
         None => &[],
     };
-    let mut names: Vec<String> = listed
-        .iter()
-        .filter_map(Value::as_str)
+    listed.iter().filter_map(Value::as_str)
+}
+
+/// Returns the former names of the listener that had the path `old`.
+fn former_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<String> {
+    let mut names: Vec<String> = before
+        .value(old)
+        .into_iter()
+        .flat_map(listed_names)
         .filter(|name| {
             [old, new]
                 .iter()

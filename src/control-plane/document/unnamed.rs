@@ -3,7 +3,7 @@
 //! They are named by their positions, which differ between two files. So a file that is merged
 //! without pruning would replace objects that it does not mention. Instead, a route replaces the
 //! one with the same conditions, a certificate the one from the same source, and all others are
-//! added under free names.
+//! added under free names. A file that may have edited the conditions of a route is rejected.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use weir_config::is_default_route_name;
 
+use super::apply::{OperationError, misshapen};
 use super::{Document, Entry, Family, ObjectPath, Section};
 
 const CERTIFICATE_PREFIX: &str = "certificate-";
@@ -74,6 +75,35 @@ pub(super) fn matched<'f>(file: &'f Document, document: &Document) -> Cow<'f, Do
         matched.insert(to, Arc::clone(&file.entries[from]));
     }
     Cow::Owned(matched)
+}
+
+/// Rejects a file that adds an unnamed route to a site and omits another one. If the new route is
+/// an edit, the old one would stay in front of it and evade its rules. If it is not, replacing the
+/// old one would remove a route that the file does not mention.
+pub(super) fn check_routes(file: &Document, document: &Document) -> Result<(), OperationError> {
+    let families: BTreeSet<Family> = file.unnamed.iter().map(ObjectPath::family).collect();
+    let file = matched(file, document);
+    for family in &families {
+        if let Family::Routes(_) = family
+            && unnamed_only_in(&file, document, family).is_some()
+            && let Some(omitted) = unnamed_only_in(document, &file, family)
+        {
+            let problem = "may be an old version of a route without a name that the file adds";
+            let fix = "use --prune or remove it first; to keep both, name the new route";
+            return misshapen(omitted, "", problem, fix);
+        }
+    }
+    Ok(())
+}
+
+/// Returns a member of a family that has a default name and that the `other` document lacks.
+fn unnamed_only_in<'d>(
+    document: &'d Document,
+    other: &Document,
+    family: &'d Family,
+) -> Option<&'d ObjectPath> {
+    let mut paths = document.entries_of(family).map(|(path, _)| path);
+    paths.find(|path| has_default_name(path) && !other.contains(path))
 }
 
 /// Returns the unnamed members of a family that need another path, each with that path.

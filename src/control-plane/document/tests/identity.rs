@@ -74,6 +74,21 @@ fn node_keeps_its_own_address_through_renames_of_a_listener() {
     assert_eq!(config.listeners[0].addresses[0].to_string(), "127.0.0.3:80");
 }
 
+#[test]
+fn new_listener_cannot_take_the_address_that_nodes_keep_under_a_former_name() {
+    let listener = |path, address: &str| put(path, json!({"address": address}));
+    let www = listener("listeners/www", "127.0.0.1:8080");
+    let renamed = changed(&file().document, &[delete("listeners/web"), www]);
+    let other = [listener("listeners/web", "127.0.0.1:81")];
+    let error = renamed.changed(&other, Duration::ZERO).unwrap_err();
+    assert!(error.to_string().contains("former_names"), "{error}");
+
+    let forget = patch("listeners/www", json!({"former_names": []}));
+    changed(&changed(&renamed, &[forget]), &other);
+    let back = listener("listeners/web", "127.0.0.1:8080");
+    changed(&renamed, &[delete("listeners/www"), back]);
+}
+
 /// Returns a file with a route and a certificate for each word, all without names.
 fn unnamed(words: &[&str]) -> String {
     let mut text = "[[site]]\nname = 's'\nreturn = { status = 404 }\n".to_owned();
@@ -97,7 +112,6 @@ fn merged_file_replaces_no_unnamed_object_that_it_does_not_mention() {
     let routes = Family::Routes("s".into());
     for (words, expected) in [
         (&["b"][..], &["/a", "/b"][..]),
-        (&["c"], &["/a", "/b", "/c"]),
         (&["c", "a", "b"], &["/c", "/a", "/b"]),
         (&["b", "a"], &["/b", "/a"]),
     ] {
@@ -110,6 +124,22 @@ fn merged_file_replaces_no_unnamed_object_that_it_does_not_mention() {
     let only_b = split(&unnamed(&["b"])).unwrap().document;
     let surplus = ["certificates/certificate-1", "sites/s/routes/route-1"].map(path);
     assert_eq!(before.missing_in(&only_b), surplus);
+}
+
+#[test]
+fn merged_file_leaves_no_old_version_in_front_of_an_edited_route() {
+    let before = split(&unnamed(&["a"])).unwrap().document;
+    let edited = unnamed(&["a"]).replace("path = '/a'", "path_prefix = '/a'\ndeny = '::/0'");
+    let error = before.apply(&[merge(&edited, false)]).unwrap_err();
+    assert!(error.to_string().contains("route-1"), "{error}");
+    assert!(before.apply(&[merge(&edited, true)]).is_ok());
+
+    let named = unnamed(&["b"]).replace("path =", "name = 'b'\npath =");
+    let after = changed(&before, &[merge(&named, false)]);
+    let routes = Family::Routes("s".into());
+    assert_eq!(values(&after, &routes, "path"), ["/a", "/b"]);
+    let files = values(&after, &Family::Certificates, "cert_file");
+    assert_eq!(files, ["/a", "/b"]);
 }
 
 #[test]
