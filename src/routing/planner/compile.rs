@@ -79,6 +79,8 @@ pub enum PlanWarning {
         /// The backlog in use.
         backlog: u32,
     },
+    /// The file of a unix socket that stays open keeps its permissions and its owner.
+    SocketFileKept { listener: Arc<str> },
     /// A name yields more addresses than [`ADDRESSES_MAX`].
     NameCut {
         group: Arc<str>,
@@ -140,6 +142,11 @@ impl fmt::Display for PlanWarning {
                 f,
                 "listener {listener}: the backlog stays at {backlog} until the listener is reopened"
             ),
+            PlanWarning::SocketFileKept { listener } => write!(
+                f,
+                "listener {listener}: unix_socket does not apply to a socket that is already \
+                 open; change the file with chmod and chown, or use another path"
+            ),
             PlanWarning::NameCut { group, backend } => write!(
                 f,
                 "group {group}: backend {backend} has more than {ADDRESSES_MAX} addresses; the \
@@ -193,6 +200,7 @@ pub fn plan_with_pauses(
     pause: &mut dyn FnMut(),
 ) -> Plan {
     registry.begin(epoch);
+    registry.is_in_cluster = config.cluster.is_some();
     let mut compiled = std::mem::take(&mut registry.compiled);
     let Compiled {
         groups,

@@ -35,6 +35,7 @@ use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendSlot, GroupSlot, ListenerSlot, RouteSerial};
+use weir_config::{ListenerConfig, SocketFile};
 use weir_hashing::PlacementCache;
 use weir_telemetry::stats::{BackendStats, HandoverStats, ListenerStats, PerWorker};
 
@@ -96,6 +97,8 @@ pub struct Registry {
     handovers: BTreeMap<(Arc<str>, Duration), PerWorker<HandoverStats>>,
     /// What clients have used up of their limits.
     pub(super) client_limits: Arc<ClientLimits>,
+    /// True if other nodes count the same rate limits.
+    pub(super) is_in_cluster: bool,
     /// The last known addresses of each name, by host and port.
     pub(super) known: HashMap<(Arc<str>, u16), Vec<SocketAddr>>,
 }
@@ -138,6 +141,8 @@ pub(super) struct ListenerState {
     name: Arc<str>,
     pub(super) stats: PerWorker<ListenerStats>,
     pub(super) backlog: u32,
+    /// The permissions with which the file of a unix socket was created.
+    pub(super) file: SocketFile,
 }
 
 #[derive(Clone)]
@@ -247,6 +252,7 @@ impl Registry {
             placements: PlacementCache::default(),
             handovers: BTreeMap::new(),
             client_limits: Arc::new(ClientLimits::new(0)),
+            is_in_cluster: false,
             known: HashMap::new(),
         }
     }
@@ -433,13 +439,13 @@ impl Registry {
     }
 
     /// Returns the slot and counters of a listener's address. If the previous epoch had the
-    /// address, the returned backlog is that of its open sockets.
+    /// address, the returned backlog and file are those of its open sockets.
     pub(super) fn claim_listener(
         &mut self,
-        name: &Arc<str>,
+        config: &ListenerConfig,
         address: Address,
-        backlog: u32,
     ) -> (ListenerSlot, ListenerState) {
+        let name = &config.name;
         let is_any_port = address.socket_addr().is_some_and(|ip| ip.port() == 0);
         let identity = (address, is_any_port.then(|| Arc::clone(name)));
         let workers = self.workers;
@@ -448,7 +454,8 @@ impl Registry {
             .claim(identity, self.epoch, |_| ListenerState {
                 name: Arc::clone(name),
                 stats: PerWorker::new(workers),
-                backlog,
+                backlog: config.backlog,
+                file: config.unix_socket.clone(),
             });
         let mut state = state.clone();
         if state.name != *name {
@@ -488,10 +495,12 @@ impl Registry {
         account
     }
 
-    /// Records the backlog with which the sockets of a listener are opened.
-    pub(super) fn opened(&mut self, slot: ListenerSlot, backlog: u32) {
-        self.listeners
-            .change(slot.0, |state| state.backlog = backlog);
+    /// Records the settings with which the sockets of a listener are opened.
+    pub(super) fn opened(&mut self, slot: ListenerSlot, config: &ListenerConfig) {
+        self.listeners.change(slot.0, |state| {
+            state.backlog = config.backlog;
+            state.file = config.unix_socket.clone();
+        });
     }
 
     /// Returns the slot and the load of a group, or of its subset with these labels.

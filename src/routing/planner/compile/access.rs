@@ -13,20 +13,25 @@ use weir_config::{
 
 use super::identities;
 use super::routes::source_of;
-use crate::registry::RouteName;
+use crate::registry::{Registry, RouteName};
 
 pub(super) fn of_listener(
     listener: &ListenerConfig,
-    limits: &Arc<ClientLimits>,
+    serial: RouteSerial,
+    registry: &Registry,
 ) -> Option<AccessRules> {
     // No site has a colon in its name.
     let scope = format!("listener:{}", listener.name);
-    let rates = rates_of(&listener.rate_limits, &scope, &scope, limits);
+    let rates = rates_of(&listener.rate_limits, &scope, &scope, serial, registry);
     AccessRules::new(&listener.allow, &listener.deny, rates)
 }
 
-pub(super) fn of_site(site: &SiteConfig, limits: &Arc<ClientLimits>) -> Option<AccessRules> {
-    let rates = rates_of(&site.rate_limits, &site.name, &site.name, limits);
+pub(super) fn of_site(
+    site: &SiteConfig,
+    serial: RouteSerial,
+    registry: &Registry,
+) -> Option<AccessRules> {
+    let rates = rates_of(&site.rate_limits, &site.name, &site.name, serial, registry);
     AccessRules::new(&site.allow, &site.deny, rates)
 }
 
@@ -34,11 +39,12 @@ pub(super) fn of_route(
     site: &SiteConfig,
     route: &RouteConfig,
     name: &RouteName,
-    limits: &Arc<ClientLimits>,
+    serial: RouteSerial,
+    registry: &Registry,
 ) -> Option<AccessRules> {
     let scope = format!("{}/{}", site.name, name.identity);
     let shown_scope = format!("{}/{}", site.name, name.shown);
-    let rates = rates_of(&route.rate_limits, &scope, &shown_scope, limits);
+    let rates = rates_of(&route.rate_limits, &scope, &shown_scope, serial, registry);
     AccessRules::new(&route.allow, &route.deny, rates)
 }
 
@@ -119,18 +125,28 @@ pub(super) fn connections(
 
 /// Compiles rate limits. Each keeps its state while its zone stays the same or, if it has none, its
 /// identity within the `scope`: its listener, site or route. Operators know it by its position.
+///
+/// The `serial` of the scope's counters stays through a rename, but differs between nodes. So in a
+/// cluster, the scope is identified by its name.
 fn rates_of<'r>(
     rates: &'r [RateLimit],
     scope: &'r str,
     shown_scope: &'r str,
-    limits: &'r Arc<ClientLimits>,
+    serial: RouteSerial,
+    registry: &'r Registry,
 ) -> impl Iterator<Item = ClientRate> + 'r {
+    let limits = &registry.client_limits;
     rates.iter().enumerate().map(move |(at, rate)| {
         let key = rate.key.as_ref().map(source_of);
         if let Some(zone) = &rate.zone {
             return ClientRate::new(rate, key, &format!("zone {zone}"), limits);
         }
-        let identity = format!("{scope}/{}", identities::of_rate(rates, at));
+        let in_scope = identities::of_rate(rates, at);
+        let identity = if registry.is_in_cluster {
+            format!("{scope}/{in_scope}")
+        } else {
+            format!("#{}/{in_scope}", serial.0)
+        };
         ClientRate::new(rate, key, &identity, limits).shown_as(&format!("{shown_scope}/{at}"))
     })
 }

@@ -369,9 +369,9 @@ fn plan_listener(
     for address in &config.addresses {
         let registry = &mut *context.registry;
         let name = &config.name;
-        let (slot, state) = registry.claim_listener(name, address.clone(), config.backlog);
+        let (slot, state) = registry.claim_listener(config, address.clone());
         if !before.contains(&slot) {
-            registry.opened(slot, config.backlog);
+            registry.opened(slot, config);
             open.push(OpenListener {
                 slot,
                 address: address.clone(),
@@ -384,6 +384,11 @@ fn plan_listener(
                 listener: Arc::clone(name),
                 backlog: state.backlog,
             });
+        }
+        let is_kept_file = matches!(address, Address::Unix(_)) && before.contains(&slot);
+        if is_kept_file && state.file != config.unix_socket {
+            let listener = Arc::clone(name);
+            warnings.push(PlanWarning::SocketFileKept { listener });
         }
         let listener = listener_at(config, address, slot, state, &served, subsets, context);
         listeners.push(Arc::new(listener));
@@ -407,11 +412,11 @@ fn listener_at(
 ) -> Listener {
     let shared = &context.resolved.tls;
     let limits = Arc::clone(&context.registry.client_limits);
-    let access = access::of_listener(listener, &limits);
-    let protected_hosts = served.protected.iter().flat_map(|site| &site.hosts);
-    let has_access_rules = access.is_some() || served.count.with_access_rules > 0;
     let name = RouteName::configured(Arc::clone(&listener.name));
     let rest_account = context.registry.claim_route(&Arc::default(), &name);
+    let access = access::of_listener(listener, rest_account.serial, context.registry);
+    let protected_hosts = served.protected.iter().flat_map(|site| &site.hosts);
+    let has_access_rules = access.is_some() || served.count.with_access_rules > 0;
     Listener {
         slot,
         address: address.clone(),

@@ -305,7 +305,7 @@ fn site_of(
     });
     let of_site = MessageRules::new(&site.request, &site.response);
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
-    let access = access::of_site(site, &registry.client_limits);
+    let access = access::of_site(site, routes[rest as usize].account.serial, registry);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
     let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
     let compresses = routes
@@ -377,6 +377,7 @@ fn route_of(
         .as_ref()
         .or(site.authentication.as_ref())
         .filter(|_| route.needs_authentication);
+    let account = registry.claim_route(&site.name, &name);
     let shared = &registry.client_limits;
     Route {
         action: action.cloned(),
@@ -403,9 +404,9 @@ fn route_of(
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
         request_buffering: route.request_buffering.or(site.request_buffering),
         response_buffering: route.response_buffering.or(site.response_buffering),
-        access: access::of_route(site, route, &name, shared),
+        access: access::of_route(site, route, &name, account.serial, registry),
         authentication: authentication.map(|method| Arc::new(AuthRules::new(method, shared))),
-        account: registry.claim_route(&site.name, &name),
+        account,
         name: name.shown,
     }
 }

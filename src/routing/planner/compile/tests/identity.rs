@@ -137,16 +137,56 @@ fn address_that_passes_to_another_listener_keeps_its_socket_but_not_the_limit() 
 fn unnamed_route_keeps_its_limit_and_counters_behind_a_new_one() {
     let second = routes(&[("'/signup'", HOURLY), ("['/in', '/login']", HOURLY)]);
     let first = routes(&[("['/login', '/in']", HOURLY)]);
-    let ([before, after], registry) = plans([first, second.clone()]);
+    let ([before, after], registry) = plans([first, second]);
     let login = route(&before, "/login");
     assert_eq!(rate_ids(route(&after, "/login")), rate_ids(login));
     assert_ne!(rate_ids(route(&after, "/signup")), rate_ids(login));
     let mut entries = registry.routes();
     let entry = entries.find(|entry| entry.account.serial == login.account.serial);
     assert_eq!(&*entry.unwrap().name, "route-2");
+}
 
-    let ([other_node], _) = plans([second]);
-    assert_eq!(rate_ids(route(&other_node, "/login")), rate_ids(login));
+#[test]
+fn nodes_of_a_cluster_agree_on_limits_whatever_they_have_served_before() {
+    let cluster = "[cluster]\nbind = '10.0.0.1:7946'\nkey_file = '/k'\n";
+    let first = routes(&[("'/login'", HOURLY)]) + cluster;
+    let second = routes(&[("'/signup'", HOURLY), ("'/login'", HOURLY)]) + cluster;
+    let ([before, after], _) = plans([first, second.clone()]);
+    let ([fresh], _) = plans([second]);
+    let [before, after, fresh] =
+        [before, after, fresh].map(|plan| rate_ids(route(&plan, "/login")));
+    assert_eq!((&after, &fresh), (&before, &before));
+}
+
+#[test]
+fn rate_limits_follow_renames_and_stay_apart_from_those_of_the_old_name() {
+    let limit = format!("rate_limit = {HOURLY}\n");
+    let text =
+        routes(&[("'/a'", HOURLY)]).replace("[[site]]\n", &format!("{limit}[[site]]\n{limit}"));
+    let renamed = text
+        .replace("hosts = 'a'", "hosts = ['b', 'a']")
+        .replace("'web'", "'www'");
+    let other = format!("[[site]]\nname = 'a'\nhosts = 'c'\nbackends = '10.0.0.2:80'\n{limit}");
+    let ([before, after, last], _) = plans([text, renamed.clone(), renamed + &other]);
+    let ids = |plan| -> Vec<u64> {
+        let listener = first_listener(plan);
+        let of_sites = listener.sites.iter().flat_map(|site| &site.access);
+        let rules = listener.access.iter().chain(of_sites);
+        let ids = rules.map(|rules| rules.rates()[0].id());
+        ids.chain(rate_ids(route(plan, "/a"))).collect()
+    };
+    assert_eq!(ids(&after), ids(&before));
+    assert_eq!(std::collections::BTreeSet::from_iter(ids(&last)).len(), 4);
+}
+
+#[test]
+fn listener_that_takes_over_a_unix_socket_is_warned_of_its_permissions() {
+    let text = groups(&[("app", &[1])]).replace("127.0.0.1:80", "unix:/run/web.sock");
+    let private = text.replace("'web'", "'internal'\nunix_socket = { mode = '600' }");
+    let ([before, after], _) = plans([text, private]);
+    assert_eq!(before.warnings, []);
+    let listener = "internal".into();
+    assert_eq!(after.warnings, [PlanWarning::SocketFileKept { listener }]);
 }
 
 #[test]
