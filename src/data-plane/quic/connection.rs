@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quinn_proto::{
-    Connection, ConnectionError, ConnectionEvent, ConnectionHandle, Dir, Event, ReadError, Side,
-    StreamEvent, StreamId, Transmit,
+    Connection, ConnectionError, ConnectionEvent, ConnectionHandle, Dir, Event, ReadError,
+    RecvStream, Side, StreamEvent, StreamId, Transmit,
 };
 use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
@@ -317,7 +317,7 @@ impl Http3Connection {
         self.blocked.retain(|blocked| *blocked != index);
         let id = request_id(index);
         let code = request.closing_code();
-        let _ = self.quic.recv_stream(id).stop(varint(code));
+        stop_reading(self.quic.recv_stream(id), code);
         let mut stream = self.quic.send_stream(id);
         if !request.is_answered() || stream.stopped().is_ok_and(|code| code.is_some()) {
             let _ = stream.reset(varint(code));
@@ -508,9 +508,9 @@ impl Http3Connection {
         context: &mut EndpointContext,
     ) -> Result<(), Http3Code> {
         if self.go_away == GoAwayState::Final {
-            let code = varint(Http3Code::RequestRejected);
-            let _ = self.quic.recv_stream(id).stop(code);
-            let _ = self.quic.send_stream(id).reset(code);
+            let code = Http3Code::RequestRejected;
+            stop_reading(self.quic.recv_stream(id), code);
+            let _ = self.quic.send_stream(id).reset(varint(code));
             return self.session.rejected(context.micros);
         }
         if self.requests.is_empty() {
@@ -596,7 +596,7 @@ impl Http3Connection {
                 }
             }
         }
-        let _ = stream.stop(varint(Http3Code::StreamCreationError));
+        stop_reading(stream, Http3Code::StreamCreationError);
         self.unidirectional.swap_remove(at);
         self.session.ignored(now_micros)
     }
@@ -646,5 +646,13 @@ impl Http3Connection {
         let lost = self.quic.stats().path.lost_packets;
         let before = std::mem::replace(&mut self.lost, lost);
         context.stats.http3.lost.add(lost.saturating_sub(before));
+    }
+}
+
+/// Discards the rest of a stream. If the client has reset it, quinn-proto has already returned its
+/// bytes to the window of the connection, and `stop` would return them a second time.
+fn stop_reading(mut stream: RecvStream<'_>, code: Http3Code) {
+    if matches!(stream.received_reset(), Ok(None)) {
+        let _ = stream.stop(varint(code));
     }
 }

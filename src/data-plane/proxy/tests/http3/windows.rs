@@ -171,6 +171,31 @@ fn connection_does_not_keep_the_credit_of_cancelled_uploads() {
 }
 
 #[test]
+fn streams_that_are_reset_and_rejected_earn_no_credit() {
+    let listener = format!("{SMALL}\nlimits.requests_per_connection = 1");
+    let mut world = world_with(1, 1, &listener);
+    world.backend(1, |_, _| vec![Act::Wait(10_000_000), reply("")]);
+    let caller = QuicCaller::connect(&mut world);
+    caller.request(&mut world, "/");
+    // After the second GOAWAY, streams are rejected without being read.
+    world.run_for(millis(2500));
+    for _ in 0..40 {
+        let id = caller.open(&mut world, Dir::Bi, &[0; 4000], false);
+        caller.act(&world, |client| {
+            let mut stream = client.connection.send_stream(id);
+            stream.reset(0_u32.into()).unwrap();
+        });
+        world.run_for(millis(50));
+    }
+    let credit = caller.act(&world, |client| {
+        let id = client.connection.streams().open(Dir::Bi).unwrap();
+        let mut stream = client.connection.send_stream(id);
+        stream.write(&vec![0; 256 << 10]).unwrap()
+    });
+    assert!(credit <= 128 << 10, "{credit} bytes");
+}
+
+#[test]
 fn loss_without_a_queue_slows_cubic_down_but_not_the_default() {
     let default = micros_for_download_after_loss(HTTP3);
     let cubic = micros_for_download_after_loss("tls = {}\nhttp3.congestion_control = 'cubic'");
