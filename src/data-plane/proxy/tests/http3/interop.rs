@@ -145,13 +145,18 @@ fn blackhole_and_keyupdate_do_not_end_a_transfer() {
     let mut world = world_under(1, delayed(15_000));
     let caller = QuicCaller::connect(&mut world);
     let id = caller.request(&mut world, "/bytes/1000000");
-    for (loss_percent, time) in [(0, 70), (100, 2000), (0, 2500)] {
+    world.run_for(millis(70));
+    caller.act(&world, |client| client.connection.force_key_update());
+    // No update may follow until the worker has acknowledged a packet with the new keys (RFC 9001
+    // section 6.1). quinn-proto does not enforce that if the worker has just updated them as well.
+    for (loss_percent, time) in [(100, 2000), (0, 2500)] {
         world.network().udp.rule.loss_percent = loss_percent;
         world.run_for(millis(time));
-        caller.act(&world, |client| client.connection.force_key_update());
     }
+    caller.act(&world, |client| client.connection.force_key_update());
     assert!(caller.response(&mut world, id).body == content(1_000_000).as_bytes());
     assert!(stats(&world).lost.read() > 0);
+    caller.download(&mut world, 1000);
 }
 
 #[test]
