@@ -211,8 +211,6 @@ impl QuicPorts {
             let identity = SocketIdentity {
                 secret: PortSecret(layout.secret),
                 number,
-                sockets: group.len() as u32,
-                is_steered: layout.sets > 1,
             };
             by_worker[position % by_worker.len()].push(ListenSocket {
                 listener: listener.slot,
@@ -264,10 +262,15 @@ impl QuicPorts {
         let all = 0..group.len() as u32;
         let steering = PacketSteering {
             secret: PortSecret(layout.secret),
-            by_id: if has_others { all } else { own.clone() },
+            by_id: if has_others { all.clone() } else { own.clone() },
             by_address: own,
         };
-        steering.attach(group[0].as_fd())
+        steering.attach(group[0].as_fd())?;
+        // Workers reset the connections of a socket only if it has no mark.
+        for number in all.filter(|number| !steering.by_id.contains(number)) {
+            datagrams::clear_reader(group[number as usize].as_fd())?;
+        }
+        Ok(())
     }
 }
 
@@ -322,6 +325,12 @@ mod tests {
                 } else {
                     (number < 2).then_some(old.reader)
                 };
+                assert_eq!(datagrams::reader(fd.as_fd()), expected, "{sets} sets");
+            }
+
+            new.steer(false);
+            for (number, fd) in group.iter().enumerate() {
+                let expected = taken.contains(&number).then_some(new.reader);
                 assert_eq!(datagrams::reader(fd.as_fd()), expected, "{sets} sets");
             }
         }

@@ -12,7 +12,7 @@ use quinn_proto::{
 use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::admission::fair_queue::FairQueue;
 use weir_balance::table::Listener;
-use weir_base::connection_id::{SocketIdentity, destination_id};
+use weir_base::connection_id::{SOCKETS_MAX, SocketIdentity, destination_id};
 use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
 use weir_base::fault::Fault;
 use weir_base::slab::{Key, Slab};
@@ -143,7 +143,14 @@ impl QuicEndpoint {
     }
 
     /// Handles a datagram. That of a new client only waits for [`QuicEndpoint::admit_next`].
-    pub fn receive(&mut self, path: DatagramPath, bytes: &[u8]) {
+    ///
+    /// `has_reader` reports whether a process may still read the socket with this number.
+    pub fn receive(
+        &mut self,
+        path: DatagramPath,
+        bytes: &[u8],
+        has_reader: impl FnOnce(u32) -> bool,
+    ) {
         self.context.stats.http3.received.inc();
         if !permits_reply(path) {
             return self.context.stats.http3.dropped_by_address.inc();
@@ -153,9 +160,10 @@ impl QuicEndpoint {
         let is_ours = number == Some(identity.number);
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
         // quinn-proto answers an unknown id with a stateless reset, which the client believes. So
-        // it must not see the packets of another socket whose reader may be alive.
-        let is_orphan = number.is_some_and(|number| identity.is_orphan(number));
-        if is_ours || is_orphan && !has_long_header {
+        // it must not see the packets of another socket whose reader may be alive. Their arrival
+        // here proves nothing: the kernel steers a segmented send by its first datagram alone.
+        let is_orphan = |number| number < SOCKETS_MAX && !has_reader(number);
+        if is_ours || !has_long_header && number.is_some_and(is_orphan) {
             let Some(incoming) = self.handle(path, bytes.into()) else {
                 return;
             };

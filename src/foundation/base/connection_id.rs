@@ -19,6 +19,9 @@ pub const NUMBER_MASK: u32 = 0x00ff_ffff;
 /// the same time. A further one takes the sockets of the oldest.
 pub const SETS: u32 = 4;
 
+/// Maximum number of sockets that any process can have for an address.
+pub const SOCKETS_MAX: u32 = SETS * WORKERS_MAX as u32;
+
 /// The secret that all workers and processes of one address share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PortSecret(pub [u8; 32]);
@@ -29,21 +32,6 @@ pub struct SocketIdentity {
     pub secret: PortSecret,
     /// The position of the socket among those of its address.
     pub number: u32,
-    /// Number of sockets of the address.
-    pub sockets: u32,
-    /// True if the kernel obeys the ids. The id of another socket then arrives only if the process
-    /// that read this other socket has ended.
-    pub is_steered: bool,
-}
-
-impl SocketIdentity {
-    /// Reports whether an id that names another socket, and has arrived at this one, certainly
-    /// belongs to a process that has ended. That process may have had more sockets.
-    #[must_use]
-    pub fn is_orphan(&self, number: u32) -> bool {
-        let is_possible = number < SETS * WORKERS_MAX as u32;
-        is_possible && (self.is_steered || number >= self.sockets)
-    }
 }
 
 impl fmt::Debug for PortSecret {

@@ -274,6 +274,14 @@ pub fn set_reader(fd: BorrowedFd<'_>, reader: u32) -> Result<(), Errno> {
     sockopt::set_socket_timeout(fd, Timeout::Recv, Some(Duration::from_secs(reader.into())))
 }
 
+/// Removes the mark of [`set_reader`].
+///
+/// # Errors
+/// If the kernel refuses the option.
+pub fn clear_reader(fd: BorrowedFd<'_>) -> Result<(), Errno> {
+    sockopt::set_socket_timeout(fd, Timeout::Recv, None)
+}
+
 /// Returns the mark of [`set_reader`].
 #[must_use]
 pub fn reader(fd: BorrowedFd<'_>) -> Option<u32> {

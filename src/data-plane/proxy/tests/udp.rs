@@ -98,21 +98,20 @@ pub(super) fn open(network: &mut Network, table: &Table, by_worker: &mut [Vec<Li
     let Some(slot) = slot.filter(|_| slot != before) else {
         return;
     };
-    let count = by_worker.len() as u32;
+    for number in network.udp.sockets.len()..by_worker.len() {
+        let socket = WorkerSocket {
+            fd: Arc::new(network.descriptor(Descriptor::Udp(number))),
+            waiting: VecDeque::new(),
+            polled: None,
+        };
+        network.udp.sockets.push(socket);
+    }
+    let fds = network.udp.sockets.iter().map(|socket| &socket.fd);
+    let group: Arc<[_]> = fds.cloned().collect();
     for (number, sockets) in by_worker.iter_mut().enumerate() {
-        if network.udp.sockets.len() == number {
-            let socket = WorkerSocket {
-                fd: Arc::new(network.descriptor(Descriptor::Udp(number))),
-                waiting: VecDeque::new(),
-                polled: None,
-            };
-            network.udp.sockets.push(socket);
-        }
         let identity = SocketIdentity {
             secret: SECRET,
             number: number as u32,
-            sockets: 4 * count,
-            is_steered: !network.udp.lacks_program,
         };
         sockets.push(ListenSocket {
             listener: slot,
@@ -121,7 +120,7 @@ pub(super) fn open(network: &mut Network, table: &Table, by_worker: &mut [Vec<Li
             quic: Some(QuicAssignment {
                 identity,
                 reader: 0,
-                group: Arc::new([]),
+                group: Arc::clone(&group),
             }),
         });
     }

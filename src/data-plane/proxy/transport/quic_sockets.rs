@@ -166,9 +166,13 @@ pub(crate) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key, batches: 
     for _ in 0..batches {
         let fd = socket.fd.as_fd();
         conns.driver.receive_datagrams(fd, &socket.features, batch);
+        let has_reader = |number: u32| {
+            let other = socket.assignment.group.get(number as usize);
+            other.is_some_and(|fd| conns.driver.datagram_reader(fd.as_fd()).is_some())
+        };
         socket.endpoint.run(|endpoint| {
             for (path, bytes) in batch.each() {
-                endpoint.receive(path, bytes);
+                endpoint.receive(path, bytes, has_reader);
             }
         });
         if !batch.is_full() {
