@@ -65,6 +65,24 @@ fn stream_and_tunnel_free_their_place_with_the_head() {
 }
 
 #[test]
+fn open_streams_do_not_put_their_client_behind_others() {
+    let (mut world, _) = limited(1, "queue.fair_by = { query = 't' }");
+    world.backend(1, |request, _| {
+        let response = match request.target() {
+            "/s?t=a" => send("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n"),
+            _ => reply(""),
+        };
+        vec![Act::Wait(20_000), response]
+    });
+    let targets = [
+        "/?t=c", "/s?t=a", "/s?t=a", "/?t=a", "/?t=b", "/?t=b", "/?t=b",
+    ];
+    let clients = targets.map(|target| begin(&mut world, &request("GET", target)));
+    let [of_a, last_of_b] = [3, 6].map(|number| world.wait_for(&clients[number], 0).unwrap().at);
+    assert!(of_a < last_of_b, "{of_a} {last_of_b}");
+}
+
+#[test]
 fn client_that_leaves_and_timeout_count_as_abandoned() {
     let (mut world, limit) = limited(1, "timeouts.response = '200ms'");
     world.backend(1, |_, _| Vec::new());

@@ -263,6 +263,13 @@ impl Placement {
         if unlikely(status == 101) {
             group.ended(attempt.backend, worker, progress);
         }
+        // It holds no place any more, so it must not put the other requests of its key behind.
+        if unlikely(attempt.uses_auto_limit)
+            && !group.queue.fairness.is_limited()
+            && let Some(held) = &mut self.claim
+        {
+            held.in_flight = None;
+        }
         self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Answered {
             micros: now.micros.saturating_sub(sent_micros),
             status,
@@ -298,7 +305,7 @@ impl Placement {
         }
     }
 
-    /// Counts it as in flight for its key, until its attempt ends.
+    /// Counts it as in flight for its key, as long as its attempt holds a place.
     #[inline(always)]
     pub(crate) fn count_in_flight(&mut self) {
         if let (Some(held), Some(group)) = (unlikely(self.claim.as_deref_mut()), self.group) {
