@@ -113,8 +113,8 @@ enum LineState {
     Open,
     /// Tickets are called for the places that are free.
     Ready,
-    /// A call has found no capacity, and none was released since.
-    Blocked,
+    /// The call of the ticket with this number has found no capacity, and none was released since.
+    Blocked { by: u64 },
 }
 
 impl KeyLoads {
@@ -263,7 +263,7 @@ impl<H> Lines<H> {
         let in_flight = self.loads.get(key);
         if let Some(line) = self.lines.get_mut(&entry.line) {
             if releases == self.releases {
-                line.state = LineState::Blocked;
+                line.state = LineState::Blocked { by: entry.number };
             }
             let waiting = &mut line.waiting[entry.claim.priority() as usize];
             waiting.put_back(key, Rank { in_flight, turn }, entry.number, entry);
@@ -289,10 +289,13 @@ impl<H> Lines<H> {
         self.update_order(now_micros);
     }
 
-    /// Passes on the call of a ticket that leaves without having looked for capacity.
+    /// Passes on the call of a ticket that leaves without having looked for capacity, or that has
+    /// blocked its line. Others may have use for a place that it could not take: they may ask for
+    /// another server name, or have failed at another backend.
     pub(super) fn pass_on_call(&mut self, entry: &QueueEntry<H>) {
-        if self.called.contains_key(&entry.number)
-            && let Some(line) = self.lines.get_mut(&entry.line)
+        let blocked = LineState::Blocked { by: entry.number };
+        if let Some(line) = self.lines.get_mut(&entry.line)
+            && (line.state == blocked || self.called.contains_key(&entry.number))
         {
             line.unblock();
             self.may_have_more = true;
@@ -366,7 +369,7 @@ impl<H> Lines<H> {
         let callable = self.lines.iter().filter(|(_, line)| match line.state {
             LineState::Open => true,
             LineState::Ready => has_place,
-            LineState::Blocked => false,
+            LineState::Blocked { .. } => false,
         });
         callable
             .filter_map(|(id, line)| Some((line.waiting[priority].next_rank()?, *id)))
@@ -433,7 +436,7 @@ impl<H> Lines<H> {
 
     fn forget_useless_capacity(&mut self) {
         let mut lines = self.lines.values();
-        if lines.all(|line| line.state == LineState::Blocked) {
+        if lines.all(Line::is_blocked) {
             self.free = [0; 4];
             self.may_have_more = false;
         }
@@ -444,8 +447,12 @@ impl<H> Lines<H> {
 }
 
 impl<H> Line<H> {
+    fn is_blocked(&self) -> bool {
+        matches!(self.state, LineState::Blocked { .. })
+    }
+
     fn unblock(&mut self) {
-        if self.state == LineState::Blocked {
+        if self.is_blocked() {
             self.state = LineState::Ready;
         }
     }

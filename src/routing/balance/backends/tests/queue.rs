@@ -104,6 +104,18 @@ fn capacity_of_a_called_ticket_that_leaves_goes_to_the_next() {
 }
 
 #[test]
+fn place_that_a_ticket_cannot_use_goes_to_the_next_when_it_leaves() {
+    let worker = Worker::new();
+    let [first, _second, third] = [1, 2, 3].map(|client| worker.wait(LINE, client));
+    worker.queue.release(FreedCapacity::Request);
+    first.wait_again(&worker.called()[0]);
+    drop(third);
+    assert!(worker.called().is_empty());
+    drop(first);
+    assert_eq!(worker.called_clients(), [2]);
+}
+
+#[test]
 fn call_is_repeated_if_capacity_was_released_meanwhile() {
     let worker = Worker::new();
     let ticket = worker.wait(LINE, 1);
