@@ -648,6 +648,11 @@ impl Exchange {
         }
     }
 
+    /// Records that a further part of the request body has arrived.
+    pub(super) fn body_arrived(&mut self, now_micros: u64) {
+        self.outcome.times.uploaded = now_micros;
+    }
+
     /// Counts bytes of the request that went to the backend by splice.
     pub(super) fn count_spliced_request(&mut self, count: u64) {
         let taken = self

@@ -28,6 +28,8 @@ pub(crate) struct Times {
     pub(crate) head: u64,
     /// Time spent waiting for capacity at a backend.
     pub(crate) queue: u64,
+    /// When the latest part of its body arrived; 0 if all of it came with the head.
+    pub(crate) uploaded: u64,
     /// When the head of the response arrived; 0 before.
     pub(crate) answered: u64,
 }

@@ -361,6 +361,7 @@ pub(super) fn receive<D: Driver>(
     segment: Segment,
 ) -> Step {
     if !exchange.has_request() {
+        exchange.body_arrived(parts.conns.clock.now.micros);
         return forward(
             parts,
             dispatcher,
@@ -379,6 +380,7 @@ pub(super) fn receive<D: Driver>(
 
 /// Counts bytes of the body that went to the backend by splice.
 pub(super) fn spliced<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, count: u64) -> Step {
+    exchange.body_arrived(parts.conns.clock.now.micros);
     exchange.count_spliced_request(count);
     if let Some(backend) = exchange.placement().backend() {
         backend.stats.of(parts.worker).bytes_sent.add(count);

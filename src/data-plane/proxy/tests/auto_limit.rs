@@ -6,8 +6,8 @@ use weir_balance::backends::auto_limit::AutoLimit;
 use weir_base::auto_limit::LimitState;
 
 use crate::tests::peers::Act;
-use crate::tests::site::{Caller, millis, reply, request, respond, send};
-use crate::tests::world::World;
+use crate::tests::site::{Caller, millis, reply, request, respond, send, site};
+use crate::tests::world::{World, load};
 
 /// Creates a site whose group has a limit of one request.
 fn limited(backends: u8, group: &str) -> (World, Arc<AutoLimit>) {
@@ -106,4 +106,35 @@ fn retry_gets_the_place_of_a_failure_whose_time_does_not_count() {
     assert!(!world.seen_by(1).is_empty());
     let usage = limit.take_usage();
     assert_eq!((usage.in_flight, usage.answered.count()), (0, 2));
+}
+
+#[test]
+fn request_that_outlasts_the_key_frees_its_place() {
+    let (mut world, limit) = limited(1, "");
+    world.backend(1, |_, _| vec![Act::Wait(3_000_000), reply("")]);
+    // A request that cannot be retried moves to the new table while it is in flight.
+    let client = begin(&mut world, &request("POST", "/"));
+    world.publish(&load(&site(1, "", "")));
+    world.run_for(millis(2_000));
+    assert_eq!(world.tables_held(), 1);
+    assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
+    assert_eq!(limit.in_flight(), 0);
+}
+
+#[test]
+fn time_of_an_upload_does_not_count() {
+    let (mut world, limit) = limited(1, "");
+    world.backend(1, |_, _| vec![Act::Wait(20_000), reply("")]);
+    let start = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\na";
+    let slow = begin(&mut world, start);
+    world.go_on(&slow, vec![Act::Wait(500_000), send("b")]);
+    assert_eq!(world.wait_for(&slow, 0).unwrap().status(), 200);
+    let time = limit.take_usage().answered.typical().unwrap();
+    assert!((millis(19)..millis(23)).contains(&time), "{time:?}");
+
+    let leaving = begin(&mut world, start);
+    world.go_on(&leaving, vec![Act::Wait(500_000), Act::Close]);
+    world.run_for(millis(600));
+    let usage = limit.take_usage();
+    assert_eq!((usage.in_flight, usage.abandoned.count()), (0, 0));
 }

@@ -246,9 +246,10 @@ impl Placement {
     }
 
     /// Tells the policies and the automatic limit of the group that the response to the attempt
-    /// has begun. An upgraded connection is no load for the policies from here on.
+    /// has begun. An upgraded connection is no load for the policies from here on. The limit does
+    /// not measure the time until `uploaded`, which the client has spent.
     #[inline(always)]
-    pub(crate) fn answered(&mut self, status: u16, worker: WorkerId, now: LoopTime) {
+    pub(crate) fn answered(&mut self, status: u16, worker: WorkerId, uploaded: u64, now: LoopTime) {
         let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) else {
             return;
         };
@@ -271,7 +272,7 @@ impl Placement {
             held.in_flight = None;
         }
         self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Answered {
-            micros: now.micros.saturating_sub(sent_micros),
+            micros: now.micros.saturating_sub(sent_micros.max(uploaded)),
             status,
         });
     }
@@ -333,9 +334,9 @@ impl Placement {
     }
 
     /// Records for the automatic limit of its group that no response is awaited any more.
-    pub(crate) fn abandoned(&mut self, worker: WorkerId, now_micros: u64) {
+    pub(crate) fn abandoned(&mut self, worker: WorkerId, uploaded: u64, now_micros: u64) {
         self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Abandoned {
-            micros: now_micros.saturating_sub(sent_micros),
+            micros: now_micros.saturating_sub(sent_micros.max(uploaded)),
         });
     }
 

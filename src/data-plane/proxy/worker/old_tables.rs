@@ -9,6 +9,7 @@
 
 use std::collections::HashMap;
 
+use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::route::successors::SiteSuccessors;
 use weir_balance::table::Listener;
@@ -230,6 +231,10 @@ impl<'t> Present<'t> {
                     // subsets of the group.
                     before.leave(attempt.backend, self.worker);
                     self.table.group(index).enter(backend, self.worker);
+                }
+                if self.table.group(index).auto_limit.is_none() {
+                    // The limit outlives its key, and this table does not lead to it.
+                    attempt.leave_auto_limit(before, self.worker, |_| AttemptEnd::Dropped);
                 }
                 attempt.backend = backend;
             }

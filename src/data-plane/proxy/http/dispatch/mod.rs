@@ -515,12 +515,16 @@ pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Excha
     {
         backend.stats.of(parts.worker).faults[fault as usize].inc();
     }
-    if matches!(
-        fault,
-        Fault::ClientAborted | Fault::DeadlineExceeded | Fault::UpstreamTimeout
-    ) {
+    let awaits_backend = match fault {
+        Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),
+        _ => fault == Fault::UpstreamTimeout,
+    };
+    if awaits_backend {
+        let uploaded = exchange.outcome().times.uploaded;
         let now = parts.conns.clock.now.micros;
-        exchange.placement_mut().abandoned(parts.worker, now);
+        exchange
+            .placement_mut()
+            .abandoned(parts.worker, uploaded, now);
     }
     let other = exchange.attempts_mut().end_other(parts.worker);
     let selected = exchange.placement_mut().end_attempt(parts.worker);

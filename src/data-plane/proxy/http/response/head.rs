@@ -65,7 +65,10 @@ pub(super) fn interim_response<D: Driver>(
         }
         exchange.upgraded();
         let now = parts.conns.clock.now;
-        exchange.placement_mut().answered(101, parts.worker, now);
+        let uploaded = exchange.outcome().times.uploaded;
+        exchange
+            .placement_mut()
+            .answered(101, parts.worker, uploaded, now);
         parts.journal.capture(&mut exchange.log_mut().record, head);
         parts.record_result(exchange, ExchangeResult::Answered);
         let mut written = write_head(exchange, head, true, &date);
@@ -138,9 +141,10 @@ pub(super) fn begin_response<D: Driver>(
             exchange.response_mut().accept_legacy();
         }
     }
+    let uploaded = exchange.outcome().times.uploaded;
     exchange
         .placement_mut()
-        .answered(judged.unwrap_or(status), worker, now);
+        .answered(judged.unwrap_or(status), worker, uploaded, now);
     if let Some(status) = judged {
         parts.record_result(exchange, ExchangeResult::of_status(status));
     }
