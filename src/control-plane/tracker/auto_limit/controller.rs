@@ -46,6 +46,10 @@ const STEADY_SECONDS: f64 = 3.0;
 /// The limit ends after this many seconds without a waiting request.
 const CALM_SECONDS: f64 = 10.0;
 
+/// The limit is blocked if requests wait and none ends for this many seconds, or for two response
+/// times if these are longer.
+const BLOCKED_SECONDS: f64 = 1.0;
+
 /// Seconds between probes while `base` is confirmed, and while it is not.
 const PROBE_EVERY: f64 = 30.0;
 const PROBE_UNCONFIRMED_EVERY: f64 = 5.0;
@@ -66,6 +70,10 @@ pub(super) struct LimitController {
     /// When a request last waited, and when the last probe ended. Both begin with the limit.
     waited_at: f64,
     probed_at: f64,
+    /// When a request last ended, or none waited.
+    moved_at: f64,
+    /// The response time of the last window.
+    time: f64,
     /// True if there has been a probe since the limit began.
     has_probed: bool,
 }
@@ -92,6 +100,8 @@ impl LimitController {
             mode: limit.map_or(Mode::Unlimited, Mode::Limited),
             waited_at: now,
             probed_at: now,
+            moved_at: now,
+            time: 0.0,
             has_probed: false,
         }
     }
@@ -115,6 +125,10 @@ impl LimitController {
         if usage.waiting > 0 {
             self.waited_at = now;
         }
+        if usage.waiting == 0 || usage.answered.count() + usage.abandoned.count() > 0 {
+            self.moved_at = now;
+        }
+        let is_blocked = now >= self.moved_at + BLOCKED_SECONDS.max(2.0 * self.time);
         let is_confirmed = self.is_confirmed();
         let is_calm = now >= self.waited_at + self.stretched(CALM_SECONDS);
         match &mut self.mode {
@@ -125,6 +139,13 @@ impl LimitController {
             }
             Mode::Limited(_) | Mode::Probing(_) if is_calm => {
                 self.enter(Mode::Unlimited, now);
+            }
+            // Requests that do not end, such as long polls, hold all places. No window would ever
+            // be complete.
+            Mode::Limited(_) | Mode::Probing(_) if is_blocked => {
+                let limit = 2.0 * f64::from(usage.in_flight);
+                self.moved_at = now;
+                self.conclude(ProbeFinding { time: None, limit }, now);
             }
             Mode::Limited(limit) => {
                 let limit = *limit;
@@ -152,6 +173,7 @@ impl LimitController {
         };
         let window = self.window.read(now, length_min, enough)?;
         self.window = OpenWindow::new(now);
+        self.time = window.time;
         if self.is_suspect(window) {
             if self.suspects == 0 {
                 self.suspect_seconds = 0.0;

@@ -86,6 +86,10 @@ impl OpenWindow {
         let OpenWindow { readings, sum, .. } = *self;
         let responses = sum.answered.count();
         let has_responses = responses >= REQUESTS_MIN / 2;
+        // One client that leaves early can fill a window before the others get their responses.
+        if !has_responses && length < 1.0 {
+            return None;
+        }
         let answered = sum.answered.typical().filter(|_| has_responses);
         let time = answered.or(sum.abandoned.typical())?.as_secs_f64();
         // Requests that are abandoned sooner than others are answered say nothing about backends.

@@ -8,10 +8,11 @@ use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::table::Table;
 use weir_base::auto_limit::LimitState;
 use weir_base::epoch::Epoch;
+use weir_base::id::WorkerId;
 use weir_cluster::AutoLimitMessage;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
-use weir_tracker::auto_limit::AutoLimits;
+use weir_tracker::auto_limit::{AutoLimits, STEP_EVERY};
 
 use super::*;
 
@@ -58,6 +59,14 @@ fn backends_that_are_slower_but_not_full_keep_their_traffic() {
     let slow = "[[failure]]\nkind = \"slow\"\nfactor = 0.25\nat = \"5s\"";
     let outcome = served(5, 1000, "{ name = \"more\", rate = 200 }", slow);
     assert!(outcome.availability() > 0.97, "{}", outcome.availability());
+}
+
+#[test]
+fn client_that_leaves_early_does_not_start_a_limit() {
+    let leaving = "{ name = 'leaving', rate = 300, at = '5s', keys = 1, measured = false, \
+                   patience = '300ms', work = { mean = '20s' } }";
+    let outcome = served(5, 10_000, leaving, "");
+    assert!(outcome.kinds[0].quantile(0.95) < 0.15);
 }
 
 const FOUND: LimitState = LimitState {
@@ -138,6 +147,17 @@ fn limit_ends_with_its_key_or_when_nothing_waits() {
     node.limits.step(Duration::from_secs(11));
     assert_eq!(node.limit().part(), None);
     assert_eq!(node.limit().state().base, FOUND.base);
+}
+
+#[test]
+fn limit_rises_if_requests_that_do_not_end_hold_all_places() {
+    let mut node = Node::limited();
+    let limit = node.limit();
+    (0..60).for_each(|_| limit.enter(WorkerId(0)));
+    let mut steps = (1..30).map(|step| STEP_EVERY * step);
+    while !limit.has_room() {
+        node.limits.step(steps.next().expect("room within 3 s"));
+    }
 }
 
 #[test]
