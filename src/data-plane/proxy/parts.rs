@@ -60,12 +60,15 @@ impl<D: Driver> Parts<D> {
         let key = exchange.client();
         let conns = &self.conns;
         let placement = exchange.placement_mut();
-        self.upstreams.record(
-            placement,
-            result,
-            || ClientMark::from(named.or_else(|| conns.address(key))),
-            conns.clock.now,
-        );
+        // Only failed requests cost trust: a relay has no responses that would restore it.
+        if unlikely(!result.is_success())
+            && let Some((group, attempt)) = placement.group().zip(placement.attempt.as_ref())
+        {
+            let now_micros = conns.clock.now.unix_micros();
+            group.failed(attempt.backend, self.worker, attempt.reason, now_micros);
+        }
+        let client = || ClientMark::from(named.or_else(|| conns.address(key)));
+        self.upstreams.record(placement, result, client);
     }
 
     /// Counts and logs a finished exchange.

@@ -665,9 +665,8 @@ impl Relay {
 
     /// Records whether the backend has accepted the connection.
     fn record<D: Driver>(&mut self, parts: &mut Parts<D>, result: ExchangeResult) {
-        let now = parts.conns.clock.now;
         parts
             .upstreams
-            .record(&mut self.placement, result, || ClientMark::from(None), now);
+            .record(&mut self.placement, result, || ClientMark::from(None));
     }
 }

@@ -4,7 +4,7 @@ use weir_balance::backends::availability::Availability;
 use weir_fixtures::simulated::for_seeds;
 
 use crate::tests::peers::{Act, Ending, Service};
-use crate::tests::rule::Rule;
+use crate::tests::rule::{Fate, Rule};
 use crate::tests::site::{Caller, WEB, ending, millis, send, site, text};
 use crate::tests::world::{World, load};
 
@@ -206,6 +206,25 @@ fn refused_connection_goes_to_another_backend_with_what_was_sent() {
             assert_eq!(received(&client), "hello");
         }
     }
+}
+
+#[test]
+fn backend_that_has_refused_now_and_then_keeps_its_turns() {
+    let mut world = relay("policy = \"adaptive\"", vec![Act::Close]);
+    let mut attempts_at_first = |fate, connections| {
+        world.decide(1, fate);
+        let before = world.attempts_at(1);
+        for _ in 0..connections {
+            connect(&mut world, vec![Act::Close]);
+            world.run_for(millis(5));
+        }
+        world.attempts_at(1) - before
+    };
+    for _ in 0..15 {
+        attempts_at_first(Fate::Refused, 1);
+        attempts_at_first(Fate::Fine, 3);
+    }
+    assert_eq!(attempts_at_first(Fate::Fine, 20), 10);
 }
 
 #[test]

@@ -332,12 +332,6 @@ impl Upstreams {
         if is_backend_error(error) {
             let probe = &mut attempt.permits.probe;
             let result = ExchangeResult::ConnectFailed;
-            group.failed(
-                attempt.backend,
-                self.worker,
-                attempt.reason,
-                now.unix_micros(),
-            );
             self.record_at(
                 group,
                 attempt.backend,
@@ -715,20 +709,11 @@ impl Upstreams {
         placement: &mut Placement,
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
-        now: LoopTime,
     ) {
         let (Some(group), Some(attempt)) = (placement.group, &mut placement.attempt) else {
             return;
         };
         let group = placement.table.group(group);
-        if unlikely(!result.is_success()) {
-            group.failed(
-                attempt.backend,
-                self.worker,
-                attempt.reason,
-                now.unix_micros(),
-            );
-        }
         let probe = &mut attempt.permits.probe;
         self.record_at(group, attempt.backend, result, client, probe);
     }
