@@ -51,6 +51,17 @@ fn idempotent_request_is_repeated_after_a_reset_before_the_response() {
 }
 
 #[test]
+fn default_policy_avoids_a_backend_whose_429_is_retried() {
+    let group = "policy = \"adaptive\"\nretry = { on = [\"429\"], budget_percent = 100 }";
+    let mut world = with_first(group, vec![respond(429, "")]);
+    for _ in 0..100 {
+        assert_eq!(world.get("/").0, 200);
+    }
+    let wasted = world.seen_by(1).len();
+    assert!(wasted < 30, "{wasted}");
+}
+
+#[test]
 fn post_is_not_repeated_after_a_reset() {
     let mut world = with_first("", vec![Act::Reset]);
     assert_eq!(two(&mut world, &request_with("POST", "/", "x")), [200, 502]);

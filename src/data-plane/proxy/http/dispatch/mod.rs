@@ -378,9 +378,8 @@ impl Dispatcher {
                 }
             });
             replaced.end(group, worker);
-            if !result.is_success() {
-                group.failed(replaced.backend, worker, replaced.reason, now.unix_micros());
-            }
+            // A status below 500 that is retried is no matter of health, but it costs trust.
+            group.failed(replaced.backend, worker, replaced.reason, now.unix_micros());
             let probe = &mut replaced.permits.probe;
             let named = exchange.info().named_client;
             let key = exchange.client();
