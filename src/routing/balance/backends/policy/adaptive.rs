@@ -257,16 +257,42 @@ fn best_of_all(choice: &Choice<'_>, state: &mut PickState, scorer: &Scorer<'_>) 
     let backends = found.all();
     if unlikely(scorer.has_lone_favourite(backends)) {
         // With two choices, the favourite wins at most twice its share.
-        let other = backends[1 + below(state.random(), backends.len() - 1)];
+        let others = &backends[usize::from(cycle.is_even())..];
+        let other = draw_by_weight(choice.policy, others, state.random())?;
         state.advance(turn, cycle.len());
         return scorer.best(&[backends[0], other]);
     }
     let best = scorer.best(backends)?;
-    // Turns that were passed over are not made up for, or they would all go to the next backend.
-    let mut turns = around(turn, cycle.len()).take(EXACT_MAX);
-    let taken = turns.find(|turn| ready[cycle.at(*turn) as usize] == best);
-    state.advance(taken.unwrap_or(turn), cycle.len());
-    Some(best)
+    if cycle.is_even() {
+        // Turns that were passed over are not made up for, or they would all go to the next one.
+        let taken = around(turn, cycle.len()).find(|turn| ready[*turn as usize] == best);
+        state.advance(taken.unwrap_or(turn), cycle.len());
+        return Some(best);
+    }
+    state.advance(turn, cycle.len());
+    if best == from[0] {
+        return Some(best);
+    }
+    // The next in the list may be a light backend, which must not inherit the turns of a heavy one.
+    let least = scorer.score(best);
+    let mut equals = EligibleBackends::default();
+    let is_equal = |index: &&u32| scorer.score(**index) <= least;
+    for index in backends.iter().filter(is_equal) {
+        equals.add(*index);
+    }
+    // Another worker may have changed the scores meanwhile.
+    draw_by_weight(choice.policy, equals.all(), state.random()).or(Some(best))
+}
+
+/// Draws one of `backends`, each with a chance in proportion to its weight.
+fn draw_by_weight(policy: &Policy, backends: &[u32], random: u64) -> Option<u32> {
+    let weight = |index: &u32| usize::from(policy.weight(*index));
+    let drawn = below(random, backends.iter().map(weight).sum());
+    let mut sum = 0;
+    backends.iter().copied().find(|index| {
+        sum += weight(index);
+        drawn < sum
+    })
 }
 
 /// Finds one eligible backend in each part of the group.

@@ -131,7 +131,9 @@ impl Reputation {
 
     /// Records the ratio of a response time that the backend has reported to the usual one.
     pub fn observe_pace(&self, pace: f32, now_micros: u64) {
-        self.observe_time(pace.ln(), VARIANCE_MIN, now_micros);
+        // The logarithm of 0 is infinite, and would never leave the averages.
+        let deviation = pace.clamp(1e-6, 1e6).ln();
+        self.observe_time(deviation, VARIANCE_MIN, now_micros);
         self.conclude(now_micros);
     }
 

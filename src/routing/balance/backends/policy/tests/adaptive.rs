@@ -160,6 +160,31 @@ fn lone_fast_backend_gets_at_most_twice_its_share() {
 }
 
 #[test]
+fn light_backend_does_not_inherit_the_turns_of_a_heavy_one() {
+    let mut bench = Bench::with(weighted(PolicyKind::Adaptive, &[2, 48, 50]));
+    bench.teach(&[(200, 5), (200, 5), (404, 5)]);
+    assert!(matches!(bench.shares()[..], [3..=5, _, 0..=1]));
+    bench.group.backends[2].standing.eject();
+    assert!(matches!(bench.shares()[..], [3..=5, _, 0]));
+}
+
+#[test]
+fn light_backend_that_alone_is_fast_gets_at_most_twice_its_share() {
+    let mut bench = Bench::with(weighted(PolicyKind::Adaptive, &[4, 48, 48]));
+    bench.teach(&[(200, 0), (200, 50), (200, 50)]);
+    assert!(matches!(bench.shares()[..], [4..=11, _, _]));
+}
+
+#[test]
+fn absurd_reported_time_is_outlived() {
+    let bench = Bench::new(2);
+    let reputation = bench.group.backends[0].load.reputation();
+    reputation.observe_pace(0.0, bench.now);
+    (0..300).for_each(|_| reputation.observe_pace(1.0, bench.now));
+    assert!((0.99..1.01).contains(&reputation.pace()));
+}
+
+#[test]
 fn streams_stop_counting_when_they_are_old() {
     let mut bench = Bench::new(2);
     for progress in &mut bench.send(0, 50) {
