@@ -19,10 +19,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A backend is reported once it has been avoided for this long.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
 
+/// Minimum time between two warnings about one backend. On a quiet site, a few long polls or
+/// unfinished uploads stall a backend again and again.
+const WARN_EVERY: Duration = Duration::from_secs(300);
+
 /// The backends that were avoided at the last look.
 #[derive(Default)]
 pub struct AvoidedBackends {
     backends: BTreeMap<BackendSlot, AvoidedBackend>,
+    /// When each backend was last warned of, within [`WARN_EVERY`].
+    warned: BTreeMap<BackendSlot, Moment>,
     next_look: Moment,
 }
 
@@ -30,6 +36,7 @@ struct AvoidedBackend {
     why: Avoidance,
     since: Moment,
     is_reported: bool,
+    is_logged: bool,
 }
 
 impl AvoidedBackends {
@@ -51,6 +58,38 @@ impl AvoidedBackends {
 
     pub(crate) fn forget(&mut self, slot: BackendSlot) {
         self.backends.remove(&slot);
+        self.warned.remove(&slot);
+    }
+
+    /// Replaces the avoided backends, and returns what to log: a reason, or its end.
+    fn update(
+        &mut self,
+        avoided: Vec<(BackendSlot, Avoidance)>,
+        now: Moment,
+    ) -> Vec<(BackendSlot, Option<Avoidance>)> {
+        self.warned.retain(|_, at| now < *at + WARN_EVERY);
+        let mut before = std::mem::take(&mut self.backends);
+        let mut lines = Vec::new();
+        for (slot, why) in avoided {
+            let known = before.remove(&slot);
+            let (since, was_logged) = known.map_or((now, false), |it| (it.since, it.is_logged));
+            let is_reported = now >= since + REPORT_AFTER;
+            let is_due = is_reported && !was_logged && !self.warned.contains_key(&slot);
+            if is_due {
+                self.warned.insert(slot, now);
+                lines.push((slot, Some(why)));
+            }
+            let backend = AvoidedBackend {
+                why,
+                since,
+                is_reported,
+                is_logged: was_logged || is_due,
+            };
+            self.backends.insert(slot, backend);
+        }
+        let ended = before.iter().filter(|(_, backend)| backend.is_logged);
+        lines.extend(ended.map(|(slot, _)| (*slot, None)));
+        lines
     }
 }
 
@@ -61,26 +100,12 @@ pub(crate) fn look(table: &mut TrackedTable, now: Moment) {
     }
     table.avoided.next_look = now + LOOK_EVERY;
     let micros = unix_micros(table.origin + now);
-    let mut before = std::mem::take(&mut table.avoided.backends);
-    for group in table.groups.values() {
-        let was_avoided = |slot| before.contains_key(&slot);
-        for (slot, why) in group.compiled.avoided(was_avoided, micros) {
-            let known = before.remove(&slot);
-            let since = known.as_ref().map_or(now, |known| known.since);
-            let is_reported = now >= since + REPORT_AFTER;
-            if is_reported && !known.is_some_and(|known| known.is_reported) {
-                log(table, slot, Some(why), now);
-            }
-            let backend = AvoidedBackend {
-                why,
-                since,
-                is_reported,
-            };
-            table.avoided.backends.insert(slot, backend);
-        }
-    }
-    for (slot, _) in before.iter().filter(|(_, backend)| backend.is_reported) {
-        log(table, *slot, None, now);
+    let was_avoided = |slot| table.avoided.backends.contains_key(&slot);
+    let groups = table.groups.values();
+    let avoided = groups.flat_map(|group| group.compiled.avoided(was_avoided, micros));
+    let avoided = avoided.collect();
+    for (slot, why) in table.avoided.update(avoided, now) {
+        log(table, slot, why, now);
     }
 }
 
@@ -99,5 +124,23 @@ fn log(table: &TrackedTable, slot: BackendSlot, why: Option<Avoidance>, now: Mom
     match why {
         Some(why) => tracing::warn!(address = %entry.address, "{name} is avoided: {why}"),
         None => tracing::info!(address = %entry.address, "{name} is no longer avoided"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backend_that_stalls_again_and_again_is_logged_once_in_a_while() {
+        let mut backends = AvoidedBackends::default();
+        let mut lines = Vec::new();
+        for second in 0..1000 {
+            let is_avoided = second % 10 < 5 || second > 100;
+            let avoided = is_avoided.then_some((BackendSlot(1), Avoidance::Stalled(2)));
+            let logged = backends.update(Vec::from_iter(avoided), Duration::from_secs(second));
+            lines.extend(logged.iter().map(|(_, why)| (second, why.is_some())));
+        }
+        assert_eq!(lines, [(2, true), (5, false), (302, true)]);
     }
 }
