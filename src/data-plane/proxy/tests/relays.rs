@@ -221,8 +221,8 @@ fn backend_that_has_refused_now_and_then_keeps_its_turns() {
         world.attempts_at(1) - before
     };
     for _ in 0..15 {
-        attempts_at_first(Fate::Refused, 1);
-        attempts_at_first(Fate::Fine, 3);
+        assert_ne!(attempts_at_first(Fate::Refused, 2), 0);
+        attempts_at_first(Fate::Fine, 2);
     }
     assert_eq!(attempts_at_first(Fate::Fine, 20), 10);
 }
