@@ -147,6 +147,14 @@ impl BackendTotals {
         totals
     }
 
+    /// Reports whether responses have taken time since these totals were read. This reads one
+    /// cache line for each worker, where [`BackendTotals::of`] reads several.
+    #[must_use]
+    pub fn is_outdated(&self, stats: &PerWorker<BackendStats>) -> bool {
+        let micros = stats.iter().map(|worker| worker.latency.sum_micros());
+        micros.sum::<u64>() != self.micros
+    }
+
     /// Returns the responses since `before`, and the sum of their latencies in microseconds.
     #[must_use]
     pub fn answered_since(self, before: BackendTotals) -> (u64, f64) {

@@ -87,6 +87,8 @@ pub(super) struct Sampler {
     listeners: BTreeMap<ListenerSlot, PerWorker<ListenerStats>>,
     /// True if some backend reported about itself at the last measurement.
     had_claims: bool,
+    /// The number of connections ever accepted, if the last measurement found nothing to report.
+    idle_at: Option<u64>,
     capacity: u32,
     memory_bytes: u64,
     /// Used processor time in microseconds, and when it was read.
@@ -102,6 +104,7 @@ impl Sampler {
             table: None,
             listeners: BTreeMap::new(),
             had_claims: false,
+            idle_at: None,
             capacity: 0,
             memory_bytes: memory_of_machine(),
             cpu: None,
@@ -234,28 +237,17 @@ impl Sampler {
         claims: &BTreeMap<BackendSlot, ReportedStats>,
         now: Moment,
     ) -> NodeStats {
-        let mut answers = 0_u64;
-        let mut micros = 0.0;
-        let mut in_flight = 0_u32;
-        // Both are sorted by key, which saves a search for each backend.
-        let mut known = book.backends.iter_mut().peekable();
-        for (key, counted) in &mut self.backends {
-            while known.next_if(|(other, _)| *other < key).is_some() {}
-            let totals = BackendTotals::of(&counted.stats);
-            let before = std::mem::replace(&mut counted.totals, totals);
-            let (more, took) = totals.answered_since(before);
-            answers += more;
-            micros += took;
-            let under_way = counted.load.in_flight();
-            in_flight = in_flight.saturating_add(under_way);
-            if let Some((_, backend)) = known.next_if(|(other, _)| *other == key) {
-                let own = &mut backend.own;
-                own.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
-                own.answers = u16::try_from(more).unwrap_or(u16::MAX);
-                own.latency_micros = mean(more, took);
-                own.claimed = claims.get(&counted.slot).copied();
-            }
-        }
+        let listeners = self.listeners.values().flat_map(PerWorker::iter);
+        let accepted = listeners.map(|stats| stats.connections.read()).sum();
+        let connections = self.connections();
+        // Without a client nothing changes, and reading thousands of backends is not free.
+        let figures = if self.idle_at == Some(accepted) && claims.is_empty() {
+            NodeStats::default()
+        } else {
+            self.measure_backends(book, claims)
+        };
+        let is_idle = connections == 0 && claims.is_empty() && figures == NodeStats::default();
+        self.idle_at = is_idle.then_some(accepted);
         let process = process();
         let cpu = self
             .cpu
@@ -272,11 +264,47 @@ impl Sampler {
         NodeStats {
             cpu_permille: cpu.map(permille),
             memory_permille: memory.checked_div(self.memory_bytes).map(permille),
-            connections: self.connections(),
-            in_flight,
+            connections,
             capacity: self.capacity,
+            ..figures
+        }
+    }
+
+    /// Stores the figures of each backend in `book`, and returns their totals.
+    fn measure_backends(
+        &mut self,
+        book: &mut MonitorHistory,
+        claims: &BTreeMap<BackendSlot, ReportedStats>,
+    ) -> NodeStats {
+        let mut answers = 0_u64;
+        let mut micros = 0.0;
+        let mut in_flight = 0_u32;
+        // Both are sorted by key, which saves a search for each backend.
+        let mut known = book.backends.iter_mut().peekable();
+        for (key, counted) in &mut self.backends {
+            while known.next_if(|(other, _)| *other < key).is_some() {}
+            let before = counted.totals;
+            if before.is_outdated(&counted.stats) {
+                counted.totals = BackendTotals::of(&counted.stats);
+            }
+            let (more, took) = counted.totals.answered_since(before);
+            answers += more;
+            micros += took;
+            let under_way = counted.load.in_flight();
+            in_flight = in_flight.saturating_add(under_way);
+            if let Some((_, backend)) = known.next_if(|(other, _)| *other == key) {
+                let own = &mut backend.own;
+                own.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
+                own.answers = u16::try_from(more).unwrap_or(u16::MAX);
+                own.latency_micros = mean(more, took);
+                own.claimed = claims.get(&counted.slot).copied();
+            }
+        }
+        NodeStats {
+            in_flight,
             answers: u32::try_from(answers).unwrap_or(u32::MAX),
             latency_micros: mean(answers, micros),
+            ..NodeStats::default()
         }
     }
 

@@ -1,6 +1,7 @@
 //! Compares a monitor that follows changes with one that begins with the last table.
 
 use weir_base::epoch::Epoch;
+use weir_base::id::WorkerId;
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
@@ -52,4 +53,27 @@ async fn simulated_changes_leave_the_backends_of_a_fresh_start() {
             before = table;
         }
     });
+}
+
+#[tokio::test]
+async fn idle_node_measures_its_backends_again_after_a_connection() {
+    let text = "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n\
+                [[site]]\nbackends = ['127.0.0.1:8000']";
+    let config = weir_config::load(text, "weir.toml").unwrap();
+    let mut registry = Registry::new(1);
+    let table = plan(&config, &Resolved::default(), Epoch(1), &mut registry).table;
+    let monitor = new_monitor();
+    monitor.adopt(&table);
+    let answers = || {
+        monitor.measure();
+        monitor.state().telling.node.unwrap().answers
+    };
+    assert_eq!([answers(), answers()], [0, 0]);
+
+    let listener = table.listeners.iter().flatten().next().unwrap();
+    listener.stats.of(WorkerId(0)).connections.inc();
+    let backend = table.groups[0].backends[0].stats.of(WorkerId(0));
+    backend.requests.inc(200);
+    backend.latency.record_micros(500);
+    assert_eq!([answers(), answers()], [1, 0]);
 }
