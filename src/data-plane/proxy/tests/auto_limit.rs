@@ -122,8 +122,8 @@ fn request_that_outlasts_the_key_frees_its_place() {
 }
 
 #[test]
-fn time_of_an_upload_does_not_count() {
-    let (mut world, limit) = limited(1, "");
+fn time_of_an_upload_counts_neither_for_the_limit_nor_for_the_policy() {
+    let (mut world, limit) = limited(1, "policy = 'adaptive'");
     world.backend(1, |_, _| vec![Act::Wait(20_000), reply("")]);
     let start = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\na";
     let slow = begin(&mut world, start);
@@ -131,6 +131,8 @@ fn time_of_an_upload_does_not_count() {
     assert_eq!(world.wait_for(&slow, 0).unwrap().status(), 200);
     let time = limit.take_usage().answered.typical().unwrap();
     assert!((millis(19)..millis(23)).contains(&time), "{time:?}");
+    let usual = world.tables[0].1.groups[0].norm.usual_micros().unwrap();
+    assert!(usual < 23_000.0, "{usual}");
 
     let leaving = begin(&mut world, start);
     world.go_on(&leaving, vec![Act::Wait(500_000), Act::Close]);

@@ -246,16 +246,17 @@ impl Placement {
     }
 
     /// Tells the policies and the automatic limit of the group that the response to the attempt
-    /// has begun. An upgraded connection is no load for the policies from here on. The limit does
-    /// not measure the time until `uploaded`, which the client has spent.
+    /// has begun. An upgraded connection is no load for the policies from here on. The time until
+    /// `uploaded` is not measured, because the client has spent it.
     #[inline(always)]
     pub(crate) fn answered(&mut self, status: u16, worker: WorkerId, uploaded: u64, now: LoopTime) {
         let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) else {
             return;
         };
         let group = self.table.group(group);
+        let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
         let sample = ResponseSample {
-            micros: now.micros.saturating_sub(attempt.sent_micros),
+            micros,
             status,
             reason: attempt.reason,
         };
@@ -271,10 +272,7 @@ impl Placement {
         {
             held.in_flight = None;
         }
-        self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Answered {
-            micros: now.micros.saturating_sub(sent_micros.max(uploaded)),
-            status,
-        });
+        self.leave_auto_limit(worker, |_| AttemptEnd::Answered { micros, status });
     }
 
     /// Ends the attempt in flight, if there is one, and returns its connection.
