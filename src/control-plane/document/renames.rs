@@ -27,7 +27,7 @@ pub(super) struct Renames {
 }
 
 /// An object that exists in only one of two documents.
-struct Candidate<'d> {
+struct RenameCandidate<'d> {
     document: &'d Document,
     path: &'d ObjectPath,
     entry: &'d Entry,
@@ -46,7 +46,7 @@ impl Renames {
             };
             let is_followed = matches!(path, ObjectPath::Group(_) | ObjectPath::Listener(_));
             if is_followed && !path.is_from_kubernetes() {
-                list.push(Candidate {
+                list.push(RenameCandidate {
                     document,
                     path,
                     entry,
@@ -57,7 +57,7 @@ impl Renames {
         added.sort_by_key(|candidate| candidate.entry.order);
 
         let mut found = Renames::default();
-        for (old, new) in renames::find(&removed, &added, Candidate::addresses) {
+        for (old, new) in renames::find(&removed, &added, RenameCandidate::addresses) {
             match (removed[old].path, added[new].path) {
                 (ObjectPath::Group(old), ObjectPath::Group(new)) => {
                     found
@@ -78,7 +78,7 @@ impl Renames {
     }
 }
 
-impl<'d> Candidate<'d> {
+impl<'d> RenameCandidate<'d> {
     /// Returns the addresses of a listener or of a group's backends, each with the kind of object.
     fn addresses(&self) -> Vec<(Family, &'d str)> {
         let addresses: Vec<&Value> = match (self.path, self.entry.value.get("address")) {

@@ -100,17 +100,18 @@ impl TrackedTable {
             let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_rules_of(old));
-            self.comparisons.extend(
+            self.agenda.comparisons.extend(
                 group
                     .compares
                     .then_some((group.next_comparison, compiled.slot)),
             );
             self.groups.insert(compiled.slot, group);
-            self.changing_groups.insert(compiled.slot);
+            self.agenda.changing_groups.insert(compiled.slot);
             if old.is_some_and(|old| old.compiled.name != compiled.name) {
                 self.rename_group(compiled);
             }
-            self.unjudged
+            self.agenda
+                .unjudged
                 .extend((!has_same_rules).then_some(compiled.slot));
             let may_skip = has_same_rules && !self.restated.contains(&compiled.slot);
             for backend in &compiled.backends {

@@ -84,7 +84,7 @@ pub(crate) fn eject_outliers(table: &mut TrackedTable, now: Moment) {
 /// Ejects the backends that other nodes have ejected, unless they respond to this node.
 pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
     let mut agreed = Vec::new();
-    for slot in &table.changing {
+    for slot in &table.agenda.changing {
         if let Some(backend) = table.backends.get_mut(slot)
             && backend.passive.circuit.is_closed()
             && let Some(reason) = backend.passive.shared.compare(&backend.entry, now)
@@ -118,6 +118,7 @@ pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
 pub(crate) fn end_needless(table: &mut TrackedTable, now: Moment) {
     let mut ejected: BTreeMap<GroupSlot, Vec<BackendSlot>> = BTreeMap::new();
     for backend in table
+        .agenda
         .changing
         .iter()
         .filter_map(|slot| table.backends.get(slot))

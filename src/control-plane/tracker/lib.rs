@@ -161,7 +161,7 @@ impl HealthTracker {
         let table = &mut self.table;
         let relays_silence = exchange.is_some() && !table.reception.is_lost(now);
         let mut expected = ExpectedHeartbeats::default();
-        for slot in Vec::from_iter(table.changing.iter().copied()) {
+        for slot in Vec::from_iter(table.agenda.changing.iter().copied()) {
             table.update(slot, now, |backend, context| {
                 backend.tick(context);
                 expected.add(backend, context.group.check().heartbeat_timeout);
@@ -180,7 +180,7 @@ impl HealthTracker {
         avoidance::look(table, now);
         table.judge_groups();
         if let Some(exchange) = exchange {
-            for slot in &table.changing {
+            for slot in &table.agenda.changing {
                 if let Some(backend) = table.backends.get_mut(slot) {
                     backend.passive.publish_ejection(&*exchange);
                 }

@@ -24,6 +24,19 @@ use crate::http_uses::HttpUses;
 use crate::outlier_inputs::EjectionReason;
 use crate::unix_millis;
 
+/// The backends and groups that a tick must look at, which few of thousands are.
+#[derive(Default)]
+pub(crate) struct TickAgenda {
+    /// Backends whose state may change without any event, just because time passes.
+    pub(crate) changing: BTreeSet<BackendSlot>,
+    /// At least the groups for which the same is true.
+    pub(crate) changing_groups: BTreeSet<GroupSlot>,
+    /// The groups whose backends are compared, by the time at which that may be due.
+    pub(crate) comparisons: BTreeSet<(Moment, GroupSlot)>,
+    /// Groups in which a backend has changed since they were last judged.
+    pub(crate) unjudged: BTreeSet<GroupSlot>,
+}
+
 #[derive(Default)]
 pub struct TrackedTable {
     pub stats: Arc<ControlStats>,
@@ -43,14 +56,7 @@ pub struct TrackedTable {
     pub(crate) http_uses: HttpUses,
     /// Backends at which a check or a connection has failed, until discovery takes them.
     pub(crate) failing: BTreeSet<BackendSlot>,
-    /// Backends whose state may change without any event, just because time passes.
-    pub(crate) changing: BTreeSet<BackendSlot>,
-    /// The groups whose backends are compared, by the time at which that may be due.
-    pub(crate) comparisons: BTreeSet<(Moment, GroupSlot)>,
-    /// At least the groups that each tick must look at, which few of thousands are.
-    pub(crate) changing_groups: BTreeSet<GroupSlot>,
-    /// Groups in which a backend has changed since they were last judged.
-    pub(crate) unjudged: BTreeSet<GroupSlot>,
+    pub(crate) agenda: TickAgenda,
     pub(crate) queue: CheckQueue,
     pub(crate) reception: HeartbeatReception,
     /// Time of the last tick.
@@ -86,17 +92,17 @@ impl TrackedTable {
         let checks = backend.next_checks();
         let result = change(backend, context);
         if before != (backend.health_counts(), backend.returns_at()) {
-            self.unjudged.insert(backend.entry.group);
+            self.agenda.unjudged.insert(backend.entry.group);
         }
         self.queue
             .reschedule(backend.entry.group, checks, backend.next_checks());
         if group.has_left_out() {
-            self.changing_groups.insert(backend.entry.group);
+            self.agenda.changing_groups.insert(backend.entry.group);
         }
         if backend.changes_with_time(group) {
-            self.changing.insert(slot);
+            self.agenda.changing.insert(slot);
         } else {
-            self.changing.remove(&slot);
+            self.agenda.changing.remove(&slot);
         }
         Some(result)
     }
@@ -165,7 +171,8 @@ impl TrackedTable {
 
     /// Returns at least the backends that report something about themselves.
     pub fn reporting(&self) -> impl Iterator<Item = &TrackedBackend> {
-        self.changing
+        self.agenda
+            .changing
             .iter()
             .filter_map(|slot| self.backends.get(slot))
     }
@@ -176,7 +183,7 @@ impl TrackedTable {
         &mut self,
         select: impl Fn(&mut TrackedGroup) -> Option<T>,
     ) -> Vec<(Arc<Group>, T)> {
-        let selected = self.changing_groups.iter().filter_map(|slot| {
+        let selected = self.agenda.changing_groups.iter().filter_map(|slot| {
             let group = self.groups.get_mut(slot)?;
             select(group).map(|value| (Arc::clone(&group.compiled), value))
         });
@@ -185,15 +192,17 @@ impl TrackedTable {
 
     /// Returns a group whose backends must be compared now, and schedules its next comparison.
     pub(crate) fn take_comparison(&mut self, now: Moment) -> Option<Arc<Group>> {
-        while self.comparisons.first()?.0 <= now {
-            let (due, slot) = self.comparisons.pop_first()?;
+        while self.agenda.comparisons.first()?.0 <= now {
+            let (due, slot) = self.agenda.comparisons.pop_first()?;
             // A new table may have removed the group, or changed its interval.
             if let Some(group) = self.groups.get_mut(&slot)
                 && group.compares
                 && group.next_comparison == due
             {
                 group.next_comparison = now + group.compiled.outlier.interval;
-                self.comparisons.insert((group.next_comparison, slot));
+                self.agenda
+                    .comparisons
+                    .insert((group.next_comparison, slot));
                 return Some(Arc::clone(&group.compiled));
             }
         }
@@ -203,7 +212,7 @@ impl TrackedTable {
     /// Logs how many changes got no line of their own, and forgets the groups that need no more
     /// ticks.
     pub(crate) fn log_left_out(&mut self, now: Moment) {
-        self.changing_groups.retain(|slot| {
+        self.agenda.changing_groups.retain(|slot| {
             self.groups.get(slot).is_some_and(|group| {
                 group.log_left_out(now);
                 group.changes_with_time()
@@ -228,7 +237,7 @@ impl TrackedTable {
     /// its unavailable backends returns. That takes time in a large group, so for checks it is left
     /// to the next tick.
     pub(crate) fn judge_groups(&mut self) {
-        for slot in std::mem::take(&mut self.unjudged) {
+        for slot in std::mem::take(&mut self.agenda.unjudged) {
             let Some(group) = self.groups.get_mut(&slot) else {
                 continue;
             };
@@ -246,7 +255,8 @@ impl TrackedTable {
             let returns = first.map_or(0, |at| unix_millis(self.origin + at));
             compiled.standing.set_returns(Return::Backend, returns);
             group.judge_panic(counts, self.ticked);
-            self.changing_groups
+            self.agenda
+                .changing_groups
                 .extend(group.has_left_out().then_some(slot));
             if !group.outage_begins(counts) {
                 continue;
@@ -288,9 +298,9 @@ impl TrackedTable {
             .get(&group)
             .is_some_and(|group| backend.changes_with_time(group))
         {
-            self.changing.insert(slot);
+            self.agenda.changing.insert(slot);
         }
-        self.unjudged.insert(group);
+        self.agenda.unjudged.insert(group);
         self.backends.insert(slot, backend);
     }
 
@@ -299,9 +309,9 @@ impl TrackedTable {
         let entry = &backend.entry;
         self.queue
             .reschedule(entry.group, backend.next_checks(), NextChecks::default());
-        self.changing.remove(&slot);
+        self.agenda.changing.remove(&slot);
         self.avoided.forget(slot);
-        self.unjudged.insert(entry.group);
+        self.agenda.unjudged.insert(entry.group);
         self.names
             .remove(&(Arc::clone(&entry.id), Arc::clone(&entry.group_name), slot));
         Some(backend)

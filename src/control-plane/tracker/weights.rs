@@ -87,7 +87,7 @@ pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
 pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) {
     let mut sums: BTreeMap<GroupSlot, (f64, u32)> = BTreeMap::new();
     let mut new = Vec::new();
-    for slot in &table.changing {
+    for slot in &table.agenda.changing {
         let backend = table.backends.get_mut(slot);
         let Some(backend) = backend.filter(|backend| backend.reports.is_some()) else {
             continue;

@@ -306,7 +306,7 @@ impl Exchange {
     /// asked for. That counts like a 5xx, because any client can cause it.
     fn may_have_caused(&self, failed: FailedAttempt) -> bool {
         let placement = self.placement();
-        let is_in_handshake = !failed.established && placement.needs.is_some();
+        let is_in_handshake = !failed.established && placement.needs().is_some();
         (is_in_handshake || placement.needs_http1()) && !failed.counted && failed.was_reached()
     }
 

@@ -545,14 +545,17 @@ fn previous_owner_is_the_second_choice_once() {
     let lines = "[[shard]]\nname = \"s\"\nkey = { header = \"k\" }\n\
                  map = [{ key = \"a\", group = \"app\" }]\n";
     let mut exchange = sent(lines);
-    exchange.attempts.placement.former = Some(Box::new(PreviousOwner {
-        needs: None,
-        owner: FormerOwner {
-            group: GroupIndex(0),
-            rule: ShardIndex(0),
-        },
-        affinity: weir_balance::backends::attempt::Affinity::default(),
-    }));
+    exchange
+        .attempts
+        .placement
+        .set_previous_owner(PreviousOwner {
+            needs: None,
+            owner: FormerOwner {
+                group: GroupIndex(0),
+                rule: ShardIndex(0),
+            },
+            affinity: weir_balance::backends::attempt::Affinity::default(),
+        });
     let reason = Fault::NoBackend;
     let turned = exchange.choose_fallback(DispatchReason::NewRequest, reason, false, WORKER);
     assert_eq!(turned, Fallback::PreviousOwner);

@@ -690,11 +690,11 @@ impl Relay {
             && table.group(group).proxy_protocol == table.group(owner.group).proxy_protocol
         {
             table.shard(owner.rule).count_moved(parts.worker);
-            self.placement.former = Some(Box::new(PreviousOwner {
+            self.placement.set_previous_owner(PreviousOwner {
                 needs: None,
                 owner,
                 affinity: Affinity::default(),
-            }));
+            });
         }
         match found.group {
             Ok(group) => RelayTarget::Group(group),

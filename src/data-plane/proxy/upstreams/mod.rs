@@ -148,7 +148,10 @@ impl Upstreams {
         // A connection with a PROXY header serves one client.
         let pooled = pooled && group.proxy_protocol.is_none() && !placement.needs_http1();
         let retries_max = placement.retries_max(group);
-        let host = unlikely(placement.needs.as_ref()).and_then(|needs| needs.server_name.as_ref());
+        let host = placement
+            .needs()
+            .and_then(|needs| needs.server_name.clone());
+        let host = host.as_ref();
         let attempts = &mut placement.attempts;
         loop {
             let pools = &self.pools;
@@ -199,9 +202,9 @@ impl Upstreams {
         }
         let pooled = pooled && group.proxy_protocol.is_none();
         let host = placement
-            .needs
-            .as_ref()
-            .and_then(|needs| needs.server_name.as_ref());
+            .needs()
+            .and_then(|needs| needs.server_name.clone());
+        let host = host.as_ref();
         let pools = &self.pools;
         let request = AttemptRequest {
             group,

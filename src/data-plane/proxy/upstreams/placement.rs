@@ -132,6 +132,16 @@ struct HeldClaim {
     in_flight: Option<InFlightGuard>,
 }
 
+/// The parts of a [`Placement`] that few have. Boxed together, because each idle relay has one.
+#[derive(Default)]
+struct RarePlacement {
+    needs: Option<Box<ConnectionNeeds>>,
+    /// The previous owner of the shard key, during a handover.
+    former: Option<PreviousOwner>,
+    /// `None` if it is not expected to wait.
+    claim: Option<HeldClaim>,
+}
+
 /// Where a request or a relayed connection goes: its group, and its attempts there.
 pub(crate) struct Placement {
     pub(crate) table: PinnedTable,
@@ -140,12 +150,8 @@ pub(crate) struct Placement {
     pub(crate) group: Option<GroupIndex>,
     /// Its preference for a backend of the group.
     pub(crate) affinity: Affinity,
-    /// `None` if it can use every connection of the group.
-    pub(crate) needs: Option<Box<ConnectionNeeds>>,
-    /// The previous owner of the shard key, during a handover.
-    pub(crate) former: Option<Box<PreviousOwner>>,
-    /// `None` if it is not expected to wait. Declared first, so that it is dropped before permits.
-    claim: Option<Box<HeldClaim>>,
+    /// Declared before `attempt`, so that its claim is dropped before the permits.
+    rare: Option<Box<RarePlacement>>,
     pub(crate) attempts: Attempts,
     /// The attempt in flight, or the last one.
     pub(crate) attempt: Option<SentAttempt>,
@@ -160,19 +166,39 @@ impl Placement {
             table,
             group: None,
             affinity: Affinity::default(),
-            needs: None,
-            former: None,
-            claim: None,
+            rare: None,
             attempts: Attempts::default(),
             attempt: None,
             limits: None,
         }
     }
 
+    /// Returns what its connection must have; `None` if it can use every one of the group.
+    #[inline]
+    pub(crate) fn needs(&self) -> Option<&ConnectionNeeds> {
+        unlikely(self.rare.as_ref())?.needs.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn set_needs(&mut self, needs: Option<Box<ConnectionNeeds>>) {
+        if unlikely(needs.is_some() || self.rare.is_some()) {
+            self.rare.get_or_insert_default().needs = needs;
+        }
+    }
+
+    pub(crate) fn set_previous_owner(&mut self, former: PreviousOwner) {
+        self.rare.get_or_insert_default().former = Some(former);
+    }
+
+    #[inline]
+    pub(crate) fn take_previous_owner(&mut self) -> Option<PreviousOwner> {
+        unlikely(self.rare.as_mut())?.former.take()
+    }
+
     /// Reports whether it needs a connection with HTTP/1.1 although its group speaks HTTP/2.
     #[inline]
     pub(crate) fn needs_http1(&self) -> bool {
-        unlikely(self.needs.as_ref()).is_some_and(|needs| needs.is_http1)
+        self.needs().is_some_and(|needs| needs.is_http1)
     }
 
     /// Returns the response timeout of its route, if that has one of its own.
@@ -266,11 +292,8 @@ impl Placement {
             group.ended(attempt.backend, worker, progress);
         }
         // It holds no place any more, so it must not put the other requests of its key behind.
-        if unlikely(attempt.uses_auto_limit)
-            && !group.queue.fairness.is_limited()
-            && let Some(held) = &mut self.claim
-        {
-            held.in_flight = None;
+        if unlikely(attempt.uses_auto_limit) && !group.queue.fairness.is_limited() {
+            self.stop_counting_in_flight();
         }
         self.leave_auto_limit(worker, |_| AttemptEnd::Answered { micros, status });
     }
@@ -280,7 +303,7 @@ impl Placement {
     pub(crate) fn end_attempt(&mut self, worker: WorkerId) -> Option<Key> {
         let attempt = self.attempt.as_mut()?;
         let upstream = attempt.upstream.take()?;
-        if let Some(held) = unlikely(self.claim.as_deref_mut()) {
+        if let Some(held) = held_claim(&mut self.rare) {
             held.in_flight = None;
         }
         attempt.end(self.table.group(self.group?), worker);
@@ -289,17 +312,17 @@ impl Placement {
     }
 
     pub(crate) fn claim(&self) -> Option<Claim> {
-        self.claim.as_ref().map(|held| held.claim)
+        Some(self.rare.as_ref()?.claim.as_ref()?.claim)
     }
 
     pub(crate) fn set_claim(&mut self, claim: Claim) {
         let in_flight = None;
-        self.claim = Some(Box::new(HeldClaim { claim, in_flight }));
+        self.rare.get_or_insert_default().claim = Some(HeldClaim { claim, in_flight });
     }
 
     /// Makes the address of its client its key, unless it has a claim.
     pub(crate) fn claim_by_address(&mut self, client: Option<IpAddr>, priority: Priority) {
-        if let Some(group) = self.group().filter(|_| self.claim.is_none()) {
+        if let Some(group) = self.group().filter(|_| self.claim().is_none()) {
             self.set_claim(group.queue.fairness.claim_of_client(client, priority));
         }
     }
@@ -307,10 +330,16 @@ impl Placement {
     /// Counts it as in flight for its key, as long as its attempt holds a place.
     #[inline(always)]
     pub(crate) fn count_in_flight(&mut self) {
-        if let (Some(held), Some(group)) = (unlikely(self.claim.as_deref_mut()), self.group) {
+        if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
             let queue = &self.table.group(group).queue.waiting;
             held.in_flight
                 .get_or_insert_with(|| queue.count_in_flight(&held.claim));
+        }
+    }
+
+    fn stop_counting_in_flight(&mut self) {
+        if let Some(held) = held_claim(&mut self.rare) {
+            held.in_flight = None;
         }
     }
 
@@ -394,9 +423,7 @@ impl Placement {
         let max = queue.limits.requests_max.saturating_add(room);
         match queue.waiting.enter(request, calls, max) {
             Ok(ticket) => {
-                if let Some(held) = &mut self.claim {
-                    held.in_flight = None;
-                }
+                self.stop_counting_in_flight();
                 self.attempts.wait();
                 Ok(ticket)
             }
@@ -473,18 +500,23 @@ impl Placement {
     /// Switches to the group that owned the key before, which is possible once. Returns false if
     /// there is no such group.
     pub(crate) fn turn_to_previous_owner(&mut self, worker: WorkerId) -> bool {
-        let Some(former) = unlikely(self.former.take()) else {
+        let Some(former) = self.take_previous_owner() else {
             return false;
         };
         self.table.shard(former.owner.rule).count_former(worker);
         self.group = Some(former.owner.group);
         self.affinity = former.affinity;
-        self.needs = former.needs;
-        self.claim = None;
+        self.rare = None;
+        self.set_needs(former.needs);
         self.attempts = Attempts::default();
         self.attempt = None;
         true
     }
+}
+
+#[inline(always)]
+fn held_claim(rare: &mut Option<Box<RarePlacement>>) -> Option<&mut HeldClaim> {
+    unlikely(rare.as_mut())?.claim.as_mut()
 }
 
 /// Returns the line of the queue in which a request waits. With HTTP/2 each worker has its own

@@ -241,7 +241,7 @@ impl<'t> Present<'t> {
             placement.affinity.preferred = preferred;
             placement.group = Some(index);
         }
-        placement.former = None;
+        placement.take_previous_owner();
         placement.table = PinnedTable::clone(self.table);
         true
     }

@@ -33,14 +33,14 @@ pub(super) enum GivingUp {
 #[derive(Default)]
 pub(super) struct Losses {
     since_micros: u64,
-    periods: [Period; PERIODS as usize],
+    periods: [LossPeriod; PERIODS as usize],
     /// The key with the majority of the losses if there is one, by the vote of Boyer and Moore.
     main: Option<KeyIndex>,
     votes: u8,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Period {
+struct LossPeriod {
     number: u64,
     of_main: LossCounts,
     of_others: LossCounts,
@@ -109,9 +109,9 @@ impl Losses {
         let number = now_micros / PERIOD_MICROS;
         let period = &mut self.periods[(number % PERIODS) as usize];
         if period.number != number {
-            *period = Period {
+            *period = LossPeriod {
                 number,
-                ..Period::default()
+                ..LossPeriod::default()
             };
         }
         if self.main == Some(key) {

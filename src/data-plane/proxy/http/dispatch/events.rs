@@ -217,7 +217,7 @@ impl Dispatcher {
         let mut event = Event::AttemptFailed(upstream.failure(error, is_established));
         exchange.attempts_mut().select(key);
         // Some servers reset a handshake for a name or a protocol that they do not have.
-        let is_rejected = error == Errno::CONNRESET && exchange.placement().needs.is_some();
+        let is_rejected = error == Errno::CONNRESET && exchange.placement().needs().is_some();
         // While a container is being replaced, no host has its address.
         if let Some(backend) = exchange.placement().backend()
             && !is_established

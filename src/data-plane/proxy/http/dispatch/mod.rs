@@ -144,7 +144,7 @@ impl Dispatcher {
                 &chosen,
             );
         }
-        if unlikely(placement.needs.is_some())
+        if placement.needs().is_some()
             && let (Err(Fault::GroupFull), Some(group)) = (&chosen, placement.group())
         {
             parts.upstreams.make_room(&mut parts.conns, group);
@@ -479,7 +479,7 @@ fn assign_connection<D: Driver>(
         AttemptConnection::New(socket) => {
             let permits = attempt.connection;
             let conns = &mut parts.conns;
-            let needs = placement.needs.as_deref();
+            let needs = placement.needs();
             let upstream = parts
                 .upstreams
                 .open(conns, group, backend, socket, permits, needs);

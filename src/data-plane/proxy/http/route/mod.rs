@@ -233,7 +233,8 @@ pub(super) fn assign<D: Driver>(
     let view = HeadView::new(request, &parts.conns);
     exchange.placement_mut().group = Some(group);
     exchange.placement_mut().affinity = affinity(table.group(group), &view);
-    exchange.placement_mut().needs = connection_needs(exchange, request, table.group(group));
+    let needs = connection_needs(exchange, request, table.group(group));
+    exchange.placement_mut().set_needs(needs);
     let queue = &table.group(group).queue;
     if unlikely(queue.needs_claims()) {
         let claim = queue.fairness.claim_of_request(&view, exchange.priority());
@@ -244,11 +245,11 @@ pub(super) fn assign<D: Driver>(
     {
         table.shard(owner.rule).count_moved(parts.worker);
         let needs = connection_needs(exchange, request, table.group(owner.group));
-        exchange.placement_mut().former = Some(Box::new(PreviousOwner {
+        exchange.placement_mut().set_previous_owner(PreviousOwner {
             owner,
             needs,
             affinity: affinity(table.group(owner.group), &view),
-        }));
+        });
     }
 }
 

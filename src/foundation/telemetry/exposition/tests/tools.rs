@@ -47,7 +47,7 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 12] = [
+const LEFT_OUT: [(&str, &[&str]); 13] = [
     (
         "a trial needs no attention while it runs; a revert has an alert",
         &["weir_trial_running"],
@@ -104,6 +104,13 @@ const LEFT_OUT: [(&str, &[&str]); 12] = [
     (
         "constant while the process runs, and in its log",
         &["weir_worker_io_uring"],
+    ),
+    (
+        "only with an automatic limit, whose losses the alert on overload reports",
+        &[
+            "weir_group_auto_limit",
+            "weir_group_auto_limit_base_seconds",
+        ],
     ),
     (
         "only with a mirror, whose losses harm no client",
