@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values.
+# docs/tasks/kubernetes.md explains these values.
 
 image:
   # Build config/deploy/container/Containerfile, and write where you have pushed it.

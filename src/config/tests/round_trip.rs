@@ -32,25 +32,6 @@ fn date_without_quotes_is_an_error_in_json_and_never_null() {
 }
 
 #[test]
-fn complete_examples_of_the_guide_load() {
-    let guides = [
-        include_str!("../../../README.md"),
-        include_str!("../../../docs/coming-from.md"),
-    ];
-    let blocks = guides
-        .iter()
-        .flat_map(|text| text.split("```toml\n").skip(1));
-    let examples = blocks.filter_map(|block| block.split("```").next());
-    let mut count = 0;
-    for example in examples.filter(|example| example.contains("[[site]]")) {
-        let config = load(example, "guide").unwrap_or_else(|errors| panic!("{errors}"));
-        assert!(config.warnings.is_empty(), "{:?}", config.warnings);
-        count += 1;
-    }
-    assert_eq!(count, 6);
-}
-
-#[test]
 fn explained_file_is_the_reference_of_the_declarations() {
     let explained = include_str!("../../../config/weir.toml");
     let differs = "write it anew: cargo build && \

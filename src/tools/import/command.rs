@@ -122,7 +122,7 @@ fn nginx_steps(path: &Path) -> String {
     format!(
         "\nFiles and scripts stay with nginx, behind weir. Start it beside the old one:\n  \
          nginx -c {file} -g 'pid /run/weir-nginx.pid;'\n\
-         When you switch over, that file takes the place of nginx.conf; see docs/coming-from.md.\n"
+         When you switch over, that file replaces nginx.conf; see docs/migrate/README.md.\n"
     )
 }
 

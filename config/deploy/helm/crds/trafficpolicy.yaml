@@ -1,4 +1,4 @@
-# The definition of TrafficPolicy; docs/kubernetes.md has examples. weir also works without it.
+# The definition of TrafficPolicy; docs/tasks/kubernetes.md has examples. weir also works without it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

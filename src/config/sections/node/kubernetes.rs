@@ -18,7 +18,7 @@ use crate::reader::value::Value;
 pub const KUBERNETES_PREFIX: &str = "k8s.";
 
 section! {
-    /// Serve the Gateways, routes and Ingresses of a Kubernetes cluster; see docs/kubernetes.md.
+    /// Serve the Gateways, routes and Ingresses of Kubernetes; see docs/tasks/kubernetes.md.
     /// They become listeners, sites, groups, shard rules and certificates whose names begin with
     /// "k8s.", beside those of this file. Every replica watches the API server, and one of them
     /// writes the statuses. Such a node has no [store], and is replaced instead of upgraded.

@@ -1,7 +1,7 @@
 //! Rules that change requests and responses on their way: headers, path, Host.
 //!
 //! Listeners, routes and groups have the same keys. In which order they apply is documented in
-//! `docs/configuration.md`, and `weir explain` shows it.
+//! `docs/concepts/requests.md`, and `weir explain` shows it.
 
 pub(crate) mod header_replacement;
 pub(crate) mod response;

@@ -89,7 +89,7 @@ fn every_client_above_half_a_percent_of_a_zipf_distribution_is_shown_with_its_er
     }
 }
 
-/// The figures are those of `docs/troubleshooting.md`.
+/// The figures are those of `docs/operate/troubleshooting.md`.
 #[test]
 fn memory_of_a_worker_and_of_the_history_is_bounded_when_every_table_is_full() {
     let (mut worker, mut history) = (TopCounts::new(1), TopHistory::new(2, Duration::ZERO));

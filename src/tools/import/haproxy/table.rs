@@ -29,7 +29,7 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
          insecure-* set-dumpable setcap zero-warning strict-limits expose-* node description \
          localpeer *setenv resetenv default-path unix-bind hard-stop-after grace id guid enabled",
         NotNeeded,
-        "the service manager starts and confines weir; see docs/install.md",
+        "the service manager starts and confines weir; see docs/start/install.md",
     ),
     (
         "tune.* nbproc nbthread cpu-* thread-group* bind-process maxpipes maxzlibmem maxcomp* \

@@ -76,7 +76,7 @@ const ENTRIES: &[FixedEntry] = &[
         "group pid daemon master_process working_directory lock_file env load_module \
          worker_rlimit_* worker_priority worker_shutdown_timeout",
         NotNeeded,
-        "the service manager starts and confines weir; see docs/install.md",
+        "the service manager starts and confines weir; see docs/start/install.md",
     ),
     (
         "events use multi_accept accept_mutex* worker_* thread_pool timer_resolution pcre_jit \
