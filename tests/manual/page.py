@@ -9,6 +9,9 @@ MARKERS = {"merge", "file", "expect", "output", "fails", "retry", "warns", "skip
 DIRECTIVES = {"use", "start", "no-stubs"}
 NEED_TEXT = {"file", "expect", "warns", "skip", "use"}
 
+# The sections that a file repeats. A fragment adds to these, and replaces any other list.
+REPEATED = {"listener", "site", "route", "shard", "group", "backend", "certificate"}
+
 
 class Failure(Exception):
     """A block does not do what its page says."""
@@ -77,19 +80,19 @@ def merge(base, fragment):
     """Merges a table into another. Sections with the same name, or the same hosts, are one."""
     for key, value in fragment.items():
         old = base.get(key)
-        if isinstance(value, dict) and is_sections(old):
-            merge(old[-1], value)
-        elif isinstance(value, dict) and isinstance(old, dict):
+        if isinstance(value, dict) and isinstance(old, dict):
             merge(old, value)
-        elif is_sections(value) and is_sections(old):
+        elif key not in REPEATED or not is_sections(old):
+            base[key] = value
+        elif isinstance(value, dict):
+            merge(old[-1], value)
+        else:
             for section in value:
                 same = [other for other in old if is_same(other, section)]
                 if same:
                     merge(same[0], section)
                 else:
                     old.append(section)
-        else:
-            base[key] = value
 
 
 def is_sections(value):

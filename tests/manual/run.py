@@ -120,12 +120,15 @@ class Shell:
         pid = int(self.source(script)[1])
         self.last_pid = pid
         self.servers.append((pid, command, terminal))
+        directory = Path(f"/proc/{self.process.pid}/cwd")
+        logs = [directory / name for name in re.findall(r">\s*(\S+\.log)\b", bare)]
 
         def is_ready():
             has_ended = not os.path.exists(f"/proc/{pid}")
             if has_ended:
                 self.check_servers()
-            return has_ended or re.search(ready, terminal.text)
+            printed = "".join(log.read_text() for log in logs if log.exists())
+            return has_ended or re.search(ready, terminal.text + printed)
 
         if ready:
             wait_until(is_ready, lambda: f"{command}\n{terminal.text}")
