@@ -251,7 +251,10 @@ impl ImportReport {
                 writeln!(f, "  {}: {}", directive.place(), directive.text)?;
             }
             if group[0].notes.is_empty() {
-                writeln!(f, "      weir has no equivalent; see docs/migrate/README.md")?;
+                writeln!(
+                    f,
+                    "      weir has no equivalent; see docs/migrate/README.md"
+                )?;
             }
             for note in &group[0].notes {
                 writeln!(f, "      {note}")?;
