@@ -38,7 +38,7 @@ class Block:
 
 
 def parse(text):
-    """Returns the blocks of a page, including those in comments."""
+    """Returns the blocks of a page that must be run, including those in comments."""
     blocks, markers = [], []
     lines = enumerate(text.split("\n"), 1)
     previous = ""
@@ -52,7 +52,12 @@ def parse(text):
             else:
                 raise Failure("the block has no end", number)
             body = textwrap.dedent("\n".join(body)) + "\n"
-            blocks.append(Block(number, fence[2].strip(), body, markers))
+            block = Block(number, fence[2].strip(), body, markers)
+            if block.language == "text" and not markers:
+                if re.search(r"^(\$ |(sudo )?(weir (ctl|run|check)|curl|systemctl) )", body, re.M):
+                    raise Failure("a text block contains a command; make it sh or console", number)
+            elif not block.has("skip"):
+                blocks.append(block)
             markers = []
         elif marker := re.fullmatch(r"\s*<!-- test: (\S+) ?(.*?) -->", line):
             name, value = marker.groups()

@@ -208,9 +208,6 @@ class Reader:
             self.start_node()
         elif block.language in ("sh", "console"):
             self.run(block)
-        elif block.language == "text":
-            if re.search(r"^(\$ |(sudo )?(weir (ctl|run|check)|curl|systemctl) )", block.text, re.M):
-                raise Failure("a text block contains a command; make it sh or console")
         elif block.language != "no-stubs":
             raise Failure(f"a block of the language '{block.language}' needs file or skip")
 
@@ -279,21 +276,28 @@ class Reader:
         return None
 
 
-def follow_page(arguments):
+def follow_page(page, arguments):
     """Runs one page, as the first process of new namespaces. Its end kills all the others."""
-    page = arguments.pages[0]
-    try:
-        blocks = [block for block in parse(Path(page).read_text()) if not block.has("skip")]
-        if any(block.language != "text" for block in blocks):
-            used = [Path(block.text).read_text() for block in blocks if block.language == "use"]
-            text = "\n".join([block.text for block in blocks] + used)
-            machine.set_up(arguments.weir, Path.cwd(), text)
-            machine.start_stubs(text, all(block.language != "no-stubs" for block in blocks))
-            Reader(blocks, arguments.verbose).follow()
-    except Failure as failure:
-        print(f"{page}:{failure.line or 1}: {failure}")
-        return 1
-    return 0
+    blocks = parse(Path(page).read_text())
+    used = [Path(block.text).read_text() for block in blocks if block.language == "use"]
+    text = "\n".join([block.text for block in blocks] + used)
+    machine.set_up(arguments.weir, Path.cwd(), text)
+    machine.start_stubs(text, all(block.language != "no-stubs" for block in blocks))
+    Reader(blocks, arguments.verbose).follow()
+
+
+def isolate(page, arguments):
+    """Runs one page in namespaces of its own, prints the result, and returns the exit code."""
+    if not parse(Path(page).read_text()):
+        return 0
+    command = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    command += [sys.executable, __file__, "--inside", "--weir", arguments.weir]
+    command += ["--patience", str(PATIENCE), page] + ["-v"] * arguments.verbose
+    start = time.monotonic()
+    result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    verdict = "FAILED" if result.returncode else "ok"
+    print(f"{result.stdout}{result.stderr}{verdict} {page} ({time.monotonic() - start:.1f} s)", flush=True)
+    return result.returncode
 
 
 def main():
@@ -306,23 +310,20 @@ def main():
     parser.add_argument("pages", nargs="*", help="default: README.md and all of docs/")
     arguments = parser.parse_args()
     PATIENCE = arguments.patience
+
+    def check(page):
+        try:
+            return (follow_page if arguments.inside else isolate)(page, arguments)
+        except Failure as failure:
+            print(f"{page}:{failure.line or 1}: {failure}", flush=True)
+            return 1
+
     if arguments.inside:
-        return follow_page(arguments)
-
-    def isolate(page):
-        command = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-        command += [sys.executable, __file__, "--inside", "--weir", arguments.weir]
-        command += ["--patience", str(PATIENCE), page] + ["-v"] * arguments.verbose
-        start = time.monotonic()
-        result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-        verdict = "FAILED" if result.returncode else "ok"
-        print(f"{result.stdout}{result.stderr}{verdict} {page} ({time.monotonic() - start:.1f} s)", flush=True)
-        return result.returncode
-
+        return check(arguments.pages[0])
     pages = arguments.pages or ["README.md", *sorted(map(str, Path("docs").rglob("*.md")), reverse=True)]
     # More than there are cores, because pages wait for health checks and trials.
-    with ThreadPoolExecutor(os.cpu_count() + 2) as pool:
-        return 1 if any(list(pool.map(isolate, pages))) else 0
+    with ThreadPoolExecutor(os.cpu_count() + 4) as pool:
+        return 1 if any(list(pool.map(check, pages))) else 0
 
 
 if __name__ == "__main__":
