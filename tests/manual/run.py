@@ -24,7 +24,7 @@ import machine
 from page import Failure, merge, parse, to_toml
 
 # Only reached by a block that fails, so it can be long enough for a starved machine.
-PATIENCE = 120
+PATIENCE = 240
 
 NODE = r"weir run\b(?!.* (-t|-T|--check|--print|--help)\b)"
 

@@ -349,10 +349,6 @@ pub(crate) fn host_address(text: &str) -> Result<HostAddress, Refusal> {
         let port = if authority.contains(':') { "" } else { ":80" };
         let what = match scheme {
             "https" => "is a URL, but TLS is configured in [group.tls]",
-            "ajp" | "fastcgi" | "scgi" | "uwsgi" => {
-                let fix = "put a web server in front of it; see docs/tasks/files-and-php.md";
-                return refuse("uses a protocol that weir does not support", fix);
-            }
             _ => return refuse("is a URL", format!("write \"{authority}{port}\"")),
         };
         return refuse(what, EXAMPLES);

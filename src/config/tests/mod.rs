@@ -422,11 +422,6 @@ fn backends_are_checked() {
             "\"http://app/x\" is a URL; fix: write \"app:80\"",
         ),
         (
-            "\"fastcgi://app:9000\"",
-            "\"fastcgi://app:9000\" uses a protocol that weir does not support; fix: put a web \
-             server in front of it; see docs/tasks/files-and-php.md",
-        ),
-        (
             "\"0.0.0.0:80\"",
             "\"0.0.0.0:80\" is not an address to connect to; fix: write \"127.0.0.1:80\" if the \
              backend is on this machine",
