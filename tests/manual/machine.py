@@ -83,7 +83,7 @@ def start_stubs(text, is_local_too):
     thread = threading.Thread(target=listen_far, args=[remote])
     thread.start()
     thread.join()
-    places = r"backends *= *(?:\[[^]]*\]|\S+)|--backend \S+|backend add .*|group\.backend\]\][^[]*"
+    places = r"backends *= *(?:\[[^]]*\]|\S+)|--backend \S+|backend add .*|backend\]\](?:\n\w+ *=.*)*"
     lists = " ".join(re.findall(places, text)) if is_local_too else ""
     for address in set(re.findall(r"127\.0\.0\.1:\d+|unix:[\w/.-]+", lists)):
         listen(address)

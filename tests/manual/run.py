@@ -320,7 +320,8 @@ def main():
 
     if arguments.inside:
         return check(arguments.pages[0])
-    pages = arguments.pages or ["README.md", *sorted(map(str, Path("docs").rglob("*.md")), reverse=True)]
+    pages = arguments.pages or ["README.md", *map(str, Path("docs").rglob("*.md"))]
+    pages.sort(key=os.path.getsize, reverse=True)
     # More than there are cores, because pages wait for health checks and trials.
     with ThreadPoolExecutor(os.cpu_count() + 4) as pool:
         return 1 if any(list(pool.map(check, pages))) else 0
