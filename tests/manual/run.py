@@ -27,13 +27,13 @@ from page import Failure, merge, parse, to_toml
 PATIENCE = 240
 
 NODE = r"weir run\b(?!.* (-t|-T|--check|--print|--help)\b)"
+VIEWER = r"weir (top\b|ctl .*--follow)(?!.* --help)"
 
 # Commands that do not end, and what they print once they are ready. A node reports to systemd.
 SERVERS = {
     NODE: r"READY=1",
     r"weir demo\b(?!.* --help)": r"http://",
-    r"weir top\b(?!.* --help)": r"\S",
-    r"weir ctl .*--follow": r"",
+    VIEWER: r"(?i)requests|\bGET\b",
     r"python3 -m http\.server": r"Serving HTTP",
     r"etcd\b": r"serving (insecure )?client (requests|traffic)",
 }
@@ -132,6 +132,8 @@ class Shell:
 
         if ready:
             wait_until(is_ready, lambda: f"{command}\n{terminal.text}")
+        if ready == SERVERS[VIEWER]:
+            self.source(f"kill {pid}")
         return 0, terminal.text
 
     def check_servers(self):
