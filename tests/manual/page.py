@@ -54,7 +54,7 @@ def parse(text):
             body = textwrap.dedent("\n".join(body)) + "\n"
             block = Block(number, fence[2].strip(), body, markers)
             if block.language == "text" and not markers:
-                if re.search(r"^(\$ |(sudo )?(weir (ctl|run|check)|curl|systemctl) )", body, re.M):
+                if re.search(r"^\$ |\A(sudo )?(weir (ctl|run|check)|curl|systemctl) ", body, re.M):
                     raise Failure("a text block contains a command; make it sh or console", number)
             elif not block.has("skip"):
                 blocks.append(block)
