@@ -234,18 +234,22 @@ pub fn local_address(fd: BorrowedFd<'_>) -> Option<SocketAddr> {
     Some(address.try_into().unwrap_or(UNIX_CLIENT))
 }
 
-/// Returns the number of sent bytes that the other end has not acknowledged, or `None` if unknown.
+/// Returns the number of sent bytes that the other end has yet to acknowledge, or `None` if
+/// unknown. A connection that is gone has none.
 #[must_use]
 pub(crate) fn unacknowledged(fd: BorrowedFd<'_>) -> Option<u32> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: SIOCOUTQ (the same number as TIOCOUTQ) writes one int through the pointer, which
     // points to `bytes`; the descriptor is open because it is borrowed.
     let result = unsafe { libc::ioctl(fd.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
-    if result == 0 {
-        u32::try_from(bytes).ok()
-    } else {
-        None
+    if result != 0 {
+        return None;
     }
+    // After a reset, Linux still counts the bytes that it has discarded.
+    if bytes > 0 && !is_connected(fd) {
+        return Some(0);
+    }
+    u32::try_from(bytes).ok()
 }
 
 /// Shuts down the sending half of a connection.
@@ -316,7 +320,27 @@ pub(crate) fn splice(
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+    use std::net::{TcpListener, TcpStream};
+    use std::os::fd::AsFd as _;
+
     use super::*;
+
+    #[test]
+    fn connection_that_was_reset_awaits_no_acknowledgement() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (receiver, _) = listener.accept().unwrap();
+        sender.set_nonblocking(true).unwrap();
+        while sender.write(&[0; 1 << 14]).is_ok() {}
+        assert!(unacknowledged(sender.as_fd()) > Some(0));
+
+        reset_on_close(receiver.as_fd());
+        drop(receiver);
+        let mut polled = [PollFd::new(&sender, PollFlags::HUP)];
+        rustix::event::poll(&mut polled, None).unwrap();
+        assert_eq!(unacknowledged(sender.as_fd()), Some(0));
+    }
 
     #[test]
     fn pipes_below_the_full_size_are_not_used() {
