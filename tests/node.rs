@@ -13,7 +13,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use socket2::{Domain, Socket, Type};
@@ -458,8 +458,9 @@ fn too_little_locked_memory_is_explained() {
 /// A running demo; killed when a test fails.
 struct Demo {
     child: Child,
-    /// The output of the demo until it was ready.
+    /// The output that has been read.
     banner: String,
+    output: BufReader<ChildStdout>,
 }
 
 impl Drop for Demo {
@@ -470,22 +471,47 @@ impl Drop for Demo {
 }
 
 impl Demo {
-    fn start() -> Demo {
-        Demo::start_with(&[])
-    }
-
-    fn start_with(arguments: &[&str]) -> Demo {
+    /// Starts a demo, and reads its output up to the line that contains `until`.
+    fn start(arguments: &[&str], until: &str) -> Demo {
         let mut command = weir();
         command.arg("demo").args(arguments).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut banner = String::new();
-        while !banner.contains("Ctrl-C") {
-            let line = lines.next().expect("the banner is complete").unwrap();
-            banner.push_str(&line);
-            banner.push('\n');
+        let mut demo = Demo {
+            output: BufReader::new(child.stdout.take().unwrap()),
+            child,
+            banner: String::new(),
+        };
+        while !demo.banner.contains(until) {
+            let length = demo.output.read_line(&mut demo.banner).unwrap();
+            assert!(length > 0, "{}", demo.banner);
         }
-        Demo { child, banner }
+        demo
+    }
+
+    /// Returns the first line of the output that begins with `start`, after its indentation.
+    fn line(&self, start: &str) -> &str {
+        let mut lines = self.banner.lines().map(str::trim);
+        let found = lines.find(|line| line.starts_with(start));
+        found.unwrap_or_else(|| panic!("{start}: {}", self.banner))
+    }
+
+    /// Runs a command that the demo has printed, as a user would; returns its output.
+    fn paste(&self, start: &str) -> String {
+        let script = format!("{}\n{}", self.line("export "), self.line(start));
+        let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Ends the demo by a signal, and asserts that it reports no failure and leaves no files.
+    fn end(mut self, signal: rustix::process::Signal) {
+        let socket = PathBuf::from(self.word_after("WEIR_ADMIN="));
+        self.signal(signal);
+        let mut rest = String::new();
+        self.output.read_to_string(&mut rest).unwrap();
+        assert!(!rest.contains("NOT AS EXPECTED"), "{rest}");
+        assert_eq!(self.child.wait().unwrap().code(), Some(0));
+        assert!(!socket.parent().unwrap().exists());
     }
 
     /// The word after `before` in the banner.
@@ -545,23 +571,20 @@ fn exchange(mut stream: impl Read + Write, request: &str, body: &str) -> String 
 
 #[test]
 fn demo_serves_routes_reloads_and_cleans_up() {
-    let mut demo = Demo::start();
+    let demo = Demo::start(&["--no-story"], "Press Ctrl-C");
     let proxy = demo.word_after("one proxy at ").to_owned();
-    let answers: Vec<String> = (0..30).map(|_| ask(&format!("{proxy}/"))).collect();
-    for backend in ["alpha", "beta", "gamma"] {
-        let by = answers
-            .iter()
-            .filter(|answer| answer.contains(backend))
-            .count();
-        assert!(by >= 5, "{backend} answered {by} of 30");
-    }
     let headers = ask(&format!("{proxy}/headers"));
     assert!(headers.contains("x-forwarded-for: 127.0.0.1"), "{headers}");
-    let routed = ask(&format!("{proxy}/api/"));
-    assert!(
-        routed.contains("quick") || routed.contains("slow"),
-        "{routed}"
-    );
+    assert!(demo.paste("weir explain").contains("cell-b"));
+    for command in [
+        "weir ctl status",
+        "weir ctl log",
+        "weir ctl backend drain",
+        "weir ctl backend ready",
+        "weir plan",
+    ] {
+        demo.paste(command);
+    }
 
     let certificate = fs::read_to_string(demo.word_after("--cacert ")).unwrap();
     let secure = demo.banner.split("https://").nth(1).unwrap();
@@ -575,6 +598,8 @@ fn demo_serves_routes_reloads_and_cleans_up() {
     let socket = demo.word_after("WEIR_ADMIN=").to_owned();
     let page = ask_socket(&socket, "GET /metrics", "");
     assert!(page.contains("weir_"), "{page}");
+    let status = ask_socket(&socket, "GET /v1/status", "");
+    assert!(status.contains("\"certificate_days_left\":8"), "{status}");
     let epoch = || {
         let status = ask_socket(&socket, "GET /v1/status", "");
         let published = status.split("\"published\":").nth(1);
@@ -589,7 +614,7 @@ fn demo_serves_routes_reloads_and_cleans_up() {
     assert!(log_in(admin, code).contains("{\"session\":"));
     assert!(log_in(admin, code).contains(" 401 "), "it logs in once");
 
-    let file = demo.word_after("  edit ").to_owned();
+    let file = demo.word_after("weir plan ").to_owned();
     let text = fs::read_to_string(&file).unwrap();
     fs::write(
         &file,
@@ -608,18 +633,37 @@ fn demo_serves_routes_reloads_and_cleans_up() {
     }
     assert!(ask(&format!("{proxy}/")).contains("200 OK"));
 
-    demo.signal(rustix::process::Signal::TERM);
-    assert_eq!(demo.child.wait().unwrap().code(), Some(0));
-    assert!(!PathBuf::from(file).exists(), "the demo removes its files");
+    demo.end(rustix::process::Signal::TERM);
+}
+
+#[test]
+fn demo_that_is_interrupted_in_its_story_cleans_up() {
+    Demo::start(&[], "[1/4]").end(rustix::process::Signal::INT);
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn every_step_of_the_demo_goes_as_expected() {
+    let demo = Demo::start(&[], "Press Ctrl-C");
+    for expected in [
+        "backend web/gamma is avoided",
+        "trial reverted",
+        "of them from mallory",
+        "4 of 4 steps went as expected",
+    ] {
+        assert!(demo.banner.contains(expected), "{}", demo.banner);
+    }
+    assert!(demo.paste("weir explain").contains("cell-c"));
+    demo.end(rustix::process::Signal::INT);
 }
 
 #[test]
 fn three_demo_nodes_form_a_cluster_and_share_changes() {
-    let mut demo = Demo::start_with(&["--nodes", "3"]);
+    let demo = Demo::start(&["--nodes", "3"], "Press Ctrl-C");
     let proxy = demo.word_after("one store at ").to_owned();
     assert!(ask(&format!("{proxy}/")).contains("200 OK"));
     let first = demo.word_after("WEIR_ADMIN=").to_owned();
-    let last = demo.word_after("curl --unix-socket ").to_owned();
+    let last = demo.word_after("weir ctl --admin ").to_owned();
     assert_ne!(first, last);
     let nodes = || ask_socket(&first, "GET /v1/status", "");
     let deadline = Instant::now() + PATIENCE;
@@ -627,14 +671,11 @@ fn three_demo_nodes_form_a_cluster_and_share_changes() {
         assert!(Instant::now() < deadline, "{}", nodes());
         std::thread::sleep(Duration::from_millis(20));
     }
-    let change = "PATCH /v1/groups/web?wait=cluster";
-    let answer = ask_socket(&last, change, "{\"retries\": 2}");
-    assert!(answer.contains("200 OK"), "{answer}");
+    demo.paste("weir ctl --admin");
     // The queried node learns about the others asynchronously.
     while nodes().matches("\"adopted\":2").count() < 3 {
         assert!(Instant::now() < deadline, "{}", nodes());
         std::thread::sleep(Duration::from_millis(20));
     }
-    demo.signal(rustix::process::Signal::TERM);
-    assert_eq!(demo.child.wait().unwrap().code(), Some(0));
+    demo.end(rustix::process::Signal::TERM);
 }

@@ -55,12 +55,14 @@ pub fn show_several(files: &[PathBuf], on_ready: impl FnOnce(Vec<ReadyNode>)) ->
     drop((ready, lives));
     // A node that cannot start drops its sender without sending.
     let readies: Vec<ReadyNode> = readies.iter().take(nodes.len()).collect();
-    if readies.len() == nodes.len() {
-        on_ready(readies);
-    } else {
-        signal_all(&nodes, ControlSignal::Stop);
-    }
-    if let Err(error) = relay_orders(&nodes, all_ended) {
+    let begin = || {
+        if readies.len() == nodes.len() {
+            on_ready(readies);
+        } else {
+            signal_all(&nodes, ControlSignal::Stop);
+        }
+    };
+    if let Err(error) = relay_orders(&nodes, all_ended, begin) {
         stderr::print_line(format_args!("weir cannot receive signals: {error}"));
         signal_all(&nodes, ControlSignal::Stop);
     }
@@ -144,8 +146,12 @@ fn establish(
         .map_err(io::Error::other)
 }
 
-/// Forwards signals until every node has ended.
-fn relay_orders(nodes: &[RunningNode], mut all_ended: queue::Receiver<()>) -> io::Result<()> {
+/// Forwards signals until every node has ended. Calls `begin` once no signal can be missed.
+fn relay_orders(
+    nodes: &[RunningNode],
+    mut all_ended: queue::Receiver<()>,
+    begin: impl FnOnce(),
+) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -153,6 +159,7 @@ fn relay_orders(nodes: &[RunningNode], mut all_ended: queue::Receiver<()>) -> io
         let mut hangup = signal(SignalKind::hangup())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
+        begin();
         loop {
             let order = tokio::select! {
                 _ = hangup.recv() => ControlSignal::Reload,

@@ -1,7 +1,9 @@
 //! `weir ctl` shows hanging requests, the busiest clients, rate limits and refused messages, and
 //! changes the logs of a running node.
 
-use crate::support::{Answer, Settings, Upstream, eventually};
+use std::time::Duration;
+
+use crate::support::{Answer, Settings, Upstream, eventually, eventually_within};
 
 #[test]
 fn hanging_request_is_listed_with_its_backend_and_closed() {
@@ -105,6 +107,43 @@ fn status_names_a_high_share_of_errors_and_a_removed_backend_is_gone_at_once() {
         proxy.api().get("/v1/status?backends").json()["backends"][0]["id"],
         "b2"
     );
+}
+
+#[test]
+fn status_lists_what_needs_attention_with_commands_that_work() {
+    let stuck = Upstream::scripted(|mut connection| while connection.try_request().is_ok() {});
+    let proxy = Settings::http_to(&[])
+        .member(&stuck, "id = \"b1\"")
+        .section(
+            "[[site]]\nname = \"broken\"\nhosts = \"broken\"\nreturn = { status = 500 }\n\
+             [[group]]\nname = \"dead\"\nbackends = [\"127.0.0.1:1\"]\n",
+        )
+        .start();
+    let ctl = proxy.ctl();
+    let mut client = proxy.client();
+    let mut wire = proxy.connect();
+    wire.send("GET / HTTP/1.1\r\nHost: shop\r\n\r\n");
+    let expected = [
+        "[critical] group dead: no backend is up",
+        "[critical] site broken: 100.0 % of the responses",
+        "[warning] backend app/b1 hangs: 1 request",
+    ];
+    eventually_within(Duration::from_secs(60), "all are listed", || {
+        for _ in 0..5 {
+            client.ask("GET / HTTP/1.1\r\nHost: broken\r\n\r\n");
+        }
+        std::thread::sleep(Duration::from_millis(500));
+        let shown = ctl.run("status");
+        let places = expected.map(|line| shown.find(line));
+        places[0].is_some() && places.is_sorted()
+    });
+    for item in proxy.status()["attention"].as_array().unwrap() {
+        let advice = item["advice"].as_str().unwrap();
+        assert!(
+            !ctl.run(advice.strip_prefix("weir ctl ").unwrap())
+                .is_empty()
+        );
+    }
 }
 
 #[test]

@@ -347,11 +347,18 @@ pub(crate) fn host_address(text: &str) -> Result<HostAddress, Refusal> {
     if let Some((scheme, rest)) = text.split_once("://") {
         let authority = rest.split('/').next().unwrap_or(rest);
         let port = if authority.contains(':') { "" } else { ":80" };
-        let what = match scheme {
-            "https" => "is a URL, but TLS is configured in [group.tls]",
-            _ => return refuse("is a URL", format!("write \"{authority}{port}\"")),
+        return match scheme {
+            "http" | "ws" | "tcp" => refuse("is a URL", format!("write \"{authority}{port}\"")),
+            "https" | "wss" | "grpcs" => {
+                refuse("is a URL, but TLS is configured in [group.tls]", EXAMPLES)
+            }
+            "grpc" | "h2c" => refuse("is a URL, but HTTP/2 is set by [group.http2]", EXAMPLES),
+            "fastcgi" | "fcgi" | "uwsgi" | "scgi" | "ajp" => refuse(
+                format!("needs {scheme}, which weir does not speak"),
+                "run an HTTP server in front of the application, and write that server's address",
+            ),
+            _ => refuse("is a URL", EXAMPLES),
         };
-        return refuse(what, EXAMPLES);
     }
     let Some((host, port)) = text.rsplit_once(':') else {
         return refuse(

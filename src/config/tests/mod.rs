@@ -422,6 +422,11 @@ fn backends_are_checked() {
             "\"http://app/x\" is a URL; fix: write \"app:80\"",
         ),
         (
+            "\"fastcgi://127.0.0.1:9000\"",
+            "\"fastcgi://127.0.0.1:9000\" needs fastcgi, which weir does not speak; fix: run an \
+             HTTP server in front of the application, and write that server's address",
+        ),
+        (
             "\"0.0.0.0:80\"",
             "\"0.0.0.0:80\" is not an address to connect to; fix: write \"127.0.0.1:80\" if the \
              backend is on this machine",

@@ -17,6 +17,7 @@
 //! changes and time bound how long it can delay that thread.
 
 mod access;
+mod attention;
 mod connection_limit;
 mod dashboard;
 mod inquiries;
@@ -37,6 +38,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+pub use attention::quoted;
 use axum::Router;
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -51,6 +53,7 @@ use weir_state::SystemTraffic;
 use weir_telemetry::exposition::BackendDetail;
 
 use self::access::Access;
+use self::attention::HangingScan;
 use self::profile::Profile;
 use self::recent::RecentTraffic;
 use self::streaming_body::PageSlots;
@@ -69,6 +72,7 @@ struct ApiContext {
     /// Samples of the time that requests took.
     profile: Profile,
     recent: RecentTraffic,
+    hanging: HangingScan,
     /// Start of the process.
     started: SystemTime,
 }
@@ -82,6 +86,7 @@ impl ApiContext {
             shares: status::Shares::default(),
             profile: Profile::default(),
             recent: RecentTraffic::new(),
+            hanging: HangingScan::default(),
             started: SystemTime::now(),
         }
     }

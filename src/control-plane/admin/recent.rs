@@ -1,5 +1,5 @@
-//! The traffic of the last minutes: the busiest clients and paths, and the share of errors of each
-//! listener.
+//! The traffic of the last minutes: the busiest clients and paths, and the errors of each listener
+//! and site.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
@@ -12,27 +12,47 @@ use weir_telemetry::top::{SketchSummary, TopHistory, TopKind};
 
 use crate::ApiContext;
 use crate::inquiries::WorkerReplies;
+use crate::status::site_counts;
 
 /// Longest time between two collections; a request to the API causes one, too.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Number of samples of the listeners that are kept: a minute.
+/// Number of samples that are kept: a minute.
 const SAMPLES_MAX: usize = 12;
 
-/// The share of 5xx above which a listener needs attention, as in the alert `WeirErrors`.
-const ERROR_PERCENT_MAX: u64 = 2;
+/// The responses of a listener or site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ResponseCounts {
+    pub(crate) all: u64,
+    /// Those with a status of 500 or above.
+    pub(crate) failed: u64,
+}
 
-/// Fewer errors in a minute are not reported, whatever their share is.
-const ERRORS_MIN: u64 = 5;
-
-/// The number of all responses of each listener, and of those with a status of 500 or above.
-type ListenerCounts = BTreeMap<Arc<str>, [u64; 2]>;
+pub(crate) type CountsByName = BTreeMap<Arc<str>, ResponseCounts>;
 
 pub(crate) struct RecentTraffic {
     started: Instant,
     top: Mutex<TopHistory>,
     /// The oldest first.
-    samples: Mutex<VecDeque<ListenerCounts>>,
+    samples: Mutex<VecDeque<ResponseSample>>,
+    /// The workers that did not reply to the last collection.
+    silent_workers: Mutex<Vec<usize>>,
+}
+
+/// The totals at one time.
+struct ResponseSample {
+    listeners: CountsByName,
+    /// Only sites that have had errors, and only if some listener has had one in the last minute.
+    sites: CountsByName,
+}
+
+impl ResponseCounts {
+    fn since(self, before: ResponseCounts) -> ResponseCounts {
+        ResponseCounts {
+            all: self.all.saturating_sub(before.all),
+            failed: self.failed.saturating_sub(before.failed),
+        }
+    }
 }
 
 impl RecentTraffic {
@@ -41,6 +61,7 @@ impl RecentTraffic {
             started: Instant::now(),
             top: Mutex::new(TopHistory::new(random_seed(), Duration::ZERO)),
             samples: Mutex::default(),
+            silent_workers: Mutex::default(),
         }
     }
 
@@ -53,12 +74,28 @@ impl RecentTraffic {
         let since = locked(&self.top).since(minutes);
         self.started.elapsed().saturating_sub(since)
     }
+
+    pub(crate) fn silent_workers(&self) -> Vec<usize> {
+        locked(&self.silent_workers).clone()
+    }
+
+    /// Returns the responses of sites with errors, from their first sample of the last minute to
+    /// the newest.
+    pub(crate) fn site_responses(&self) -> CountsByName {
+        let samples = locked(&self.samples);
+        let newest = samples.back().into_iter().flat_map(|sample| &sample.sites);
+        let grown = newest.filter_map(|(name, now)| {
+            let before = samples.iter().find_map(|sample| sample.sites.get(name))?;
+            Some((Arc::clone(name), now.since(*before)))
+        });
+        grown.collect()
+    }
 }
 
 /// Collects counts and samples until the task is aborted.
 pub(crate) async fn follow(sources: Arc<ApiContext>) {
     loop {
-        sample_listeners(&sources);
+        sample(&sources);
         collect(&sources).await;
         sleep(EVERY).await;
     }
@@ -72,73 +109,60 @@ pub(crate) async fn collect(sources: &Arc<ApiContext>) {
         let replies =
             WorkerReplies::to(&sources, |reply| Inquiry::Counts(random_seed(), reply)).await;
         let recent = &sources.recent;
+        *locked(&recent.silent_workers) = replies.silent();
         locked(&recent.top).add(replies.0.iter().flatten(), recent.started.elapsed());
     });
     let _ = task.await;
 }
 
-fn sample_listeners(sources: &ApiContext) {
+/// Returns the responses of each listener in the last minute.
+pub(crate) fn listener_responses(sources: &ApiContext) -> CountsByName {
+    let mut counts = listener_counts(sources);
+    if let Some(oldest) = locked(&sources.recent.samples).front() {
+        for (name, counts) in &mut counts {
+            *counts = counts.since(oldest.listeners.get(name).copied().unwrap_or_default());
+        }
+    }
+    counts
+}
+
+fn sample(sources: &ApiContext) {
+    // Counting by site visits every route and backend, which a node without errors is spared.
+    let responses = listener_responses(sources);
+    let has_errors = responses.values().any(|counts| counts.failed > 0);
+    let view = sources.node.view.load_full().filter(|_| has_errors);
+    let mut sites = view.map(|view| site_counts(&view)).unwrap_or_default();
+    // The errors of an only site are those of its listeners.
+    let has_several = sites.len() > 1;
+    sites.retain(|(_, counts)| has_several && counts.failed > 0);
+    let sample = ResponseSample {
+        listeners: listener_counts(sources),
+        sites: sites.into_iter().collect(),
+    };
     let mut samples = locked(&sources.recent.samples);
     if samples.len() > SAMPLES_MAX {
         samples.pop_front();
     }
-    samples.push_back(listener_counts(sources));
+    samples.push_back(sample);
 }
 
-fn listener_counts(sources: &ApiContext) -> ListenerCounts {
+fn listener_counts(sources: &ApiContext) -> CountsByName {
     let view = sources.node.view.load();
     let listeners = view.iter().flat_map(|view| view.listeners());
-    let counts = listeners.filter(|entry| entry.live).map(|entry| {
-        let all = entry.stats.sum(|worker| worker.requests.total());
-        let failed = entry.stats.sum(|worker| worker.requests.failed());
-        (Arc::clone(&entry.name), [all, failed])
-    });
-    counts.collect()
-}
-
-/// Returns a sentence for each listener with a high share of errors in the last minute.
-pub(crate) fn failing_listeners(sources: &ApiContext) -> Vec<String> {
-    let samples = locked(&sources.recent.samples);
-    let before = samples.front().cloned().unwrap_or_default();
-    error_texts(&listener_counts(sources), &before)
-}
-
-fn error_texts(now: &ListenerCounts, before: &ListenerCounts) -> Vec<String> {
-    let texts = now.iter().filter_map(|(name, now)| {
-        let before = before.get(name).copied().unwrap_or_default();
-        let [all, failed] = [0, 1].map(|at| now[at].saturating_sub(before[at]));
-        (failed >= ERRORS_MIN && 100 * failed > ERROR_PERCENT_MAX * all).then(|| {
-            let percent = 100.0 * failed as f64 / all.max(failed) as f64;
-            format!(
-                "listener {name}: {percent:.1} % of the responses in the last minute are 5xx \
-                 ({failed} of {all})"
-            )
-        })
-    });
-    texts.collect()
+    let mut by_name = CountsByName::new();
+    // A listener has an entry for each of its addresses.
+    for entry in listeners.filter(|entry| entry.live) {
+        let counts = by_name.entry(Arc::clone(&entry.name)).or_default();
+        counts.all += entry.stats.sum(|worker| worker.requests.total());
+        counts.failed += entry.stats.sum(|worker| worker.requests.failed());
+    }
+    by_name
 }
 
 fn random_seed() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn listener_needs_attention_above_two_percent_of_errors_since_the_oldest_sample() {
-        let before = ListenerCounts::from([("web".into(), [1000, 900])]);
-        let texts = |all, failed| error_texts(&[("web".into(), [all, failed])].into(), &before);
-        assert!(texts(2000, 920).is_empty());
-        assert!(texts(1004, 904).is_empty(), "too few to tell");
-        assert_eq!(
-            texts(2000, 921),
-            ["listener web: 2.1 % of the responses in the last minute are 5xx (21 of 1000)"]
-        );
-    }
 }

@@ -434,7 +434,7 @@ impl Controller {
         }
         let Err(error) = self
             .handle
-            .change(operations, ChangeConditions::default())
+            .change(operations, ChangeConditions::by("Kubernetes"))
             .await
         else {
             return ChangeVerdict::Made;

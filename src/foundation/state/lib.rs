@@ -5,6 +5,7 @@
 //! from small sums over their own fields. Counters are totals, never rates: clients subtract two
 //! responses, so any number of them can poll at any interval.
 
+mod attention;
 mod backend;
 mod change;
 mod explanation;
@@ -23,6 +24,7 @@ use std::borrow::Cow;
 use schemars::Schema;
 use schemars::generate::SchemaSettings;
 
+pub use attention::{AttentionItem, AttentionKind, AttentionSubject, Severity};
 pub use backend::{
     AgentQuery, AgentState, Backend, BackendDetails, Backends, BreakerState, BreakerTries,
     CheckState, DrainState, EjectionState, Heartbeat, LoadFigures, Observer, Observers, Opinion,

@@ -66,8 +66,6 @@ pub struct RequestList {
     pub items: Vec<RequestInProgress>,
     /// The number of requests that match, by phase; tunnels included.
     pub phases: BTreeMap<String, u64>,
-    /// One sentence for each backend at which requests hang.
-    pub attention: Vec<String>,
     /// Workers that did not respond, whose requests are missing.
     pub silent_workers: Vec<usize>,
 }
@@ -198,8 +196,6 @@ pub struct Busiest {
     pub hosts: Vec<RankedName>,
     /// Each as `GROUP/ID`.
     pub backends: Vec<RankedName>,
-    /// One sentence for each client that sends most requests, or is often refused.
-    pub attention: Vec<String>,
 }
 
 /// A client, path, host or backend with its requests.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Backend, Latency, SystemTraffic, Transition, Word, is_default};
+use crate::{AttentionItem, Backend, Latency, SystemTraffic, Transition, Word, is_default};
 
 /// The response of `/v1/status`.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
@@ -21,11 +21,8 @@ pub struct Status {
     pub cluster: Vec<Member>,
     /// The requests of all nodes together in the last minute.
     pub system: SystemTraffic,
-    /// One sentence for each overloaded group, for each listener of this node with a high share of
-    /// errors, for the first five backends that are avoided, and for shard keys that are too large
-    /// for any group.
-    #[serde(default)]
-    pub attention: Vec<String>,
+    /// What needs attention, the worst first: at most 20 items, and at most three of a kind.
+    pub attention: Vec<AttentionItem>,
     pub profile: Profile,
     pub overload: Overload,
     pub access_log: Option<AccessLog>,
@@ -72,8 +69,6 @@ pub struct Node {
     pub upgrades_failed: u64,
     pub resolve_failures: u64,
     pub backends_file_failures: u64,
-    /// Certificates that cannot be used or expire soon, each with the reason.
-    pub certificate_troubles: Vec<String>,
     /// Days until the first certificate expires.
     pub certificate_days_left: Option<i64>,
     pub cpu_seconds: f64,

@@ -1,5 +1,5 @@
-//! `weir demo --nodes N`: the same backends behind several nodes, which share a store in memory and
-//! communicate over the loopback interface, as nodes on several machines would over a network.
+//! `weir demo --nodes N`: the same clients and backends with several nodes, which share a store in
+//! memory and communicate over the loopback interface, as nodes on several machines would.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -8,31 +8,26 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use weir_admin::random_token;
-use weir_cli::{Demo, Exit, output, stderr};
+use weir_cli::{Demo, Exit, output};
 use weir_control::startup::setup::ReadyNode;
 
-use super::{NodeAddresses, Stage, configuration, start_backends, write_certificate};
+use super::configuration::{NodeAddresses, configuration};
+use super::stage::Stage;
 
-/// Runs the demonstration until Ctrl-C.
-pub(super) fn run(demo: &Demo, count: u8) -> Exit {
-    match prepare(demo, count) {
-        Ok((stage, files)) => crate::show_several(&files, |readies| explain(&readies, &stage)),
-        Err(error) => {
-            stderr::print_line(format_args!("weir demo cannot start: {error}"));
-            Exit::Start
-        }
-    }
+/// Runs the demo until Ctrl-C.
+pub(super) fn run(demo: &Demo, count: u8, mut stage: Stage) -> io::Result<Exit> {
+    let files = prepare(demo, count, &mut stage)?;
+    Ok(crate::show_several(&files, |readies| {
+        begin(&readies, &stage)
+    }))
 }
 
-/// Starts the backends and writes a configuration file for each node.
-fn prepare(demo: &Demo, count: u8) -> io::Result<(Stage, Vec<PathBuf>)> {
-    let backends = start_backends()?;
-    let mut stage = Stage::make()?;
-    let key = stage.directory.join("cluster.key");
+/// Writes a configuration file for each node.
+fn prepare(demo: &Demo, count: u8, stage: &mut Stage) -> io::Result<Vec<PathBuf>> {
+    let key = stage.path("cluster.key");
     fs::write(&key, random_token()?)?;
     let listen = demo.listen.map_or_else(|| stage.reserve_port(), Ok)?;
     let secure = stage.reserve_port()?;
-    let certificate = write_certificate(&stage)?;
     let peers = cluster_addresses(count)?;
     let mut files = Vec::new();
     for (number, bind) in (1..).zip(&peers) {
@@ -42,18 +37,18 @@ fn prepare(demo: &Demo, count: u8) -> io::Result<(Stage, Vec<PathBuf>)> {
             admin: stage.reserve_port()?,
             socket: stage.socket(&format!("n{number}")),
         };
-        let mut text = configuration(&addresses, count, &certificate, &backends)?;
+        let mut text = configuration(stage, &addresses, count)?;
         let _ = write!(
             text,
             "\n[cluster]\nnode = \"n{number}\"\nbind = \"{bind}\"\nseeds = [\"{}\"]\n\
              key_file = {key:?}\n",
             peers[0]
         );
-        let file = stage.directory.join(format!("weir-{number}.toml"));
+        let file = stage.path(&format!("weir-{number}.toml"));
         fs::write(&file, text)?;
         files.push(file);
     }
-    Ok((stage, files))
+    Ok(files)
 }
 
 /// Returns a free UDP address for each node.
@@ -74,42 +69,40 @@ fn cluster_addresses(count: u8) -> io::Result<Vec<SocketAddr>> {
     Ok(free)
 }
 
-fn explain(readies: &[ReadyNode], stage: &Stage) {
-    let proxy = readies.first().and_then(|ready| ready.listeners.first());
-    let Some((_, proxy)) = proxy else {
+fn begin(readies: &[ReadyNode], stage: &Stage) {
+    let Some(traffic) = readies.first().and_then(|ready| stage.start_traffic(ready)) else {
         return;
     };
+    traffic.calm_down();
+    let proxy = traffic.proxy();
     let count = readies.len();
-    let pid = std::process::id();
-    let sockets = ["n1".to_owned(), format!("n{count}")].map(|node| stage.socket(&node));
-    let [first, last] = sockets.each_ref().map(|socket| socket.display());
-    let mut text = format!(
+    let shell = stage.shell("n1");
+    let export = shell.export_line();
+    let last = shell.path(&format!("n{count}.sock"));
+    let links = readies
+        .iter()
+        .filter_map(|ready| ready.login_link.as_deref());
+    let dashboards = links.collect::<Vec<_>>().join("\n  ");
+    output::print(&format!(
         "\
-weir demo is ready: 5 backends, 2 groups, {count} nodes with one store at http://{proxy}
+weir demo is ready: 4 sites behind {count} nodes with one store at http://{proxy}
+The clients and backends are simulated in this process. The nodes are real ones.
 
-  curl http://{proxy}/              any node responds: the kernel spreads connections
+The dashboards of the nodes (each link works for one login):
+  {dashboards}
 
-  export WEIR_ADMIN={first}
-  weir ctl node list                the nodes as seen by n1; works on every node
-  curl --unix-socket {last} http://weir/v1/status
-                                    the epoch of every worker of every node
-  curl --unix-socket {last} -X PATCH \\
-    -H 'Content-Type: application/json' -d '{{\"policy\": \"least_connections\"}}' \\
-    'http://weir/v1/groups/web?wait=cluster'
-                                    changed on n{count}; returns when all nodes have applied it
+Things to try:
 
+  {export}
+
+  # Any node responds: the kernel spreads the connections.
+  curl http://{proxy}/
+
+  # Make a change on n{count}, and see on n1 that all nodes have it.
+  weir ctl --admin {last} group set web retries=2 --wait=cluster
+  weir ctl node list
+
+Press Ctrl-C to stop.
 "
-    );
-    for dashboard in readies.iter().filter_map(|ready| ready.login_link.as_ref()) {
-        text += &format!("  {dashboard}\n");
-    }
-    text += "  the dashboards of the nodes; each link works for one login\n";
-    text += &format!(
-        "
-  kill -TERM {pid}                  to drain and exit
-  Ctrl-C                            to exit immediately
-
-"
-    );
-    output::print(&text);
+    ));
 }

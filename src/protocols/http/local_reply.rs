@@ -28,6 +28,9 @@ pub struct LocalReply<'a> {
     pub head_only: bool,
     /// The gRPC status to send. A gRPC client expects it instead of an HTTP status and a body.
     pub grpc_status: Option<GrpcStatus>,
+    /// True if weir rejects the request before routing it. Only then does a 204 or 405 have an
+    /// Allow field: weir does not know which methods the resource behind a route supports.
+    pub is_about_proxy: bool,
     /// Seconds for Retry-After (RFC 9110 10.2.3).
     pub retry_after: Option<u32>,
     /// Request ID to send as X-Request-Id.
@@ -51,6 +54,7 @@ impl<'a> LocalReply<'a> {
             close: false,
             head_only: false,
             grpc_status: None,
+            is_about_proxy: false,
             retry_after: None,
             request_id: None,
             own: &[],
@@ -86,7 +90,7 @@ pub fn write_local_reply(out: &mut Vec<u8>, answer: &LocalReply<'_>, date: &[u8]
     if answer.status >= 400 {
         write_field(out, b"Cache-Control", b"no-store");
     }
-    if matches!(answer.status, 204 | 405) {
+    if answer.is_about_proxy && matches!(answer.status, 204 | 405) {
         write_field(out, b"Allow", ALLOW);
     }
     if let Some(seconds) = answer.retry_after {

@@ -28,7 +28,7 @@ pub use client_certificate::{ClientCertificate, hex};
 pub use client_handshake::{ClientHandshake, ClientVerdict};
 pub use files::{SharedTls, TlsFiles};
 pub use quic_session::QuicSession;
-pub use self_signed::{SelfSigned, self_signed};
+pub use self_signed::{SelfSigned, self_signed, self_signed_until};
 pub use server::{ServerTls, Verification};
 pub use session::{HANDSHAKE_BYTES_MAX, Output, PeerMistake, RECORD_BYTES_MAX, Session, TlsError};
 pub use tickets::TicketKeys;

@@ -2,11 +2,15 @@
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::Duration;
 
 use imbl::OrdMap;
-use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, date_time_ymd,
+};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
+use weir_base::date::date_of;
 use weir_config::{Config, SiteConfig};
 
 use crate::server::provider;
@@ -138,7 +142,7 @@ fn made(
 ) -> Option<Arc<CertifiedKey>> {
     let made = certificate.made.get_or_init(|| {
         let (key, loaded) = KEY.as_ref()?;
-        let certificate = sign(names(), key).ok()?;
+        let certificate = params_of(&names()).ok()?.self_signed(key).ok()?;
         let chain = vec![certificate.der().clone()];
         Some(Arc::new(CertifiedKey::new(chain, Arc::clone(loaded))))
     });
@@ -150,20 +154,37 @@ fn made(
 /// # Errors
 /// If a name is invalid, or there is no randomness.
 pub fn self_signed(names: &[&str]) -> Result<(String, String), String> {
-    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+    with_new_key(params_of(names)?)
+}
+
+/// Like [`self_signed`], but the certificate expires on the day of `until`, a time since 1970.
+///
+/// # Errors
+/// If a name is invalid, or there is no randomness.
+pub fn self_signed_until(names: &[&str], until: Duration) -> Result<(String, String), String> {
+    let (year, month, day) = date_of(until.as_secs() / (24 * 3600));
+    let mut params = params_of(names)?;
+    params.not_after = date_time_ymd(year.min(9996) as i32, month as u8, day as u8);
+    with_new_key(params)
+}
+
+fn with_new_key(params: CertificateParams) -> Result<(String, String), String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())?;
-    let certificate = sign(names, &key)?;
+    let certificate = params
+        .self_signed(&key)
+        .map_err(|error| error.to_string())?;
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-fn sign(names: Vec<String>, key: &KeyPair) -> Result<rcgen::Certificate, String> {
+fn params_of(names: &[impl ToString]) -> Result<CertificateParams, String> {
+    let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
     // curl refuses certificates without an issuer.
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name
         .push(DnType::CommonName, "weir (self-signed)");
-    params.self_signed(key).map_err(|error| error.to_string())
+    Ok(params)
 }
 
 #[cfg(test)]

@@ -114,7 +114,7 @@ pub enum Command {
     Config(ConfigArgs),
     /// Query and reconfigure a running node
     Ctl(Ctl),
-    /// Start a demo: a proxy with a few backends
+    /// Start a demo with its own backends and traffic, and watch weir handle four incidents
     Demo(Demo),
     /// Show how a request would be routed, without sending it
     Explain(Explain),
@@ -213,6 +213,9 @@ pub struct Demo {
     /// Number of nodes: a cluster with a shared store, all in this process
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: Option<u8>,
+    /// Skip the incidents, and only serve the traffic; implied by --nodes
+    #[arg(long)]
+    pub no_story: bool,
 }
 
 /// Arguments of `weir export`.

@@ -21,7 +21,8 @@ section! {
         /// "https://acme-staging-v02.api.letsencrypt.org/directory".
         directory: Arc<str> = "https://acme-v02.api.letsencrypt.org/directory".into(), as directory;
         /// PEM file with the CA certificates for verifying the directory's certificate. Default:
-        /// those that the system trusts.
+        /// those that the system trusts. With this key, or if the directory's own host is not
+        /// public, weir also orders for hosts below private domains such as .internal and .lan.
         ca_file: Option<PathBuf>, like "/etc/weir/private-ca.pem";
         /// File that keeps the certificates and their private keys. Not used with [store], which
         /// keeps them instead.

@@ -20,27 +20,31 @@ use crate::reader::value::{Data, Value};
 use crate::sections::listener::Protocol;
 use crate::sections::node::store::StoreConfig;
 
-/// Domains for which no public authority issues certificates: those of RFC 6761, 6762 (with the
-/// private ones of its appendix G), 7686 and 9476, and `.internal`, which ICANN has reserved.
-const RESERVED: [&str; 18] = [
+/// Domains for which no CA is asked: those of RFC 6761, 7686 and 9476.
+const RESERVED: [&str; 9] = [
     "alt",
-    "arpa",
-    "corp",
     "example",
     "example.com",
     "example.net",
     "example.org",
+    "invalid",
+    "localhost",
+    "onion",
+    "test",
+];
+
+/// Domains for which only a private CA issues certificates: those of RFC 6762 (with its appendix
+/// G) and 8375, and `.internal`, which ICANN has reserved.
+const PRIVATE: [&str; 9] = [
+    "arpa",
+    "corp",
     "home",
     "internal",
     "intranet",
-    "invalid",
     "lan",
     "local",
-    "localhost",
-    "onion",
-    "private",
-    "test",
     "localdomain",
+    "private",
 ];
 
 /// The certificate that an operator has chosen for a site.
@@ -109,7 +113,7 @@ impl Config {
         let hosts = self
             .sites
             .iter()
-            .flat_map(|site| self.public_hosts_of(site));
+            .flat_map(|site| self.orderable_hosts_of(site));
         self.without_taken(hosts.collect())
     }
 
@@ -125,7 +129,7 @@ impl Config {
                 hosts.retain(|host| {
                     let sites = index.hosts.get(&Some(HostPattern::Exact((*host).into())));
                     let mut sites = sites.into_iter().flatten().map(|at| &self.sites[*at]);
-                    sites.any(|site| self.public_hosts_of(site).any(|own| own == *host))
+                    sites.any(|site| self.orderable_hosts_of(site).any(|own| own == *host))
                 });
                 self.without_taken(hosts)
             }
@@ -138,13 +142,22 @@ impl Config {
     }
 
     /// Returns the hosts of a site for which certificates are ordered, unless there are some.
-    pub fn public_hosts_of<'s>(&self, site: &'s SiteConfig) -> impl Iterator<Item = &'s str> {
+    pub fn orderable_hosts_of<'s>(&self, site: &'s SiteConfig) -> impl Iterator<Item = &'s str> {
         let orders = site.certificate.is_none() && self.is_served_over_tls(site);
         let hosts = site.hosts.iter().take_while(move |_| orders);
-        hosts.filter_map(|host| match host {
-            HostPattern::Exact(name) => Some(&**name).filter(|name| is_public(name)),
+        let has_private_ca = self.has_private_ca();
+        hosts.filter_map(move |host| match host {
+            HostPattern::Exact(name) => is_orderable(name, has_private_ca).then_some(&**name),
             HostPattern::Wildcard(_) => None,
         })
+    }
+
+    /// Reports whether the CA of `[acme]` is a private one: the system does not trust it, or its own
+    /// name is not public.
+    fn has_private_ca(&self) -> bool {
+        let url = self.acme.directory.trim_start_matches("https://");
+        let host = url.split([':', '/']).next().unwrap_or(url);
+        self.acme.ca_file.is_some() || !is_orderable(host, false)
     }
 
     fn without_taken<'h>(&self, mut hosts: BTreeSet<&'h str>) -> BTreeSet<&'h str> {
@@ -192,11 +205,14 @@ impl Config {
     }
 }
 
-/// Reports whether public authorities issue certificates for a host name.
-fn is_public(name: &str) -> bool {
-    let is_reserved = RESERVED
-        .iter()
-        .filter_map(|domain| name.strip_suffix(domain))
-        .any(|rest| rest.is_empty() || rest.ends_with('.'));
-    name.contains('.') && !name.contains('_') && name.parse::<IpAddr>().is_err() && !is_reserved
+/// Reports whether a CA issues certificates for a host name.
+fn is_orderable(name: &str, is_private_ca: bool) -> bool {
+    let is_in = |domains: &[&str]| {
+        let mut rests = domains
+            .iter()
+            .filter_map(|domain| name.strip_suffix(domain));
+        rests.any(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    let is_name = name.contains('.') && !name.contains('_') && name.parse::<IpAddr>().is_err();
+    is_name && !is_in(&RESERVED) && (is_private_ca || !is_in(&PRIVATE))
 }

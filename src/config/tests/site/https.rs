@@ -41,7 +41,7 @@ fn site_without_http_listener_is_served_on_ports_80_and_443() {
 }
 
 #[test]
-fn only_public_names_without_a_certificate_get_one_each() {
+fn only_orderable_names_without_a_certificate_get_one_each() {
     let ordered = |text: &str| -> Vec<String> {
         let config = sound(text);
         let hosts = config.automatic_hosts();
@@ -51,6 +51,17 @@ fn only_public_names_without_a_certificate_get_one_each() {
                  \"::1\", \"db.internal\", \"nas.local\", \"x.test\", \"example.org\", \
                  \"www.example.com\", \"anexample.org\"]";
     assert_eq!(ordered(&site(hosts)), ["a.net", "anexample.org", "b.net"]);
+    for (acme, is_private) in [
+        ("ca_file = \"/ca.pem\"", true),
+        ("directory = \"https://ca.internal:9000/acme\"", true),
+        ("directory = \"https://ca.net/acme.internal\"", false),
+    ] {
+        let mut found = ordered(&format!("{}[acme]\n{acme}\n", site(hosts)));
+        let private = found.split_off(3);
+        assert_eq!(found, ["a.net", "anexample.org", "b.net"]);
+        let expected = ["db.internal", "nas.local"];
+        assert_eq!(private, expected[..if is_private { 2 } else { 0 }]);
+    }
     let explicit = "[[certificate]]\nnames = \"a.net\"\n";
     assert_eq!(
         ordered(&(site(hosts) + explicit)),

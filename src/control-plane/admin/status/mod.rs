@@ -9,12 +9,13 @@ mod shards;
 mod sites;
 mod trial;
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 pub(super) use backends::{BackendFilter, backend_counters, backends, state_name};
 pub(super) use listeners::listener_counters;
 pub(super) use shards::Shares;
-pub(super) use sites::SiteFilter;
+pub(super) use sites::{SiteFilter, site_counts};
 pub(super) use trial::trial;
 use weir_balance::table::Group;
 use weir_config::{AddressRefusal, PolicyKind};
@@ -23,16 +24,13 @@ use weir_state as state;
 use weir_telemetry::quantiles::{Buckets, Quantiles};
 use weir_telemetry::totals::overload_totals;
 
-use super::ApiContext;
+use super::{ApiContext, attention};
 use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
 use weir_control::tables::metadata::TableMetadata;
 use weir_control::tables::publisher::{LifecyclePhase, PublishProgress};
 use weir_runtime::clock::unix_time;
 use weir_store::{Following, Reachability};
-
-/// Maximum number of avoided backends among the things that need attention.
-const AVOIDED_MAX: usize = 5;
 
 /// Maximum number of health transitions returned: the latest ones of all backends together.
 const EVENTS_MAX: usize = 50;
@@ -47,10 +45,11 @@ pub(super) fn phase_name(phase: LifecyclePhase) -> &'static str {
 
 /// Returns the response of `/v1/status`, with the selected backends and sites.
 pub(super) async fn status(
-    sources: &ApiContext,
+    sources: &Arc<ApiContext>,
     filter: Option<&BackendFilter>,
     site_filter: Option<&SiteFilter>,
 ) -> state::Status {
+    attention::scan_for_hanging(sources).await;
     let current = sources.node.view.load_full();
     let view = current.as_deref();
     let shards = match view {
@@ -65,11 +64,7 @@ pub(super) async fn status(
         _ => (Vec::new(), 0),
     };
     let groups = view.map(|view| groups(view, health)).unwrap_or_default();
-    let mut attention = overload::sentences(&groups);
-    attention.extend(super::recent::failing_listeners(sources));
-    attention.extend(health.avoided(AVOIDED_MAX));
-    attention.extend(sources.node.monitor.shard_keys().attention());
-    state::Status {
+    let mut status = state::Status {
         at_ms: millis_since_1970(),
         node: node::this(sources, &progress),
         epoch: epoch(sources, &progress),
@@ -82,7 +77,7 @@ pub(super) async fn status(
             .map(|following| store(following, sources)),
         cluster: members::all(sources),
         system: sources.system(),
-        attention,
+        attention: Vec::new(),
         profile: super::profile::show(sources),
         overload: overload_totals(&sources.node.workers),
         access_log: sources
@@ -112,7 +107,9 @@ pub(super) async fn status(
             .iter()
             .map(|policy| policy.name().into())
             .collect(),
-    }
+    };
+    status.attention = attention::list(sources, view, &status);
+    status
 }
 
 fn epoch(sources: &ApiContext, progress: &PublishProgress) -> state::Epoch {

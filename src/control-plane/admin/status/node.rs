@@ -1,22 +1,18 @@
 //! This node, and the load of each of its workers.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use weir_base::id::WorkerId;
-use weir_control::certificates::{days_left, expiry_warnings};
+use weir_control::certificates::days_left;
 use weir_control::process;
 use weir_control::tables::metadata::TableMetadata;
 use weir_control::tables::publisher::PublishProgress;
 use weir_link::control_side::WorkerState;
 use weir_runtime::clock::unix_time;
 use weir_state as state;
-use weir_tls::TlsFiles;
 
 use super::phase_name;
 use crate::{ApiContext, VERSION};
-
-/// Maximum number of unusable certificates that are listed.
-const TROUBLES_MAX: usize = 10;
 
 pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::Node {
     let process = process::facts(sources.started);
@@ -40,7 +36,6 @@ pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::N
         upgrades_failed: control.upgrade_failures.read(),
         resolve_failures: control.resolve_failures.read(),
         backends_file_failures: control.file_failures.read(),
-        certificate_troubles: certificate_troubles(files, now),
         certificate_days_left: days
             .filter_map(|source| Some(days_left(source.certificate.as_ref()?, now)))
             .min(),
@@ -49,16 +44,6 @@ pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::N
         open_fds: process.open_fds,
         max_fds: process.max_fds,
     }
-}
-
-fn certificate_troubles(files: &TlsFiles, now: Duration) -> Vec<String> {
-    let sources = files.certificates.sources().iter();
-    let broken =
-        sources.filter_map(|source| Some(format!("{}: {}", source.place, source.error.as_ref()?)));
-    broken
-        .take(TROUBLES_MAX)
-        .chain(expiry_warnings(files, now))
-        .collect()
 }
 
 pub(super) fn workers(

@@ -4,10 +4,7 @@ use weir_balance::backends::restart::RestartPhase;
 use weir_balance::table::Group;
 use weir_config::QueueOrder;
 use weir_runtime::clock::unix_time;
-use weir_state::{self as state, GroupAutoLimit, GroupOverload};
-
-/// Maximum number of overloaded groups that are described in a sentence.
-const SENTENCES_MAX: usize = 10;
+use weir_state::{GroupAutoLimit, GroupOverload};
 
 /// Returns the state of a group whose queue is congested, unless its backends are restarting.
 pub(super) fn of_group(group: &Group) -> Option<GroupOverload> {
@@ -39,42 +36,4 @@ pub(super) fn auto_limit(group: &Group) -> Option<GroupAutoLimit> {
         limit: state.limit,
         base_micros: state.base.map(|base| base.as_micros() as u64),
     })
-}
-
-/// Returns a sentence for each of the first overloaded groups.
-pub(super) fn sentences(groups: &[state::Group]) -> Vec<String> {
-    let sentences = groups
-        .iter()
-        .flat_map(|group| [sentence(group), auto_limit_sentence(group)])
-        .flatten();
-    sentences.take(SENTENCES_MAX).collect()
-}
-
-fn sentence(group: &state::Group) -> Option<String> {
-    let overload = group.overload.as_ref()?;
-    let mut text = format!("group {} is overloaded", group.name);
-    if let Some(limit) = overload.limit {
-        text += &format!(" (limit {limit})");
-    }
-    text += &format!(": {} waiting", group.waiting);
-    if let Some(key) = &overload.key {
-        text += &format!(", {} of them from {key}", overload.key_waiting);
-        if let Some(client) = overload.client.as_ref().filter(|client| *client != key) {
-            text += &format!(" at {client}");
-        }
-    }
-    text += &format!("; {} first", overload.order);
-    Some(text)
-}
-
-fn auto_limit_sentence(group: &state::Group) -> Option<String> {
-    let found = group.auto_limit.as_ref()?;
-    let mut text = format!(
-        "group {} is limited to {} requests in flight by requests_max = \"auto\"",
-        group.name, found.limit?
-    );
-    if let Some(micros) = found.base_micros {
-        text += &format!("; base {} ms", (micros + 500) / 1000);
-    }
-    Some(text)
 }

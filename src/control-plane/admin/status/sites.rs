@@ -15,6 +15,7 @@ use weir_state as state;
 use weir_telemetry::stats::StatusCounts;
 
 use super::listeners::leads_to;
+use crate::recent::ResponseCounts;
 
 /// Maximum number of sites that a response contains.
 const SITES_MAX: usize = 100;
@@ -59,6 +60,34 @@ pub(super) fn sites(
     filter: &SiteFilter,
     directory: &Path,
 ) -> (Vec<state::Site>, usize) {
+    let mut found = select(view, filter);
+    found.sort_by(|a, b| {
+        let order = b.requests.cmp(&a.requests);
+        order.then_with(|| a.config.name.cmp(&b.config.name))
+    });
+    let count = found.len();
+    found.truncate(SITES_MAX);
+    let shown = found
+        .into_iter()
+        .map(|found| found.state(view, filter.hosts_max(), directory))
+        .collect();
+    (shown, count)
+}
+
+/// Returns the name of each site, with the number of its responses and of its 5xx responses.
+pub(crate) fn site_counts(view: &TableMetadata) -> Vec<(Arc<str>, ResponseCounts)> {
+    let all = select(view, &SiteFilter::Containing(String::new()));
+    let counts = all.iter().map(|site| {
+        let counts = ResponseCounts {
+            all: site.requests,
+            failed: site.failures,
+        };
+        (Arc::clone(&site.config.name), counts)
+    });
+    counts.collect()
+}
+
+fn select<'t>(view: &'t TableMetadata, filter: &SiteFilter) -> Vec<SelectedSite<'t>> {
     let mut found: Vec<SelectedSite<'_>> = Vec::new();
     let mut positions = HashMap::new();
     for listener in view.table.listeners.iter().flatten() {
@@ -76,17 +105,7 @@ pub(super) fn sites(
         }
     }
     count_requests(view, &mut found);
-    found.sort_by(|a, b| {
-        let order = b.requests.cmp(&a.requests);
-        order.then_with(|| a.config.name.cmp(&b.config.name))
-    });
-    let count = found.len();
-    found.truncate(SITES_MAX);
-    let shown = found
-        .into_iter()
-        .map(|found| found.state(view, filter.hosts_max(), directory))
-        .collect();
-    (shown, count)
+    found
 }
 
 struct SelectedSite<'t> {

@@ -20,7 +20,7 @@ mod monitor;
 mod objects;
 mod pages;
 mod plan;
-mod rate_limits;
+pub(crate) mod rate_limits;
 mod reload;
 mod requests;
 mod rpc;
@@ -29,7 +29,7 @@ mod shortcuts;
 mod store;
 #[cfg(test)]
 mod tests;
-mod top;
+pub(crate) mod top;
 mod transaction;
 mod trial;
 mod waiting;

@@ -78,7 +78,7 @@ struct ClientCounters<'t> {
 }
 
 /// Returns all rate limits by their ids.
-pub(super) fn limits_of(table: &Table) -> BTreeMap<u64, &ClientRate> {
+pub(crate) fn limits_of(table: &Table) -> BTreeMap<u64, &ClientRate> {
     let listeners = table.listeners.iter().flatten();
     let rules = listeners.flat_map(|listener| {
         let of_sites = listener.sites.iter().flat_map(|site| {
@@ -92,7 +92,7 @@ pub(super) fn limits_of(table: &Table) -> BTreeMap<u64, &ClientRate> {
 }
 
 /// Returns the clients that were refused with the number of times, the highest first.
-pub(super) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
+pub(crate) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
     let each = limited
         .keys()
         .filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));

@@ -2,7 +2,6 @@
 //! node, and the last messages that it has refused.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +11,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_base::limits::REFUSED_KEPT_MAX;
-use weir_control::tables::metadata::TableMetadata;
-use weir_link::connection_dump::{HangingRequests, Inquiry, RequestFilter};
+use weir_link::connection_dump::{Inquiry, RequestFilter};
 use weir_state::{ClosedConnections, RefusedMessage, RefusedMessages, RequestList, RequestPhase};
-use weir_telemetry::quantiles::quantiles;
 
 use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
@@ -29,9 +26,6 @@ use crate::problem::bad_request;
 /// The default and the maximum of `limit`.
 const ROWS: usize = 50;
 const ROWS_MAX: usize = 1000;
-
-/// Maximum number of backends that are reported because requests hang there.
-const HANGING_MAX: usize = 5;
 
 /// The conditions on requests and connections, as a query or a body has them.
 #[derive(Default, Deserialize, PartialEq)]
@@ -94,54 +88,16 @@ pub(super) async fn list(
         silent_workers: replies.silent(),
         ..RequestList::default()
     };
-    let mut hanging = BTreeMap::<_, HangingRequests>::new();
     for dump in replies.received() {
         list.items.extend(dump.rows);
         let phases = RequestPhase::ALL.into_iter().zip(dump.phases);
         for (phase, count) in phases.filter(|(_, count)| *count > 0) {
             *list.phases.entry(phase.name().to_owned()).or_default() += count;
         }
-        for (place, more) in dump.hanging {
-            hanging.entry(place).or_default().add(more);
-        }
     }
     list.items.sort_by_key(|row| Reverse(row.age_ms));
     list.items.truncate(rows);
-    let mut hanging: Vec<_> = hanging.into_iter().collect();
-    hanging.sort_by_key(|(_, requests)| Reverse(requests.count));
-    let view = sources.node.view.load_full();
-    let texts = hanging.iter().filter_map(|((group, backend), requests)| {
-        hanging_text(view.as_deref()?, group, backend.as_deref(), *requests)
-    });
-    list.attention = texts.take(HANGING_MAX).collect();
     json(&list)
-}
-
-/// Returns the sentence about requests that have waited long; `None` if their backend often takes
-/// that long, as it does for long polling.
-fn hanging_text(
-    view: &TableMetadata,
-    group: &str,
-    backend: Option<&str>,
-    requests: HangingRequests,
-) -> Option<String> {
-    let seconds = requests.longest_micros / 1_000_000;
-    let count = match requests.count {
-        1 => format!("1 request has waited for {seconds} s"),
-        count => format!("{count} requests have waited for up to {seconds} s"),
-    };
-    let Some(id) = backend else {
-        return Some(format!("group {group}: {count} in its queue"));
-    };
-    let backends = view
-        .table
-        .group_named(group)
-        .into_iter()
-        .flat_map(|group| &group.backends)
-        .filter(|backend| *backend.id == *id);
-    let latencies = backends.flat_map(|backend| backend.stats.iter().map(|worker| &worker.latency));
-    let is_usual = requests.longest_micros <= quantiles(latencies).p99.saturating_mul(11) / 10;
-    (!is_usual).then(|| format!("backend {group}/{id} hangs: {count}"))
 }
 
 pub(super) async fn close(

@@ -7,27 +7,18 @@ use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
 use weir_balance::table::{Backend, Table};
-use weir_state::{Busiest, RankBy, RankedName};
+use weir_state::{Busiest, RankBy};
 use weir_telemetry::top::{
     MINUTES_MAX, SketchSummary, TopKind, backend_key, client_name, client_of_key,
 };
 
 use super::extract::QueryParams;
 use super::pages::json;
-use super::rate_limits::{limits_of, refused_clients};
 use crate::problem::bad_request;
 use crate::{ApiContext, recent};
 
 /// Without `limit`, a list has this many rows, and all further ones above 0.5 %.
 const ROWS: usize = 20;
-
-/// A client is reported if it has sent more than half of all requests and at least this many, and
-/// there are at least [`CLIENTS_MIN`] clients.
-const DOMINANT_REQUESTS_MIN: u64 = 1000;
-const CLIENTS_MIN: usize = 10;
-
-/// A client is reported if a rate limit has refused this many of its requests.
-const REFUSED_MIN: u64 = 100;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,8 +49,6 @@ pub(super) async fn show(
     let clients = summary(TopKind::Client);
     let backends = backends_by_key(&table);
     let seconds = sources.recent.span(minutes).as_secs().max(1);
-    let mut attention = Vec::from_iter(dominant_client(&clients, seconds));
-    attention.extend(limited_clients(&table, &summary(TopKind::Limited), seconds));
     json(&Busiest {
         seconds,
         by: params.by,
@@ -71,7 +60,6 @@ pub(super) async fn show(
             let (group, backend) = backends.get(key)?;
             Some(format!("{group}/{}", backend.id))
         }),
-        attention,
     })
 }
 
@@ -79,7 +67,7 @@ fn text_of(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-fn name_of_client(key: &[u8]) -> Option<String> {
+pub(crate) fn name_of_client(key: &[u8]) -> Option<String> {
     client_of_key(key).map(client_name)
 }
 
@@ -95,34 +83,4 @@ fn backends_by_key(table: &Table) -> HashMap<[u8; 16], (&str, &Backend)> {
         })
     });
     each.collect()
-}
-
-fn dominant_client(clients: &SketchSummary, seconds: u64) -> Option<String> {
-    let ranked = clients.ranked(RankBy::Requests, 1, name_of_client);
-    let RankedName { name, counted, .. } = ranked.first()?;
-    let own = counted.requests;
-    let all = clients.total().requests;
-    let is_dominant = own >= DOMINANT_REQUESTS_MIN && 2 * own > all;
-    (is_dominant && clients.keys().len() >= CLIENTS_MIN).then(|| {
-        let percent = 100 * own / all;
-        format!("client {name} has sent {percent} % of all requests: {own} in {seconds} s")
-    })
-}
-
-/// Returns sentences about the three clients that rate limits refuse most.
-fn limited_clients(table: &Table, limited: &SketchSummary, seconds: u64) -> Vec<String> {
-    let mut refused = refused_clients(limited);
-    refused.retain(|(_, count)| *count >= REFUSED_MIN);
-    if refused.is_empty() {
-        return Vec::new();
-    }
-    let limits = limits_of(table);
-    let texts = refused.iter().filter_map(|(refused, count)| {
-        let client = client_name(refused.client);
-        let limit = &limits.get(&refused.limit)?.name;
-        Some(format!(
-            "client {client} got 429 from rate limit {limit}: {count} times in {seconds} s"
-        ))
-    });
-    texts.take(3).collect()
 }

@@ -111,7 +111,7 @@ impl CertificateOrders {
             .into_iter()
             .flat_map(|(one, other)| {
                 one.sites_not_in(other)
-                    .flat_map(|site| one.public_hosts_of(site))
+                    .flat_map(|site| one.orderable_hosts_of(site))
             })
             .collect();
         self.orders.send_if_modified(|present| {

@@ -21,6 +21,9 @@ use crate::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use crate::cluster::ClusterHandle;
 use crate::handle::Handle;
 
+/// The author of these changes, as the log shows it.
+const AUTHOR: &str = "ACME";
+
 /// Maximum size of the file in which ordered certificates are kept without a store.
 const STORAGE_BYTES_MAX: usize = 256 << 20;
 
@@ -59,7 +62,7 @@ impl Records {
             keys.clone(),
             &self.handle.snapshot().document,
         )];
-        match self.handle.change(ops, ChangeConditions::default()).await {
+        match self.handle.change(ops, ChangeConditions::by(AUTHOR)).await {
             Ok(made) => self.save(&made.after).await,
             // The certificate was removed meanwhile.
             Err(ChangeError::Absent(_)) => Ok(()),
@@ -81,7 +84,7 @@ impl Records {
         // An operator may begin to use one of them.
         let conditions = ChangeConditions {
             epochs: Some(vec![present.epoch]),
-            ..ChangeConditions::default()
+            ..ChangeConditions::by(AUTHOR)
         };
         let removed = match self.handle.change(ops, conditions).await {
             Ok(made) => self
@@ -109,7 +112,7 @@ impl Records {
         }];
         let made = self
             .handle
-            .change(ops, ChangeConditions::default())
+            .change(ops, ChangeConditions::by(AUTHOR))
             .await
             .map_err(|error| OrderError::Failed(error.to_string()))?;
         self.save(&made.after).await
@@ -157,7 +160,7 @@ impl Records {
             }
             let conditions = ChangeConditions {
                 epochs: Some(vec![present.epoch]),
-                ..ChangeConditions::default()
+                ..ChangeConditions::by(AUTHOR)
             };
             let ops = vec![writing(wanted, keys.clone(), &present.document)];
             match self.handle.change(ops, conditions).await {

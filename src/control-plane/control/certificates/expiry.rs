@@ -60,11 +60,25 @@ impl ExpiryWarnings {
     }
 }
 
-/// Returns a warning for each certificate and revocation list that expires soon, up to a maximum
-/// number.
+/// A certificate or revocation list that expires soon, or has expired.
+pub struct ExpiryWarning {
+    /// Its file, or its path in the store.
+    pub place: Arc<str>,
+    /// Zero once it has expired.
+    pub time_left: Duration,
+    pub text: String,
+}
+
+/// Returns a warning for each certificate and revocation list that expires soon.
 #[must_use]
-pub fn expiry_warnings(files: &TlsFiles, now: Duration) -> Vec<String> {
-    texts_of(&expiring(files, now), now)
+pub fn expiry_warnings(files: &TlsFiles, now: Duration) -> Vec<ExpiryWarning> {
+    let soon = expiring(files, now).into_iter();
+    soon.map(|(place, expiring)| ExpiryWarning {
+        time_left: expiring.until.saturating_sub(now),
+        text: expiring.warning(&place, now),
+        place,
+    })
+    .collect()
 }
 
 fn texts_of(soon: &BTreeMap<Arc<str>, Expiring>, now: Duration) -> Vec<String> {

@@ -23,7 +23,7 @@ use std::{fs, io};
 
 use arc_swap::ArcSwap;
 use cache::{Cache, KnownFile, Paths};
-pub use expiry::{days_left, expiry_warnings};
+pub use expiry::{ExpiryWarning, days_left, expiry_warnings};
 use hosts::CertificateUse;
 pub use hosts::host_certificates;
 use reading::{CertificateBatch, read};

@@ -100,7 +100,9 @@ fn with_places<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c SiteConfig>
 /// Reports whether a site that differs has a host whose certificate is ordered.
 fn may_need_orders(before: &Config, after: &Config) -> bool {
     let sites = after.sites_not_in(before);
-    let hosts = sites.flat_map(|site| after.public_hosts_of(site)).collect();
+    let hosts = sites
+        .flat_map(|site| after.orderable_hosts_of(site))
+        .collect();
     !after.automatic_among(&hosts).is_empty()
 }
 

@@ -368,6 +368,15 @@ impl Snapshot {
 }
 
 impl ChangeConditions {
+    /// Returns no conditions, for a change that a part of the node makes by itself.
+    #[must_use]
+    pub fn by(author: &'static str) -> ChangeConditions {
+        ChangeConditions {
+            author: Some(author),
+            ..ChangeConditions::default()
+        }
+    }
+
     /// Checks the conditions. `document` has the objects of the snapshot, and the changes that are
     /// made together with this one and before it.
     ///

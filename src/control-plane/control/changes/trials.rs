@@ -236,7 +236,7 @@ impl TrialJudge {
             };
             match self
                 .handle
-                .change(vec![op], ChangeConditions::default())
+                .change(vec![op], ChangeConditions::by("the trial"))
                 .await
             {
                 Ok(_) | Err(ChangeError::Trial(_)) => return,

@@ -61,19 +61,10 @@ impl HealthHandle {
             .collect()
     }
 
-    /// Returns a sentence for each of the first `most` backends that their policies avoid.
+    /// Returns the backends that their policies avoid.
     #[must_use]
-    pub fn avoided(&self, most: usize) -> Vec<String> {
-        let tracker = self.tracker();
-        let table = &tracker.table;
-        let texts = table.avoided.iter().filter_map(|(slot, why)| {
-            let entry = &table.backends.get(&slot)?.entry;
-            Some(format!(
-                "backend {}/{} is avoided: {why}",
-                entry.group_name, entry.id
-            ))
-        });
-        texts.take(most).collect()
+    pub fn avoided(&self) -> Vec<(BackendSlot, Avoidance)> {
+        self.tracker().table.avoided.iter().collect()
     }
 
     /// Returns the status of every backend.

@@ -117,9 +117,10 @@ impl<'s> KeyCounting<'s> {
         }
         self.collect_at = now + pause;
         self.publish(reports);
-        let sentences = wanted
-            .iter()
-            .flat_map(|(id, rule)| self.attention(table, *id, rule));
+        let sentences = wanted.iter().flat_map(|(id, rule)| {
+            let sentences = self.attention(table, *id, rule).into_iter();
+            sentences.map(|sentence| (Arc::clone(&rule.name), sentence))
+        });
         // Collected before the state is locked, because each of them reads it.
         let attention = sentences.collect();
         keys.state().attention = attention;

@@ -61,7 +61,7 @@ struct SharedKeys {
     unsent_watches: Vec<ShardRuleId>,
     unsent_reports: VecDeque<GroupKeyReport>,
     reports: KeyReports,
-    attention: Vec<String>,
+    attention: Vec<(Arc<str>, String)>,
 }
 
 /// The part of a node that counts and moves keys, until it is started.
@@ -112,9 +112,9 @@ impl ShardKeys {
     }
 
     /// Returns a sentence for each key that is too large for any group, and for each rule that
-    /// cannot be rebalanced as configured.
+    /// cannot be rebalanced as configured. Each comes with the name of its rule.
     #[must_use]
-    pub fn attention(&self) -> Vec<String> {
+    pub fn attention(&self) -> Vec<(Arc<str>, String)> {
         self.state().attention.clone()
     }
 

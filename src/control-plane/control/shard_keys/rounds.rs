@@ -60,8 +60,7 @@ impl<'s> AutoRounds<'s> {
             let ops = operations(&rule, &moves, Some(&duration_text(&every)), now);
             let conditions = ChangeConditions {
                 epochs: Some(vec![epoch]),
-                author: Some("rebalancing"),
-                ..ChangeConditions::default()
+                ..ChangeConditions::by("rebalancing")
             };
             match self.handle.change(ops, conditions).await {
                 Ok(applied) => {

@@ -365,6 +365,7 @@ pub(super) fn write_reply(
             .map(|(kind, text)| (&**kind, &**text))
             .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
         grpc_status: exchange.info().grpc.map(|_| grpc::status_of(reply)),
+        is_about_proxy: matches!(reply.refusal, Some(RefusalCause::Request(_))),
         retry_after: reply.retry_after.or_else(|| {
             (reply.status == 503)
                 .then(|| retry_after_of(exchange, reply.fault, unix_micros / 1000, chance))

@@ -74,6 +74,17 @@ fn request_without_a_host_does_not_pass_a_redirect() {
 }
 
 #[test]
+fn fixed_405_does_not_claim_to_know_the_allowed_methods() {
+    let mut world = World::site(1, &route("return = { status = 405 }"), "");
+    let client = world.connect();
+    let response = world.ask(&client, &request("DELETE", "/old/x")).unwrap();
+    assert_eq!((response.status(), response.field("allow")), (405, None));
+    let trace = "TRACE / HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n";
+    let response = world.ask(&client, trace).unwrap();
+    assert!(response.field("allow").is_some());
+}
+
+#[test]
 fn fixed_response_keeps_the_connection() {
     let action = "return = { status = 410, body = \"<p>gone\" }\nresponse.set_header = \"X-A: b\"";
     let mut world = World::site(1, &route(action), "");

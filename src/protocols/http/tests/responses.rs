@@ -242,6 +242,7 @@ fn local_replies_are_complete_responses() {
         close: true,
         head_only: false,
         grpc_status: None,
+        is_about_proxy: true,
         retry_after: Some(3),
         request_id: Some(b"id"),
         version: Version::Http11,

@@ -41,14 +41,6 @@ pub(super) fn render(format: LiveFormat, body: &Value) -> Result<String, serde_j
     })
 }
 
-/// Formats the sentences about what needs attention.
-pub(super) fn attention(texts: &[String]) -> String {
-    let lines = texts
-        .iter()
-        .map(|note| format!("needs attention: {}\n", in_one_line(note)));
-    lines.collect()
-}
-
 fn silent(workers: &[usize]) -> String {
     if workers.is_empty() {
         return String::new();
@@ -74,7 +66,7 @@ pub(crate) fn closed(result: &ClosedConnections) -> String {
 }
 
 fn requests(list: &RequestList) -> String {
-    let mut out = attention(&list.attention);
+    let mut out = String::new();
     if !list.items.is_empty() {
         let mut table = Table::new(&REQUEST_HEADS);
         list.items
@@ -190,12 +182,7 @@ fn top(top: &Busiest, list: TopList) -> String {
     let (heads, rows) = ranking(top, list);
     let mut table = Table::new(&heads);
     rows.into_iter().for_each(|row| table.row(row));
-    let about_clients = if list == TopList::Client {
-        &top.attention[..]
-    } else {
-        &[]
-    };
-    attention(about_clients) + &table.render() + &ranking_scope(top) + "\n"
+    table.render() + &ranking_scope(top) + "\n"
 }
 
 fn refusals(refused: &RefusedMessages) -> String {

@@ -2,7 +2,6 @@
 
 use weir_state::{LoadScope, RebalanceProposal, ShardLoad, ShardTop};
 
-use super::live::attention;
 use super::table::{Table, in_one_line};
 use crate::format;
 
@@ -19,12 +18,12 @@ pub(super) fn top(top: &ShardTop) -> String {
             table.row(names.into_iter().chain(figures(&key.load)).chain(placed));
         }
     }
-    attention(&top.attention) + &table.render() + &scope(top.by.noun(), &top.scope)
+    warnings(&top.attention) + &table.render() + &scope(top.by.noun(), &top.scope)
 }
 
 /// Formats `/v1/shards/NAME/rebalance`.
 pub(super) fn proposal(proposal: &RebalanceProposal) -> String {
-    let mut out = attention(&proposal.attention);
+    let mut out = warnings(&proposal.attention);
     if !proposal.moves.is_empty() {
         let mut moves = Table::new(&["KEY", "SHARE", "FROM", "TO"]);
         for next in &proposal.moves {
@@ -84,4 +83,11 @@ fn scope(figure: &str, scope: &LoadScope) -> String {
         );
     }
     out + "\n"
+}
+
+fn warnings(texts: &[String]) -> String {
+    let lines = texts
+        .iter()
+        .map(|text| format!("warning: {}\n", in_one_line(text)));
+    lines.collect()
 }

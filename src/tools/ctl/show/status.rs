@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use weir_state::{AddedLatency, Backend, Group, Listener, Member, Status, Store};
+use weir_state::{AddedLatency, AttentionItem, Backend, Listener, Status, Store};
 
 use super::table::{Table, in_one_line};
-use super::{joined, or_dash, status_of};
+use super::{or_dash, status_of};
 use crate::format::micros;
 use crate::system;
 
@@ -49,30 +49,11 @@ pub(super) fn whole(status: &Status) -> String {
         node.resident_bytes >> 20,
         in_one_line(&node.config),
     );
-    out.push_str(&super::live::attention(&status.attention));
+    out.push_str(&attention(&status.attention));
     out.extend(system::lines(&status.system).map(|line| line + "\n"));
-    if let Some(why) = &node.not_ready {
-        out.push_str(&format!("not ready: {}\n", in_one_line(why)));
-    }
     out.push_str(&epoch(status));
     out.push_str(&status.store.as_ref().map(store).unwrap_or_default());
     out.extend(status.trial.as_ref().map(super::trial::headline));
-    if node.config_ignored {
-        out.push_str(&ignored(&node.config));
-    }
-    out.extend(status.cluster.iter().filter_map(clock));
-    let others: Vec<String> = status
-        .cluster
-        .iter()
-        .filter(|member| member.certificates_differ)
-        .map(|member| member.node.clone())
-        .collect();
-    if !others.is_empty() {
-        let others = joined(&others);
-        out.push_str(&format!(
-            "other certificates on {others}: compare weir ctl certificate list\n"
-        ));
-    }
     if status.system.added_by_node.len() > 1 {
         out.push('\n');
         out.push_str(&added_latency(&status.system.added_by_node));
@@ -81,9 +62,22 @@ pub(super) fn whole(status: &Status) -> String {
     out.push_str(&listeners(&status.listeners));
     out.push('\n');
     out.push_str(&backends(&status.backends));
-    let panicking = status.groups.iter().filter(|group| group.panics);
-    out.extend(panicking.map(|Group { name, .. }| panic_line(name)));
     out
+}
+
+fn attention(items: &[AttentionItem]) -> String {
+    if items.is_empty() {
+        return "no problems found\n".to_owned();
+    }
+    let lines = items.iter().map(|item| {
+        format!(
+            "needs attention: [{}] {}\n  next: {}\n",
+            item.severity.name(),
+            in_one_line(&item.text),
+            in_one_line(&item.advice)
+        )
+    });
+    lines.collect()
 }
 
 /// Formats the hint that a configuration file is not in effect.
@@ -95,38 +89,12 @@ pub(super) fn ignored(file: &str) -> String {
     )
 }
 
-/// Formats the state of the shared store: how old the served configuration may be, and errors.
+/// Formats how old the configuration may be that this node has from the shared store.
 fn store(store: &Store) -> String {
-    let mut out = format!(
+    format!(
         "store last read {:.0} s ago, revision {}\n",
         store.age_seconds, store.served
-    );
-    let sight = format!("store {}", store.sight);
-    for (what, why) in [
-        (&*sight, &store.why),
-        ("not served", &store.unserved),
-        ("store refuses changes", &store.full),
-        (
-            "this node's copy of the store is not written",
-            &store.copy_fault,
-        ),
-    ] {
-        if let Some(why) = why {
-            out.push_str(&format!("{what}: {}\n", in_one_line(why)));
-        }
-    }
-    out
-}
-
-/// Formats the warning about a node whose clock differs.
-fn clock(member: &Member) -> Option<String> {
-    let seconds = member.clock_ahead_seconds?;
-    let way = if seconds < 0 { "behind" } else { "ahead" };
-    Some(format!(
-        "the clock of {} is {} s {way}: handovers and drains end at other times there\n",
-        in_one_line(&member.node),
-        seconds.abs()
-    ))
+    )
 }
 
 /// Formats the time that each node itself adds.

@@ -1,7 +1,9 @@
 //! Output as a person sees it.
 
 use serde_json::json;
-use weir_state::{Member, RoutePlan, Store, Target, Worker};
+use weir_state::{
+    AttentionItem, AttentionKind, Member, RoutePlan, Severity, Store, Target, Worker,
+};
 
 use super::*;
 
@@ -203,7 +205,7 @@ fn node_without_a_cluster_says_why_it_is_alone() {
 }
 
 #[test]
-fn status_lists_every_worker_and_why_the_store_is_behind() {
+fn status_lists_every_worker_the_store_and_what_needs_attention() {
     let worker = |worker, epoch| Worker {
         worker,
         epoch,
@@ -226,17 +228,23 @@ WORKER  EPOCH  STATE
     assert_eq!(status::epoch(&status), expected);
     assert!(!status::whole(&status).contains("store"));
     status.store = Some(Store {
-        sight: "away".into(),
-        why: Some("no answer".to_owned()),
-        revision: 8,
         served: 7,
         age_seconds: 80.2,
-        unserved: Some("revision 8: listener web2: in use".to_owned()),
         ..Store::default()
     });
-    let expected = "store last read 80 s ago, revision 7\nstore away: no answer\n\
-                    not served: revision 8: listener web2: in use\n";
+    assert!(status::whole(&status).contains("\nno problems found\n"));
+    status.attention = vec![AttentionItem {
+        severity: Severity::Critical,
+        kind: AttentionKind::GroupDown,
+        text: "group app: no backend is up".to_owned(),
+        advice: "weir ctl backend list app".to_owned(),
+        subject: None,
+        count: 1,
+    }];
+    let expected = "needs attention: [critical] group app: no backend is up\n  \
+                    next: weir ctl backend list app\n";
     let shown = status::whole(&status);
+    assert!(shown.contains("store last read 80 s ago, revision 7\n"));
     assert!(shown.contains(expected), "{shown}");
 }
 

@@ -6,7 +6,7 @@ use ratatui::style::{Modifier, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 use weir_cli::TopList;
-use weir_state::{Member, Status};
+use weir_state::{AttentionItem, Member, Severity, Status};
 
 use super::live;
 use super::rates::{BackendRates, Rates, imbalance};
@@ -15,14 +15,8 @@ use crate::format::{bytes, count, micros, span};
 use crate::show::table::in_one_line;
 use crate::system;
 
-/// Maximum number of lines about what needs attention.
-const ATTENTION_MAX: usize = 5;
-
 pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
-    let texts = screen.attention().take(ATTENTION_MAX);
-    let alerts: Vec<Line<'_>> = texts
-        .map(|warning| format!(" ! {}", in_one_line(warning)).into())
-        .collect();
+    let alerts = attention_lines(screen.attention(), usize::from(frame.area().height / 3));
     let [head, attention, figures, whole, line, tabs, panel, keys] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(alerts.len() as u16),
@@ -42,7 +36,7 @@ pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
         return;
     };
     frame.render_widget(head_line(&now, screen), head);
-    frame.render_widget(Paragraph::new(alerts).white().on_red().bold(), attention);
+    frame.render_widget(Paragraph::new(alerts), attention);
     frame.render_widget(Paragraph::new(figure_lines(&now, screen)), figures);
     let system = system::lines(&now.system).map(Line::from);
     frame.render_widget(Paragraph::new(system.to_vec()), whole);
@@ -67,6 +61,28 @@ pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
     let shown = rows.into_iter().skip(screen.top).take(seen);
     let table = Table::new(shown, widths).header(Row::new(heads).dim());
     frame.render_widget(table, panel);
+}
+
+/// Returns a line for each item. If there is no room for all, the last line counts the rest.
+fn attention_lines(items: &[AttentionItem], lines_max: usize) -> Vec<Line<'static>> {
+    let shown = if items.len() > lines_max {
+        lines_max.saturating_sub(1)
+    } else {
+        items.len()
+    };
+    let lines = items[..shown].iter().map(|item| {
+        let text = Span::from(format!(" ! {} ", in_one_line(&item.text)));
+        let text = match item.severity {
+            Severity::Critical => text.white().on_red().bold(),
+            Severity::Warning => text.black().on_yellow(),
+            Severity::Notice => text.cyan(),
+        };
+        let advice = Span::from(format!(" next: {}", in_one_line(&item.advice)));
+        Line::from(vec![text, advice.dim()])
+    });
+    let hidden = items.len() - shown;
+    let rest = (hidden > 0).then(|| format!(" ! and {hidden} more: weir ctl status").into());
+    lines.chain(rest).collect()
 }
 
 fn head_line(now: &Status, screen: &Screen) -> Line<'static> {

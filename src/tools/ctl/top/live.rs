@@ -9,7 +9,7 @@ use ratatui::widgets::{Row, Table, TableState};
 use serde_json::{Value, json};
 use weir_base::limits::HANGING_AFTER;
 use weir_cli::TopList;
-use weir_state::{Busiest, RankBy, RequestList, RequestPhase};
+use weir_state::{AttentionSubject, Busiest, RankBy, RequestList, RequestPhase};
 
 use super::screen::{Panel, Screen};
 use crate::show::live::{REQUEST_HEADS, ranking, ranking_scope, request_counts, request_row};
@@ -69,7 +69,7 @@ struct LiveRow {
 /// Returns the heads of the present panel, and its rows that match the filter.
 fn rows_of(screen: &Screen) -> ([&'static str; 8], Vec<LiveRow>) {
     let (heads, mut rows) = match screen.panel {
-        Panel::Busiest(list) => ranked_rows(&screen.live.busiest, list),
+        Panel::Busiest(list) => ranked_rows(screen, list),
         _ => (REQUEST_HEADS, request_rows(&screen.live.requests)),
     };
     let find = screen.find.to_lowercase();
@@ -100,8 +100,8 @@ fn request_rows(list: &RequestList) -> Vec<LiveRow> {
     each.collect()
 }
 
-fn ranked_rows(top: &Busiest, list: TopList) -> ([&'static str; 8], Vec<LiveRow>) {
-    let (heads, rows) = ranking(top, list);
+fn ranked_rows(screen: &Screen, list: TopList) -> ([&'static str; 8], Vec<LiveRow>) {
+    let (heads, rows) = ranking(&screen.live.busiest, list);
     let each = rows.into_iter().map(|cells| {
         let name = &cells[0];
         let conditions = match list {
@@ -109,9 +109,14 @@ fn ranked_rows(top: &Busiest, list: TopList) -> ([&'static str; 8], Vec<LiveRow>
             TopList::Backend => Some(json!({"backend": name})),
             TopList::Path | TopList::Host => None,
         };
-        let subject = format!("client {name} ");
+        let subject = match list {
+            TopList::Client => Some(AttentionSubject::Client(name.clone())),
+            TopList::Backend => Some(AttentionSubject::Backend(name.clone())),
+            TopList::Path | TopList::Host => None,
+        };
+        let mut items = screen.attention().iter();
         LiveRow {
-            is_trouble: top.attention.iter().any(|note| note.starts_with(&subject)),
+            is_trouble: subject.is_some() && items.any(|item| item.subject == subject),
             close: conditions.map(|conditions| CloseOrder {
                 question: format!("close all connections of {name}?"),
                 conditions,

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use weir_cli::TopList;
-use weir_state::{RankBy, Status};
+use weir_state::{AttentionItem, RankBy, Status};
 
 use super::live::{self, CloseOrder, LiveLists, LiveQueries};
 use super::rates::{self, BackendRates, Rates, WorkerRates};
@@ -190,13 +190,8 @@ impl Screen {
         LiveQueries::new(if self.typing { "" } else { &self.find }, self.rank_by)
     }
 
-    /// Returns the sentences about what needs attention.
-    pub(super) fn attention(&self) -> impl Iterator<Item = &String> {
-        let of_listeners = self.now.iter().flat_map(|now| &now.attention);
-        let hanging = self.live.requests.attention.iter();
-        hanging
-            .chain(of_listeners)
-            .chain(&self.live.busiest.attention)
+    pub(super) fn attention(&self) -> &[AttentionItem] {
+        self.now.as_ref().map_or(&[], |now| &now.attention)
     }
 
     /// Returns all backends, ignoring the filter.

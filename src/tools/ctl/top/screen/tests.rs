@@ -3,8 +3,9 @@
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use weir_state::{
-    Backend, Epoch, EpochOfNode, Group, HealthEvent, Latency, Listener, Member, Node, OwnedKeys,
-    RequestInProgress, RequestPhase, Shard, SystemTraffic, TrafficPercentiles, Transition, Worker,
+    AttentionKind, Backend, Epoch, EpochOfNode, Group, HealthEvent, Latency, Listener, Member,
+    Node, OwnedKeys, RequestInProgress, RequestPhase, Severity, Shard, SystemTraffic,
+    TrafficPercentiles, Transition, Worker,
 };
 
 use super::super::draw;
@@ -334,10 +335,21 @@ fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
     };
     let mut lists = LiveLists::default();
     lists.requests.items = vec![request("0-1-0", "/a"), request("0-2-0", "/b")];
-    lists.requests.attention = vec!["backend app/two hangs".to_owned()];
     let mut screen = screen();
     screen.take_live(Ok(lists));
-    assert_eq!(seen(&mut screen)[1], " ! backend app/two hangs");
+    let item = AttentionItem {
+        severity: Severity::Warning,
+        kind: AttentionKind::RequestsHang,
+        text: "backend app/two hangs".to_owned(),
+        advice: "weir ctl request list".to_owned(),
+        subject: None,
+        count: 1,
+    };
+    screen.now.as_mut().unwrap().attention = vec![item.clone(); 20];
+    assert_eq!(seen(&mut screen)[8], " ! and 13 more: weir ctl status");
+    screen.now.as_mut().unwrap().attention = vec![item];
+    let line = " ! backend app/two hangs  next: weir ctl request list";
+    assert_eq!(seen(&mut screen)[1], line);
     press(&mut screen, "\t/phase=wait shop/b\n");
     assert_eq!(screen.queries().requests["phase"], "wait");
     let words = seen(&mut screen)[12]

@@ -1,0 +1,177 @@
+//! Problems of groups, their backends and shard rules.
+
+use std::cell::LazyCell;
+
+use weir_balance::backends::policy::Avoidance;
+use weir_balance::table::{Backend, Group};
+use weir_control::tables::metadata::TableMetadata;
+use weir_state::Severity::{Critical, Notice, Warning};
+use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, Status};
+
+use super::{AttentionList, quoted};
+use crate::ApiContext;
+
+/// Maximum number of backends that are named in one item.
+const NAMED_MAX: usize = 2;
+
+/// The backends of a group, by whether they get requests.
+pub(super) struct GroupAvailability<'g> {
+    pub(super) name: &'g str,
+    pub(super) backends: usize,
+    pub(super) in_rotation: usize,
+    /// The id of each backend that is down or ejected, and the reason.
+    pub(super) down: Vec<(&'g str, &'g str)>,
+    pub(super) panics: bool,
+}
+
+pub(super) fn find(
+    list: &mut AttentionList,
+    sources: &ApiContext,
+    view: &TableMetadata,
+    status: &Status,
+) {
+    let health = sources.node.handle.health();
+    let briefs = LazyCell::new(|| health.briefs());
+    for group in view.table.whole_groups().filter(|group| !is_whole(group)) {
+        let down = group.backends.iter().filter_map(|backend| {
+            let brief = briefs.get(&backend.slot)?;
+            if brief.status == "down" {
+                return Some((&*backend.id, &*brief.reason));
+            }
+            let is_ejected = backend.standing.word().is_ejected();
+            is_ejected.then_some((&*backend.id, "ejected"))
+        });
+        let backends = group.backends.iter();
+        let state = GroupAvailability {
+            name: &group.name,
+            backends: group.backends.len(),
+            in_rotation: backends.filter(|backend| backend.is_in_rotation()).count(),
+            down: down.collect(),
+            panics: health.is_panicking(group.slot),
+        };
+        availability(list, &state);
+    }
+    let entries = view.backends();
+    for (slot, why) in health.avoided() {
+        if let Ok(at) = entries.binary_search_by_key(&slot, |entry| entry.slot) {
+            avoided(list, &entries[at].group, &entries[at].id, why);
+        }
+    }
+    for group in &status.groups {
+        limits(list, group);
+    }
+    for refused in &status.backends_refused {
+        let name = format!("{}/{}", refused.group, refused.backend);
+        let text = format!("backend {name} is left out: {}", refused.problem);
+        list.add(Warning, Kind::BackendRefused, text)
+            .about(AttentionSubject::Group(refused.group.clone()))
+            .advise(format!("give it another address than {}", refused.address));
+    }
+    for (rule, text) in sources.node.monitor.shard_keys().attention() {
+        list.add(Warning, Kind::ShardKey, text)
+            .about(AttentionSubject::Shard(rule.to_string()))
+            .advise(format!("weir ctl shard top {}", quoted(&rule)));
+    }
+}
+
+/// Reports whether a group has backends, and all of them get requests.
+fn is_whole(group: &Group) -> bool {
+    !group.backends.is_empty() && group.backends.iter().all(Backend::is_in_rotation)
+}
+
+pub(super) fn availability(list: &mut AttentionList, group: &GroupAvailability<'_>) {
+    let name = group.name;
+    let down = group.down.len();
+    let (severity, kind, state) = match (group.in_rotation, down) {
+        (0, 0) if group.backends == 0 => (Warning, Kind::GroupDown, "it has no backends".into()),
+        // An operator has drained or disabled all of them, perhaps because the group is not in use.
+        (0, 0) => (Warning, Kind::GroupDown, "no backend is in service".into()),
+        (0, _) => (Critical, Kind::GroupDown, "no backend is up".into()),
+        (_, 0) => return,
+        _ => {
+            let severity = if group.panics { Critical } else { Warning };
+            let state = format!("{down} of {} backends down", group.backends);
+            (severity, Kind::BackendsDown, state)
+        }
+    };
+    let mut text = format!("group {name}: {state}");
+    for (index, (id, reason)) in group.down.iter().take(NAMED_MAX).enumerate() {
+        let separator = if index == 0 { ':' } else { ',' };
+        text += &format!("{separator} {id} ({reason})");
+    }
+    if down > NAMED_MAX {
+        text += &format!(" and {} more", down - NAMED_MAX);
+    }
+    if group.panics {
+        text += "; panic mode: ejected backends get traffic";
+    }
+    list.add(severity, kind, text)
+        .about(AttentionSubject::Group(name.to_owned()))
+        .advise(format!("weir ctl backend list {}", quoted(name)))
+        .rank((1000 * down / group.backends.max(1)) as u64);
+}
+
+fn avoided(list: &mut AttentionList, group: &str, id: &str, why: Avoidance) {
+    // Errors are worse than silence, and silence is worse than slowness.
+    let rank = match why {
+        Avoidance::Errors(share) => (2 << 32) + (1000.0 * share) as u64,
+        Avoidance::Stalled(requests) => (1 << 32) + u64::from(requests),
+        Avoidance::Slow(pace) => u64::from(pace as u32),
+    };
+    let text = format!("backend {group}/{id} is avoided: {why}");
+    list.add(Warning, Kind::BackendAvoided, text)
+        .about(AttentionSubject::Backend(format!("{group}/{id}")))
+        .advise(format!("weir ctl backend list {}", quoted(group)))
+        .rank(rank);
+}
+
+/// Finds what keeps requests from the backends of a group: its breaker, its queue and its limit.
+fn limits(list: &mut AttentionList, group: &state::Group) {
+    let name = &group.name;
+    let subject = || AttentionSubject::Group(name.clone());
+    let list_requests = || format!("weir ctl request list --group {}", quoted(name));
+    if group.breaker == "open" {
+        let text = format!("group {name} gets no requests: its circuit breaker is open");
+        list.add(Critical, Kind::BreakerOpen, text)
+            .about(subject())
+            .advise(format!("weir ctl backend list {}", quoted(name)));
+    }
+    if let Some(overload) = &group.overload {
+        let text = overload_text(group, overload);
+        list.add(Warning, Kind::GroupOverloaded, text)
+            .about(subject())
+            .advise(list_requests())
+            .rank(group.waiting.into());
+    }
+    if let Some(found) = &group.auto_limit
+        && let Some(limit) = found.limit
+    {
+        let mut text = format!(
+            "group {name} is limited to {limit} requests in flight by requests_max = \"auto\""
+        );
+        if let Some(micros) = found.base_micros {
+            text += &format!("; base {} ms", (micros + 500) / 1000);
+        }
+        list.add(Notice, Kind::GroupLimited, text)
+            .about(subject())
+            .advise(list_requests())
+            .rank(group.waiting.into());
+    }
+}
+
+fn overload_text(group: &state::Group, overload: &state::GroupOverload) -> String {
+    let mut text = format!("group {} is overloaded", group.name);
+    if let Some(limit) = overload.limit {
+        text += &format!(" (limit {limit})");
+    }
+    text += &format!(": {} waiting", group.waiting);
+    if let Some(key) = &overload.key {
+        // The two counts are read at different moments.
+        let waiting = overload.key_waiting.min(group.waiting);
+        text += &format!(", {waiting} of them from {key}");
+        if let Some(client) = overload.client.as_ref().filter(|client| *client != key) {
+            text += &format!(" at {client}");
+        }
+    }
+    text + &format!("; {} first", overload.order)
+}

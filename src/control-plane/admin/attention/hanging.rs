@@ -1,0 +1,108 @@
+//! Requests that have waited for a backend for unusually long.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use weir_base::limits::HANGING_AFTER;
+use weir_control::tables::metadata::TableMetadata;
+use weir_link::connection_dump::{HangingRequests, Inquiry, WaitingPlace};
+use weir_state::{AttentionKind, AttentionSubject, Severity};
+use weir_telemetry::quantiles::quantiles;
+
+use super::{AttentionList, quoted};
+use crate::ApiContext;
+use crate::inquiries::WorkerReplies;
+use crate::recent::locked;
+
+/// Minimum time between the end of one scan and the start of the next.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the status waits for a scan. A worker that is stuck must not delay it for long.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The latest scan of all connections for hanging requests.
+#[derive(Default)]
+pub(crate) struct HangingScan(Mutex<HangingScanState>);
+
+#[derive(Default)]
+struct HangingScanState {
+    is_running: bool,
+    ended: Option<Instant>,
+    found: BTreeMap<WaitingPlace, HangingRequests>,
+}
+
+/// Asks the workers for hanging requests, unless that was just done or no request is in progress.
+pub(crate) async fn scan_for_hanging(sources: &Arc<ApiContext>) {
+    let table = sources.table();
+    let mut groups = table.groups.iter();
+    let is_idle = groups.all(|group| group.load.in_flight() == 0 && group.queue.waiting() == 0);
+    {
+        let mut state = locked(&sources.hanging.0);
+        let age = state.ended.map(|ended| ended.elapsed());
+        if is_idle || age.is_some_and(|age| age > HANGING_AFTER) {
+            state.found.clear();
+        }
+        if is_idle || state.is_running || age.is_some_and(|age| age < PAUSE) {
+            return;
+        }
+        state.is_running = true;
+    }
+    // A task of its own, so that a scan that takes long still serves the next request.
+    let _ = timeout(WAIT_MAX, tokio::spawn(scan(Arc::clone(sources)))).await;
+}
+
+async fn scan(sources: Arc<ApiContext>) {
+    let inquiry = |reply| Inquiry::Requests(Arc::default(), 1, reply);
+    let replies = WorkerReplies::to(&sources, inquiry).await;
+    let mut found = BTreeMap::<_, HangingRequests>::new();
+    for (place, requests) in replies.received().flat_map(|dump| dump.hanging) {
+        found.entry(place).or_default().add(requests);
+    }
+    *locked(&sources.hanging.0) = HangingScanState {
+        is_running: false,
+        ended: Some(Instant::now()),
+        found,
+    };
+}
+
+pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, view: &TableMetadata) {
+    let state = locked(&sources.hanging.0);
+    if state.found.is_empty() {
+        return;
+    }
+    let groups = view.table.whole_groups();
+    let groups: BTreeMap<&str, _> = groups.map(|group| (&*group.name, group)).collect();
+    for ((group, backend), requests) in &state.found {
+        let seconds = requests.longest_micros / 1_000_000;
+        let waited = match requests.count {
+            1 => format!("1 request has waited for {seconds} s"),
+            count => format!("{count} requests have waited for up to {seconds} s"),
+        };
+        let Some(id) = backend else {
+            let text = format!("group {group}: {waited} in its queue");
+            list.add(Severity::Warning, AttentionKind::RequestsHang, text)
+                .about(AttentionSubject::Group(group.to_string()))
+                .advise(format!("weir ctl request list --group {}", quoted(group)))
+                .rank(requests.count);
+            continue;
+        };
+        let latencies = groups
+            .get(&**group)
+            .into_iter()
+            .flat_map(|group| &group.backends)
+            .filter(|backend| backend.id == *id)
+            .flat_map(|backend| backend.stats.iter().map(|worker| &worker.latency));
+        // A backend for long polling often takes that long.
+        if requests.longest_micros <= quantiles(latencies).p99.saturating_mul(11) / 10 {
+            continue;
+        }
+        let name = format!("{group}/{id}");
+        let text = format!("backend {name} hangs: {waited}");
+        list.add(Severity::Warning, AttentionKind::RequestsHang, text)
+            .advise(format!("weir ctl request list --backend {}", quoted(&name)))
+            .about(AttentionSubject::Backend(name))
+            .rank(requests.count);
+    }
+}

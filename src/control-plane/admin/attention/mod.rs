@@ -1,0 +1,188 @@
+//! The list of what needs attention, which every view shows unchanged.
+//!
+//! The submodules find all problems. This module orders them and keeps the list short.
+
+mod groups;
+mod hanging;
+mod node;
+#[cfg(test)]
+mod tests;
+mod traffic;
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+pub(crate) use hanging::{HangingScan, scan_for_hanging};
+use weir_control::tables::metadata::TableMetadata;
+use weir_state::{AttentionItem, AttentionKind, AttentionSubject, Severity, Status};
+
+use crate::ApiContext;
+
+/// Maximum number of items of one kind, and of all items.
+const KIND_ITEMS_MAX: usize = 3;
+const ITEMS_MAX: usize = 20;
+
+/// The problems that have been found so far.
+#[derive(Default)]
+struct AttentionList(Vec<RankedItem>);
+
+struct RankedItem {
+    item: AttentionItem,
+    /// Orders the items of one kind and severity: the highest comes first.
+    rank: u64,
+}
+
+/// Returns what needs attention on a node that has this `status`.
+pub(crate) fn list(
+    sources: &ApiContext,
+    view: Option<&TableMetadata>,
+    status: &Status,
+) -> Vec<AttentionItem> {
+    let mut list = AttentionList::default();
+    node::find(&mut list, sources, status);
+    if let Some(view) = view {
+        groups::find(&mut list, sources, view, status);
+        hanging::find(&mut list, sources, view);
+        traffic::find(&mut list, sources, view, status);
+    }
+    list.into_items()
+}
+
+impl AttentionList {
+    /// Adds a problem, with the advice for its kind.
+    fn add(&mut self, severity: Severity, kind: AttentionKind, text: String) -> &mut RankedItem {
+        let item = AttentionItem {
+            severity,
+            kind,
+            text,
+            advice: wording(kind).1.to_owned(),
+            subject: None,
+            count: 1,
+        };
+        let index = self.0.len();
+        self.0.push(RankedItem { item, rank: 0 });
+        &mut self.0[index]
+    }
+
+    /// Returns the worst items of each kind, and counts of the others.
+    fn into_items(mut self) -> Vec<AttentionItem> {
+        self.0
+            .sort_by_key(|ranked| (ranked.item.severity, Reverse(ranked.rank)));
+        let mut by_kind = BTreeMap::<AttentionKind, Vec<AttentionItem>>::new();
+        for RankedItem { item, .. } in self.0 {
+            by_kind.entry(item.kind).or_default().push(item);
+        }
+        let mut all = Vec::new();
+        for (kind, mut items) in by_kind {
+            shorten(&mut items, KIND_ITEMS_MAX, kind);
+            all.extend(items);
+        }
+        all.sort_by_key(|item| item.severity);
+        shorten(&mut all, ITEMS_MAX, AttentionKind::Other);
+        all
+    }
+}
+
+impl RankedItem {
+    fn about(&mut self, subject: AttentionSubject) -> &mut Self {
+        self.item.subject = Some(subject);
+        self
+    }
+
+    fn advise(&mut self, advice: impl Into<String>) -> &mut Self {
+        self.item.advice = advice.into();
+        self
+    }
+
+    fn rank(&mut self, rank: u64) -> &mut Self {
+        self.rank = rank;
+        self
+    }
+}
+
+/// Replaces the end of a sorted list by an item that counts it, if the list is too long.
+fn shorten(items: &mut Vec<AttentionItem>, items_max: usize, kind: AttentionKind) {
+    if items.len() <= items_max {
+        return;
+    }
+    let rest = items.split_off(items_max - 1);
+    let count = rest.iter().map(|item| item.count).sum();
+    let (what, advice) = wording(kind);
+    items.push(AttentionItem {
+        severity: rest[0].severity,
+        kind,
+        text: format!("{count} more {what}"),
+        advice: advice.to_owned(),
+        subject: None,
+        count,
+    });
+}
+
+/// Returns what follows "12 more" for several problems of a kind, and the advice for all of them.
+fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
+    use AttentionKind as Kind;
+    match kind {
+        Kind::WorkerDied => ("workers have died", "read the log, then restart weir"),
+        Kind::WorkerSilent => (
+            "workers do not respond",
+            "look for other processes on the workers' CPUs; if there are none, restart weir",
+        ),
+        Kind::NotReady => ("reasons keep this node from being ready", "read the log"),
+        Kind::Resources => ("resources are short", "raise the limit, or add a node"),
+        Kind::GroupDown => ("groups have no backend in service", "weir ctl backend list"),
+        Kind::BreakerOpen => (
+            "groups have an open circuit breaker",
+            "weir ctl top backend --by errors",
+        ),
+        Kind::BackendsDown => (
+            "groups have backends that are down",
+            "weir ctl backend list --down",
+        ),
+        Kind::GroupOverloaded => (
+            "groups are overloaded",
+            "weir ctl request list --phase queue",
+        ),
+        Kind::RequestsHang => (
+            "backends or queues have hanging requests",
+            "weir ctl request list",
+        ),
+        Kind::BackendAvoided => ("backends are avoided", "weir ctl backend list"),
+        Kind::BackendRefused => (
+            "backends are left out because of their addresses",
+            "weir ctl status --json",
+        ),
+        Kind::Certificate => (
+            "certificates are unusable or expire soon",
+            "weir ctl certificate list",
+        ),
+        Kind::SiteErrors => ("sites respond with 5xx", "weir ctl top host --by errors"),
+        Kind::ListenerErrors => (
+            "listeners respond with 5xx",
+            "weir ctl top host --by errors",
+        ),
+        Kind::Store => ("problems with the store", "weir ctl status --json"),
+        Kind::Node => ("problems with other nodes", "weir ctl node list"),
+        Kind::ShardKey => ("problems with shard keys", "weir ctl shard list"),
+        Kind::ClientDominant => ("clients send most requests", "weir ctl top client"),
+        Kind::ClientLimited => ("clients often get 429", "weir ctl rate-limit list"),
+        Kind::ConfigIgnored => ("files are ignored", "apply the file with weir ctl apply"),
+        Kind::TrialRunning | Kind::TrialReverted => ("trials", "weir ctl trial show"),
+        Kind::GroupLimited => (
+            "groups are limited by requests_max = \"auto\"",
+            "weir ctl request list --phase queue",
+        ),
+        Kind::Other => ("problems", "they appear when those above are solved"),
+    }
+}
+
+/// Quotes an argument of a command for the shell, if it needs that.
+#[must_use]
+pub fn quoted(word: &str) -> Cow<'_, str> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        word.into()
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''")).into()
+    }
+}

@@ -1,0 +1,394 @@
+//! The story: four incidents, each with the commands that cause and show it.
+//!
+//! Lines after a command are from its output. The figures in a result are measured by the clients.
+//! Steps wait for a state or for a number of requests, so a slow machine only makes them longer.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use weir_cli::output;
+
+use super::backends::{BUGGY_GROUP, SICK_BACKEND, group_of};
+use super::shell::{CommandOutput, DemoShell};
+use super::stage::Incident;
+use super::traffic::{API, DemoTraffic, FLOODING_TENANT, HOT_TENANT, SEARCH, SHOP, SeenRequest};
+
+/// How long a step waits for one condition before it gives up.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Interval at which a command is repeated until it shows what a step waits for.
+const REPEAT_EVERY: Duration = Duration::from_secs(1);
+
+/// Interval at which a wait checks whether the demo is ending.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Output is wrapped at this column.
+const COLUMNS: usize = 100;
+
+pub(super) struct Story<'s> {
+    shell: &'s DemoShell,
+    traffic: &'s DemoTraffic,
+}
+
+/// Why a step has no result, or not the expected one.
+enum Setback {
+    DemoEnds,
+    Unexpected(String),
+}
+
+impl From<io::Error> for Setback {
+    fn from(error: io::Error) -> Setback {
+        Setback::Unexpected(format!("the command cannot run: {error}"))
+    }
+}
+
+/// The sentence that ends a step.
+type StepResult = Result<String, Setback>;
+
+struct StoryStep<'s> {
+    title: &'static str,
+    /// The incident that the step starts, and that is ended after it.
+    incident: Option<Incident>,
+    run: fn(&Story<'s>) -> StepResult,
+}
+
+impl<'s> Story<'s> {
+    pub(super) fn new(shell: &'s DemoShell, traffic: &'s DemoTraffic) -> Story<'s> {
+        Story { shell, traffic }
+    }
+
+    /// Runs all steps; returns false if the demo ends first.
+    pub(super) fn tell(&self) -> bool {
+        let steps = [
+            StoryStep {
+                title: "A backend of the shop becomes slow, but still passes its health check.",
+                incident: Some(Incident::Sick),
+                run: Story::sick_backend,
+            },
+            StoryStep {
+                title: "A new version of the shop has a bug. It goes to a few clients first.",
+                incident: None,
+                run: Story::bad_change,
+            },
+            StoryStep {
+                title: "One tenant floods the search with more than its backends can serve.",
+                incident: Some(Incident::Flood),
+                run: Story::flood,
+            },
+            StoryStep {
+                title: "One tenant of the sharded API grows, and its group gets most of the load.",
+                incident: Some(Incident::Hot),
+                run: Story::hot_key,
+            },
+        ];
+        let count = steps.len();
+        let mut expected = 0;
+        for (number, step) in (1..).zip(&steps) {
+            output::print(&format!("[{number}/{count}] {}\n", step.title));
+            let result = (step.run)(self);
+            if self.shell.is_ending() {
+                return false;
+            }
+            expected += usize::from(result.is_ok());
+            match result {
+                Ok(text) => print_wrapped("  => ", &text),
+                Err(Setback::Unexpected(text)) => print_wrapped("  NOT AS EXPECTED: ", &text),
+                Err(Setback::DemoEnds) => return false,
+            }
+            if let Some(incident) = step.incident {
+                let _ = self.run(&format!("rm -f {}", self.shell.path(incident.file_name())));
+            }
+            output::print("\n");
+        }
+        output::print(&format!(
+            "{expected} of {count} steps went as expected.\n\n"
+        ));
+        true
+    }
+
+    fn sick_backend(&self) -> StepResult {
+        let is_of_shop = |request: &SeenRequest| request.source.host == SHOP;
+        let before = self.sample(150, is_of_shop)?.only(is_of_shop);
+        self.start(Incident::Sick)?;
+        let began = Instant::now();
+        let is_avoided = format!("web/{SICK_BACKEND} is avoided");
+        let status = self.repeat_until("weir ctl status", |line| line.contains(&is_avoided))?;
+        print_lines(&status, |line| line.contains(&is_avoided));
+        let seconds = began.elapsed().as_secs_f64();
+        let after = self.sample(300, is_of_shop)?.only(is_of_shop);
+        let [was, is] = [&before, &after]
+            .map(|sample| sample.percent(|request| request.backend == SICK_BACKEND));
+        let text = format!(
+            "weir reported it after {seconds:.0} s. The share of {SICK_BACKEND} went from {was:.0} \
+             % to {is:.0} %. Of the next {} requests, {} failed; the median took {} ms ({} ms \
+             before).",
+            after.len(),
+            after.failed(),
+            after.median_millis(),
+            before.median_millis(),
+        );
+        verdict(is < 10.0 && after.failed() == 0, text)
+    }
+
+    fn bad_change(&self) -> StepResult {
+        let is_of_shop = |request: &SeenRequest| request.source.host == SHOP;
+        let recording = self.traffic.start_recording();
+        self.run(&format!(
+            "weir ctl site set shop group={BUGGY_GROUP} --trial 90s"
+        ))?;
+        let began = Instant::now();
+        // Its exit code is 1 if the change is reverted.
+        let trial = self.show_and_run("weir ctl trial wait")?.text;
+        let seconds = began.elapsed().as_secs_f64();
+        print_lines(&trial, |line| !line.contains("on node:"));
+        let during = self.finish(&recording, Vec::new())?.only(is_of_shop);
+        if trial.starts_with("trial accepted") {
+            self.run("weir ctl site set shop group=web")?;
+        }
+        if !trial.starts_with("trial reverted") || !trial.contains("site shop: errors") {
+            return verdict(false, "the trial did not find the errors.".to_owned());
+        }
+        let after = self.sample(150, is_of_shop)?.only(is_of_shop);
+        let text = format!(
+            "weir reverted the change by itself after {seconds:.0} s. Until then {} of {} requests \
+             failed; of the next {}, {} did.",
+            during.failed(),
+            during.len(),
+            after.len(),
+            after.failed(),
+        );
+        verdict(after.failed() == 0, text)
+    }
+
+    fn flood(&self) -> StepResult {
+        let is_of_flood = |request: &SeenRequest| request.source.tenant == Some(FLOODING_TENANT);
+        let is_of_others =
+            |request: &SeenRequest| request.source.host == SEARCH && !is_of_flood(request);
+        let before = self.sample(40, is_of_others)?.only(is_of_others);
+        self.start(Incident::Flood)?;
+        let is_overloaded = |line: &str| line.contains("group search is overloaded");
+        let status = self.repeat_until("weir ctl status", is_overloaded)?;
+        print_lines(&status, is_overloaded);
+        let during = self.sample(150, is_of_others)?;
+        let flood = during.only(is_of_flood);
+        let others = during.only(is_of_others);
+        let text = format!(
+            "The other tenants got {} of {} requests served; the median took {} ms ({} ms before). \
+             {FLOODING_TENANT} got the capacity that was left: {} of {}.",
+            others.len() - others.failed(),
+            others.len(),
+            others.median_millis(),
+            before.median_millis(),
+            flood.len() - flood.failed(),
+            flood.len(),
+        );
+        verdict(others.failed() == 0 && flood.failed() > 0, text)
+    }
+
+    fn hot_key(&self) -> StepResult {
+        let is_of_api = |request: &SeenRequest| request.source.host == API;
+        let is_move = |line: &str| line.starts_with(HOT_TENANT);
+        self.start(Incident::Hot)?;
+        let top = "weir ctl shard top by-tenant -n 1";
+        let is_heaviest = |line: &str| line.trim_start().starts_with(HOT_TENANT);
+        print_lines(&self.repeat_until(top, is_heaviest)?, |_| true);
+        let before = self.sample(300, is_of_api)?.only(is_of_api);
+        // If someone has watched the rule, its figures include the time before the incident.
+        self.poll("weir ctl shard rebalance by-tenant", is_move)?;
+        let recording = self.traffic.start_recording();
+        let moves = self.run("weir ctl shard rebalance by-tenant --apply --wait")?;
+        let table = moves.split("\n\n").next().unwrap_or_default();
+        print_lines(table, |_| true);
+        let during = self.finish(&recording, Vec::new())?.only(is_of_api);
+        let after = self.sample(300, is_of_api)?.only(is_of_api);
+        let [was, is] = [&before, &after].map(RequestSample::busiest_group_percent);
+        let failed = during.failed() + after.failed();
+        let text = format!(
+            "The share of the busiest of three groups went from {was:.0} % to {is:.0} %. Of {} \
+             requests during and after the move, {failed} failed.",
+            during.len() + after.len(),
+        );
+        verdict(moves.lines().any(is_move) && is < was && failed == 0, text)
+    }
+
+    fn start(&self, incident: Incident) -> StepResult {
+        self.run(&format!("touch {}", self.shell.path(incident.file_name())))
+    }
+
+    /// Prints and runs a command that must succeed; returns its output.
+    fn run(&self, command: &str) -> Result<String, Setback> {
+        let output = self.show_and_run(command)?;
+        if output.is_success {
+            Ok(output.text)
+        } else {
+            let text = format!("the command failed: {}", output.text);
+            Err(Setback::Unexpected(text))
+        }
+    }
+
+    fn show_and_run(&self, command: &str) -> Result<CommandOutput, Setback> {
+        self.check_for_end()?;
+        output::print(&format!("  $ {command}\n"));
+        let output = self.shell.run(command)?;
+        self.check_for_end()?;
+        Ok(output)
+    }
+
+    /// Prints a command, and polls it.
+    fn repeat_until(
+        &self,
+        command: &str,
+        is_awaited: impl Fn(&str) -> bool,
+    ) -> Result<String, Setback> {
+        output::print(&format!("  $ {command}\n"));
+        self.poll(command, is_awaited)
+    }
+
+    /// Runs a command until a line of its output is the awaited one; returns that output.
+    fn poll(&self, command: &str, is_awaited: impl Fn(&str) -> bool) -> Result<String, Setback> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let output = self.shell.run(command)?;
+            if !output.is_success {
+                let text = format!("{command} failed: {}", output.text);
+                return Err(Setback::Unexpected(text));
+            }
+            if output.text.lines().any(&is_awaited) {
+                return Ok(output.text);
+            }
+            let next = Instant::now() + REPEAT_EVERY;
+            if next > deadline {
+                return Err(gave_up(&format!("{command} did not show it")));
+            }
+            while Instant::now() < next {
+                self.check_for_end()?;
+                thread::sleep(LOOK_EVERY);
+            }
+        }
+    }
+
+    /// Records all requests from now on, until at least `count` of them meet a condition.
+    fn sample(
+        &self,
+        count: usize,
+        is_counted: impl Fn(&SeenRequest) -> bool,
+    ) -> Result<RequestSample, Setback> {
+        let recording = self.traffic.start_recording();
+        let deadline = Instant::now() + PATIENCE;
+        let mut requests = Vec::new();
+        let mut counted = 0;
+        while counted < count {
+            self.check_for_end()?;
+            if Instant::now() > deadline {
+                return Err(gave_up(&format!("only {counted} requests ended")));
+            }
+            if let Ok(request) = recording.recv_timeout(LOOK_EVERY) {
+                counted += usize::from(is_counted(&request));
+                requests.push(request);
+            }
+        }
+        self.finish(&recording, requests)
+    }
+
+    /// Ends a recording, and adds the rest of its requests to `requests`.
+    fn finish(
+        &self,
+        recording: &Receiver<SeenRequest>,
+        mut requests: Vec<SeenRequest>,
+    ) -> Result<RequestSample, Setback> {
+        self.traffic.stop_recording();
+        loop {
+            self.check_for_end()?;
+            match recording.recv_timeout(LOOK_EVERY) {
+                Ok(request) => requests.push(request),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(RequestSample(requests)),
+            }
+        }
+    }
+
+    fn check_for_end(&self) -> Result<(), Setback> {
+        if self.shell.is_ending() {
+            return Err(Setback::DemoEnds);
+        }
+        Ok(())
+    }
+}
+
+/// Requests that have ended.
+struct RequestSample(Vec<SeenRequest>);
+
+impl RequestSample {
+    fn only(&self, is_kept: impl Fn(&SeenRequest) -> bool) -> RequestSample {
+        let kept = self.0.iter().filter(|request| is_kept(request));
+        RequestSample(kept.cloned().collect())
+    }
+
+    fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn failed(&self) -> usize {
+        self.0.iter().filter(|request| !request.is_served).count()
+    }
+
+    fn percent(&self, is_counted: impl Fn(&SeenRequest) -> bool) -> f64 {
+        100.0 * self.only(is_counted).len() as f64 / self.len().max(1) as f64
+    }
+
+    fn median_millis(&self) -> u128 {
+        let mut durations: Vec<_> = self.0.iter().map(|request| request.duration).collect();
+        durations.sort_unstable();
+        let median = durations.get(durations.len() / 2);
+        median.map_or(0, Duration::as_millis)
+    }
+
+    fn busiest_group_percent(&self) -> f64 {
+        let groups = self
+            .0
+            .iter()
+            .filter_map(|request| group_of(&request.backend));
+        let groups: BTreeSet<&str> = groups.collect();
+        let shares = groups
+            .into_iter()
+            .map(|group| self.percent(|request| group_of(&request.backend) == Some(group)));
+        shares.fold(0.0, f64::max)
+    }
+}
+
+fn verdict(is_expected: bool, text: String) -> StepResult {
+    if is_expected {
+        Ok(text)
+    } else {
+        Err(Setback::Unexpected(text))
+    }
+}
+
+fn gave_up(what: &str) -> Setback {
+    Setback::Unexpected(format!("{what} within {} s.", PATIENCE.as_secs()))
+}
+
+/// Prints some lines of the output of a command.
+fn print_lines(text: &str, is_shown: impl Fn(&str) -> bool) {
+    for line in text.lines().filter(|line| is_shown(line)) {
+        output::print(&format!("    {line}\n"));
+    }
+}
+
+fn print_wrapped(prefix: &str, text: &str) {
+    let mut lines = String::new();
+    let mut line = prefix.trim_end().to_owned();
+    for word in text.split_whitespace() {
+        // A unit stays with its number.
+        let is_unit = matches!(word.trim_end_matches(['.', ',', ';']), "%" | "s" | "ms");
+        if line.len() + word.len() >= COLUMNS - 4 && !is_unit {
+            lines += &format!("{line}\n");
+            line = " ".repeat(4);
+        }
+        line += &format!(" {word}");
+    }
+    output::print(&format!("{lines}{line}\n"));
+}

@@ -1,0 +1,260 @@
+//! The clients of the demo, and what they measure.
+//!
+//! They send at fixed rates, however long responses take, as the clients of a real site do.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::Request;
+use tokio::net::TcpStream;
+use tokio::runtime;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use weir_host::http_client::{HttpConnection, read_body};
+
+use super::stage::{Incident, StageState};
+
+pub(super) const SHOP: &str = "shop.example";
+pub(super) const SEARCH: &str = "search.example";
+pub(super) const API: &str = "api.example";
+
+pub(super) const FLOODING_TENANT: &str = "mallory";
+pub(super) const HOT_TENANT: &str = "acme";
+
+/// The hash of the shard rule gives the first four tenants of the API to `cell-b`, the next two to
+/// `cell-a` and the last two to `cell-c`. So `cell-c` has room for the hot one.
+static SOURCES: [RequestSource; 17] = [
+    RequestSource::visitors(SHOP, &["/", "/products/42", "/cart"], 30),
+    RequestSource::visitors("www.shop.example", &["/images/logo.png"], 4),
+    RequestSource::visitors("blog.example", &["/", "/feed.xml"], 2),
+    RequestSource::tenant(SEARCH, "globex", 3),
+    RequestSource::tenant(SEARCH, "hooli", 3),
+    RequestSource::tenant(SEARCH, "wayne", 2),
+    RequestSource::tenant(SEARCH, "wonka", 2),
+    RequestSource::tenant(SEARCH, FLOODING_TENANT, 100).during(Incident::Flood),
+    RequestSource::tenant(API, HOT_TENANT, 1),
+    RequestSource::tenant(API, "globex", 3),
+    RequestSource::tenant(API, "initech", 3),
+    RequestSource::tenant(API, "umbrella", 3),
+    RequestSource::tenant(API, "hooli", 5),
+    RequestSource::tenant(API, "wayne", 5),
+    RequestSource::tenant(API, "wonka", 1),
+    RequestSource::tenant(API, "vandelay", 1),
+    RequestSource::tenant(API, HOT_TENANT, 8).during(Incident::Hot),
+];
+
+/// The number of addresses from which visitors come. A trial needs many.
+const VISITORS: u64 = 250;
+
+/// The factor by which the usual traffic slows down after the story.
+const CALM_FACTOR: f64 = 3.0;
+
+/// Interval at which a source that waits for its incident looks for it.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const BODY_BYTES_MAX: usize = 64 << 10;
+const IN_FLIGHT_MAX: usize = 400;
+const IDLE_CONNECTIONS_MAX: usize = 16;
+
+/// More than the requests that fit into the longest step of the story.
+const RECORDED_MAX: usize = 1 << 16;
+
+/// A steady stream of similar requests.
+pub(super) struct RequestSource {
+    pub(super) host: &'static str,
+    pub(super) tenant: Option<&'static str>,
+    paths: &'static [&'static str],
+    per_second: u32,
+    incident: Option<Incident>,
+}
+
+impl RequestSource {
+    const fn visitors(host: &'static str, paths: &'static [&'static str], per_second: u32) -> Self {
+        RequestSource {
+            host,
+            tenant: None,
+            paths,
+            per_second,
+            incident: None,
+        }
+    }
+
+    const fn tenant(host: &'static str, tenant: &'static str, per_second: u32) -> Self {
+        RequestSource {
+            tenant: Some(tenant),
+            ..RequestSource::visitors(host, &["/items", "/items/7"], per_second)
+        }
+    }
+
+    const fn during(self, incident: Incident) -> Self {
+        RequestSource {
+            incident: Some(incident),
+            ..self
+        }
+    }
+}
+
+/// A request as its client saw it.
+#[derive(Clone)]
+pub(super) struct SeenRequest {
+    pub(super) source: &'static RequestSource,
+    /// False for an error status, a broken connection and a timeout.
+    pub(super) is_served: bool,
+    /// The first line of the body, in which backends write their names.
+    pub(super) backend: String,
+    pub(super) duration: Duration,
+}
+
+pub(super) struct DemoTraffic {
+    proxy: SocketAddr,
+    state: Arc<StageState>,
+    is_calm: AtomicBool,
+    idle: Mutex<Vec<HttpConnection>>,
+    in_flight: Arc<Semaphore>,
+    recorder: Mutex<Option<SyncSender<SeenRequest>>>,
+}
+
+impl DemoTraffic {
+    pub(super) fn start(
+        runtime: &runtime::Handle,
+        proxy: SocketAddr,
+        state: &Arc<StageState>,
+    ) -> Arc<DemoTraffic> {
+        let traffic = Arc::new(DemoTraffic {
+            proxy,
+            state: Arc::clone(state),
+            is_calm: AtomicBool::new(false),
+            idle: Mutex::default(),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            recorder: Mutex::default(),
+        });
+        for source in &SOURCES {
+            runtime.spawn(Arc::clone(&traffic).send_all(source));
+        }
+        traffic
+    }
+
+    pub(super) fn proxy(&self) -> SocketAddr {
+        self.proxy
+    }
+
+    /// Lowers the usual traffic, so that a demo that is left running takes little CPU.
+    pub(super) fn calm_down(&self) {
+        self.is_calm.store(true, Ordering::Relaxed);
+    }
+
+    /// Records the requests that begin from now on, each when it ends.
+    pub(super) fn start_recording(&self) -> Receiver<SeenRequest> {
+        let (sender, receiver) = sync_channel(RECORDED_MAX);
+        *locked(&self.recorder) = Some(sender);
+        receiver
+    }
+
+    /// Records no further requests. The channel closes when those in flight have ended, so the slow
+    /// ones are not missing from the figures.
+    pub(super) fn stop_recording(&self) {
+        *locked(&self.recorder) = None;
+    }
+
+    async fn send_all(self: Arc<Self>, source: &'static RequestSource) {
+        let hasher = RandomState::new();
+        let mut due = Instant::now();
+        for number in 0_u64.. {
+            if self.state.is_ending() {
+                return;
+            }
+            if source
+                .incident
+                .is_some_and(|incident| !self.state.has(incident))
+            {
+                sleep(LOOK_EVERY).await;
+                continue;
+            }
+            let random = hasher.hash_one(number);
+            let mut gap = (0.5 + (random >> 48) as f64 / 65536.0) / f64::from(source.per_second);
+            if source.incident != Some(Incident::Flood) && self.is_calm.load(Ordering::Relaxed) {
+                gap *= CALM_FACTOR;
+            }
+            // After a pause, the requests that were due are not made up for in a burst.
+            due = (due + Duration::from_secs_f64(gap)).max(Instant::now());
+            sleep_until(due).await;
+            let Ok(permit) = Arc::clone(&self.in_flight).acquire_owned().await else {
+                return;
+            };
+            let traffic = Arc::clone(&self);
+            tokio::spawn(async move {
+                traffic.send(source, random).await;
+                drop(permit);
+            });
+        }
+    }
+
+    async fn send(&self, source: &'static RequestSource, random: u64) {
+        let recorder = locked(&self.recorder).clone();
+        let began = Instant::now();
+        let response = timeout(RESPONSE_TIMEOUT, self.exchange(source, random)).await;
+        if let Some(recorder) = recorder {
+            let (is_served, body) = response.ok().and_then(Result::ok).unwrap_or_default();
+            let _ = recorder.try_send(SeenRequest {
+                source,
+                is_served,
+                backend: body.lines().next().unwrap_or_default().to_owned(),
+                duration: began.elapsed(),
+            });
+        }
+    }
+
+    /// Returns whether the response is a success, and its body.
+    async fn exchange(&self, source: &RequestSource, random: u64) -> io::Result<(bool, String)> {
+        let path = source.paths[(random >> 16) as usize % source.paths.len()];
+        let request = Request::get(path).header("host", source.host);
+        // The addresses are those that RFC 5737 reserves for documentation.
+        let request = match source.tenant {
+            Some(tenant) => {
+                let host = 1 + tenant.bytes().map(u32::from).sum::<u32>() % 250;
+                let request = request.header("x-tenant", tenant);
+                request.header("x-forwarded-for", format!("203.0.113.{host}"))
+            }
+            None => {
+                let host = 1 + random % VISITORS;
+                request.header("x-forwarded-for", format!("198.51.100.{host}"))
+            }
+        };
+        let request = request.body(Body::empty()).map_err(io::Error::other)?;
+        let mut connection = self.connection().await?;
+        let response = connection.send(request).await.map_err(io::Error::other)?;
+        let is_success = response.status().is_success();
+        let body = read_body(response.into_body(), BODY_BYTES_MAX).await?;
+        let mut idle = locked(&self.idle);
+        if idle.len() < IDLE_CONNECTIONS_MAX {
+            idle.push(connection);
+        }
+        Ok((is_success, String::from_utf8_lossy(&body).into_owned()))
+    }
+
+    async fn connection(&self) -> io::Result<HttpConnection> {
+        loop {
+            let Some(mut connection) = locked(&self.idle).pop() else {
+                break;
+            };
+            if connection.ready().await.is_ok() {
+                return Ok(connection);
+            }
+        }
+        let stream = TcpStream::connect(self.proxy).await?;
+        HttpConnection::http1(stream)
+            .await
+            .map_err(io::Error::other)
+    }
+}
+
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
