@@ -71,7 +71,7 @@ fn begin(stage: &Stage, ready: &ReadyNode, has_story: bool) {
     let dashboard = ready.login_link.as_deref().unwrap_or("-");
     output::print(&format!(
         "\
-weir demo is ready: 4 sites behind one proxy at http://{proxy}
+weir demo is ready: 5 sites behind one proxy at http://{proxy}
 The clients and backends are simulated in this process. The proxy is the real one.
 
 Watch in the dashboard (the link works for one login):

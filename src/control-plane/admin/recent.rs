@@ -20,6 +20,9 @@ const EVERY: Duration = Duration::from_secs(5);
 /// Number of samples that are kept: a minute.
 const SAMPLES_MAX: usize = 12;
 
+/// Number of samples without a new error after which errors count as over.
+const LATEST_SAMPLES: usize = 3;
+
 /// The responses of a listener or site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResponseCounts {
@@ -28,7 +31,15 @@ pub(crate) struct ResponseCounts {
     pub(crate) failed: u64,
 }
 
-pub(crate) type CountsByName = BTreeMap<Arc<str>, ResponseCounts>;
+/// The responses of a listener or site in the last minute.
+pub(crate) struct RecentResponses {
+    pub(crate) name: Arc<str>,
+    pub(crate) counts: ResponseCounts,
+    /// False if the errors are over.
+    pub(crate) is_failing_now: bool,
+}
+
+type CountsByName = BTreeMap<Arc<str>, ResponseCounts>;
 
 pub(crate) struct RecentTraffic {
     started: Instant,
@@ -81,14 +92,32 @@ impl RecentTraffic {
 
     /// Returns the responses of sites with errors, from their first sample of the last minute to
     /// the newest.
-    pub(crate) fn site_responses(&self) -> CountsByName {
+    pub(crate) fn site_responses(&self) -> Vec<RecentResponses> {
         let samples = locked(&self.samples);
         let newest = samples.back().into_iter().flat_map(|sample| &sample.sites);
-        let grown = newest.filter_map(|(name, now)| {
-            let before = samples.iter().find_map(|sample| sample.sites.get(name))?;
-            Some((Arc::clone(name), now.since(*before)))
+        let each = newest.map(|(name, now)| {
+            let earlier = samples.iter().filter_map(|sample| sample.sites.get(name));
+            RecentResponses::between(name, &Vec::from_iter(earlier.copied()), *now)
         });
-        grown.collect()
+        each.collect()
+    }
+}
+
+impl RecentResponses {
+    /// Returns the growth from the first of the `earlier` totals to those of `now`.
+    pub(crate) fn between(
+        name: &Arc<str>,
+        earlier: &[ResponseCounts],
+        now: ResponseCounts,
+    ) -> Self {
+        let latest = &earlier[earlier.len().saturating_sub(LATEST_SAMPLES)..];
+        let [counts, latest] =
+            [earlier, latest].map(|totals| now.since(totals.first().copied().unwrap_or_default()));
+        RecentResponses {
+            name: Arc::clone(name),
+            counts,
+            is_failing_now: latest.failed > 0,
+        }
     }
 }
 
@@ -116,20 +145,21 @@ pub(crate) async fn collect(sources: &Arc<ApiContext>) {
 }
 
 /// Returns the responses of each listener in the last minute.
-pub(crate) fn listener_responses(sources: &ApiContext) -> CountsByName {
-    let mut counts = listener_counts(sources);
-    if let Some(oldest) = locked(&sources.recent.samples).front() {
-        for (name, counts) in &mut counts {
-            *counts = counts.since(oldest.listeners.get(name).copied().unwrap_or_default());
-        }
-    }
-    counts
+pub(crate) fn listener_responses(sources: &ApiContext) -> Vec<RecentResponses> {
+    let samples = locked(&sources.recent.samples);
+    let each = listener_counts(sources).into_iter().map(|(name, now)| {
+        let earlier = samples
+            .iter()
+            .map(|sample| sample.listeners.get(&name).copied().unwrap_or_default());
+        RecentResponses::between(&name, &Vec::from_iter(earlier), now)
+    });
+    each.collect()
 }
 
 fn sample(sources: &ApiContext) {
     // Counting by site visits every route and backend, which a node without errors is spared.
     let responses = listener_responses(sources);
-    let has_errors = responses.values().any(|counts| counts.failed > 0);
+    let has_errors = responses.iter().any(|recent| recent.counts.failed > 0);
     let view = sources.node.view.load_full().filter(|_| has_errors);
     let mut sites = view.map(|view| site_counts(&view)).unwrap_or_default();
     // The errors of an only site are those of its listeners.

@@ -20,6 +20,13 @@ name = "images"
 path_prefix = "/images/"
 group = "static"
 
+# The next version of the shop.
+[[site]]
+name = "staging"
+hosts = "staging.example"
+listeners = "http"
+group = "web-v2"
+
 [[site]]
 name = "blog"
 hosts = "blog.example"

@@ -85,7 +85,7 @@ fn begin(readies: &[ReadyNode], stage: &Stage) {
     let dashboards = links.collect::<Vec<_>>().join("\n  ");
     output::print(&format!(
         "\
-weir demo is ready: 4 sites behind {count} nodes with one store at http://{proxy}
+weir demo is ready: 5 sites behind {count} nodes with one store at http://{proxy}
 The clients and backends are simulated in this process. The nodes are real ones.
 
 The dashboards of the nodes (each link works for one login):

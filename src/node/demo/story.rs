@@ -110,13 +110,10 @@ impl<'s> Story<'s> {
     }
 
     fn sick_backend(&self) -> StepResult {
-        let is_of_shop = |request: &SeenRequest| request.source.host == SHOP;
         let before = self.sample(150, is_of_shop)?.only(is_of_shop);
         self.start(Incident::Sick)?;
         let began = Instant::now();
-        let is_avoided = format!("web/{SICK_BACKEND} is avoided");
-        let status = self.repeat_until("weir ctl status", |line| line.contains(&is_avoided))?;
-        print_lines(&status, |line| line.contains(&is_avoided));
+        self.await_attention(&format!("web/{SICK_BACKEND} is avoided"))?;
         let seconds = began.elapsed().as_secs_f64();
         let after = self.sample(300, is_of_shop)?.only(is_of_shop);
         let [was, is] = [&before, &after]
@@ -134,7 +131,6 @@ impl<'s> Story<'s> {
     }
 
     fn bad_change(&self) -> StepResult {
-        let is_of_shop = |request: &SeenRequest| request.source.host == SHOP;
         let recording = self.traffic.start_recording();
         self.run(&format!(
             "weir ctl site set shop group={BUGGY_GROUP} --trial 90s"
@@ -164,14 +160,9 @@ impl<'s> Story<'s> {
     }
 
     fn flood(&self) -> StepResult {
-        let is_of_flood = |request: &SeenRequest| request.source.tenant == Some(FLOODING_TENANT);
-        let is_of_others =
-            |request: &SeenRequest| request.source.host == SEARCH && !is_of_flood(request);
         let before = self.sample(40, is_of_others)?.only(is_of_others);
         self.start(Incident::Flood)?;
-        let is_overloaded = |line: &str| line.contains("group search is overloaded");
-        let status = self.repeat_until("weir ctl status", is_overloaded)?;
-        print_lines(&status, is_overloaded);
+        self.await_attention("group search is overloaded")?;
         let during = self.sample(150, is_of_others)?;
         let flood = during.only(is_of_flood);
         let others = during.only(is_of_others);
@@ -189,15 +180,12 @@ impl<'s> Story<'s> {
     }
 
     fn hot_key(&self) -> StepResult {
-        let is_of_api = |request: &SeenRequest| request.source.host == API;
-        let is_move = |line: &str| line.starts_with(HOT_TENANT);
         self.start(Incident::Hot)?;
         let top = "weir ctl shard top by-tenant -n 1";
-        let is_heaviest = |line: &str| line.trim_start().starts_with(HOT_TENANT);
-        print_lines(&self.repeat_until(top, is_heaviest)?, |_| true);
+        print_lines(&self.repeat_until(top, has_hot_tenant)?, |_| true);
         let before = self.sample(300, is_of_api)?.only(is_of_api);
         // If someone has watched the rule, its figures include the time before the incident.
-        self.poll("weir ctl shard rebalance by-tenant", is_move)?;
+        self.poll("weir ctl shard rebalance by-tenant", has_hot_tenant)?;
         let recording = self.traffic.start_recording();
         let moves = self.run("weir ctl shard rebalance by-tenant --apply --wait")?;
         let table = moves.split("\n\n").next().unwrap_or_default();
@@ -211,7 +199,10 @@ impl<'s> Story<'s> {
              requests during and after the move, {failed} failed.",
             during.len() + after.len(),
         );
-        verdict(moves.lines().any(is_move) && is < was && failed == 0, text)
+        verdict(
+            moves.lines().any(has_hot_tenant) && is < was && failed == 0,
+            text,
+        )
     }
 
     fn start(&self, incident: Incident) -> StepResult {
@@ -235,6 +226,13 @@ impl<'s> Story<'s> {
         let output = self.shell.run(command)?;
         self.check_for_end()?;
         Ok(output)
+    }
+
+    /// Waits until the status lists a problem, and prints that line.
+    fn await_attention(&self, problem: &str) -> Result<(), Setback> {
+        let status = self.repeat_until("weir ctl status", |line| line.contains(problem))?;
+        print_lines(&status, |line| line.contains(problem));
+        Ok(())
     }
 
     /// Prints a command, and polls it.
@@ -357,6 +355,27 @@ impl RequestSample {
             .map(|group| self.percent(|request| group_of(&request.backend) == Some(group)));
         shares.fold(0.0, f64::max)
     }
+}
+
+fn is_of_shop(request: &SeenRequest) -> bool {
+    request.source.host == SHOP
+}
+
+fn is_of_api(request: &SeenRequest) -> bool {
+    request.source.host == API
+}
+
+fn is_of_flood(request: &SeenRequest) -> bool {
+    request.source.tenant == Some(FLOODING_TENANT)
+}
+
+/// Reports whether a request is from a tenant of the search that does not flood it.
+fn is_of_others(request: &SeenRequest) -> bool {
+    request.source.host == SEARCH && !is_of_flood(request)
+}
+
+fn has_hot_tenant(line: &str) -> bool {
+    line.trim_start().starts_with(HOT_TENANT)
 }
 
 fn verdict(is_expected: bool, text: String) -> StepResult {

@@ -29,9 +29,10 @@ pub(super) const HOT_TENANT: &str = "acme";
 
 /// The hash of the shard rule gives the first four tenants of the API to `cell-b`, the next two to
 /// `cell-a` and the last two to `cell-c`. So `cell-c` has room for the hot one.
-static SOURCES: [RequestSource; 17] = [
+static SOURCES: [RequestSource; 18] = [
     RequestSource::visitors(SHOP, &["/", "/products/42", "/cart"], 30),
     RequestSource::visitors("www.shop.example", &["/images/logo.png"], 4),
+    RequestSource::visitors("staging.example", &["/"], 1),
     RequestSource::visitors("blog.example", &["/", "/feed.xml"], 2),
     RequestSource::tenant(SEARCH, "globex", 3),
     RequestSource::tenant(SEARCH, "hooli", 3),
@@ -214,20 +215,18 @@ impl DemoTraffic {
     /// Returns whether the response is a success, and its body.
     async fn exchange(&self, source: &RequestSource, random: u64) -> io::Result<(bool, String)> {
         let path = source.paths[(random >> 16) as usize % source.paths.len()];
-        let request = Request::get(path).header("host", source.host);
+        let mut head = Request::get(path).header("host", source.host);
         // The addresses are those that RFC 5737 reserves for documentation.
-        let request = match source.tenant {
-            Some(tenant) => {
-                let host = 1 + tenant.bytes().map(u32::from).sum::<u32>() % 250;
-                let request = request.header("x-tenant", tenant);
-                request.header("x-forwarded-for", format!("203.0.113.{host}"))
-            }
-            None => {
-                let host = 1 + random % VISITORS;
-                request.header("x-forwarded-for", format!("198.51.100.{host}"))
-            }
-        };
-        let request = request.body(Body::empty()).map_err(io::Error::other)?;
+        let mut client = format!("198.51.100.{}", 1 + random % VISITORS);
+        if let Some(tenant) = source.tenant {
+            let sum: u32 = tenant.bytes().map(u32::from).sum();
+            client = format!("203.0.113.{}", 1 + sum % 250);
+            head = head.header("x-tenant", tenant);
+        }
+        let request = head
+            .header("x-forwarded-for", client)
+            .body(Body::empty())
+            .map_err(io::Error::other)?;
         let mut connection = self.connection().await?;
         let response = connection.send(request).await.map_err(io::Error::other)?;
         let is_success = response.status().is_success();

@@ -178,7 +178,8 @@ fn trial(list: &mut AttentionList, trial: &Trial, now_ms: u64) {
             let seconds = trial.until_ms.saturating_sub(now_ms) / 1000;
             let share = trial.share;
             let text = format!(
-                "a change is on trial for {share} % of the clients, with {seconds} s left: {changes}"
+                "a change is on trial for {share} % of the clients, with {seconds} s left: \
+                 {changes}"
             );
             (Kind::TrialRunning, text)
         }

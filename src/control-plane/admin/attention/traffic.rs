@@ -7,7 +7,7 @@ use weir_telemetry::top::{SketchSummary, TopKind, client_name};
 
 use super::{AttentionList, RankedItem, quoted};
 use crate::ApiContext;
-use crate::recent::{ResponseCounts, listener_responses};
+use crate::recent::{RecentResponses, ResponseCounts, listener_responses};
 use crate::v1::rate_limits::{limits_of, refused_clients};
 use crate::v1::top::name_of_client;
 
@@ -33,20 +33,21 @@ pub(super) fn find(
 ) {
     let log = status.access_log.as_ref();
     let has_log_file = log.is_some_and(|log| log.file.is_some());
-    for (name, counts) in listener_responses(sources) {
-        let what = format!("listener {name}");
-        if let Some(item) = errors(list, Kind::ListenerErrors, &what, counts) {
+    for responses in listener_responses(sources) {
+        let name = &responses.name;
+        if let Some(item) = errors(list, Kind::ListenerErrors, "listener", &responses) {
             item.about(AttentionSubject::Listener(name.to_string()));
             if has_log_file {
                 item.advise("weir ctl log --status 5xx --since 5m --summary");
             }
         }
     }
-    for (name, counts) in sources.recent.site_responses() {
-        if let Some(item) = errors(list, Kind::SiteErrors, &format!("site {name}"), counts) {
+    for responses in sources.recent.site_responses() {
+        let name = &responses.name;
+        if let Some(item) = errors(list, Kind::SiteErrors, "site", &responses) {
             item.about(AttentionSubject::Site(name.to_string()));
             if has_log_file {
-                let site = quoted(&name);
+                let site = quoted(name);
                 item.advise(format!("weir ctl log --site {site} --status 5xx -n 10"));
             }
         }
@@ -63,17 +64,24 @@ pub(super) fn errors<'l>(
     list: &'l mut AttentionList,
     kind: Kind,
     what: &str,
-    counts: ResponseCounts,
+    responses: &RecentResponses,
 ) -> Option<&'l mut RankedItem> {
-    let ResponseCounts { all, failed } = counts;
+    let ResponseCounts { all, failed } = responses.counts;
     if failed < ERRORS_MIN || 100 * failed <= ERROR_PERCENT_MAX * all {
         return None;
     }
     let percent = 100.0 * failed as f64 / all.max(failed) as f64;
+    let (severity, end) = if responses.is_failing_now {
+        (Severity::Critical, "")
+    } else {
+        (Severity::Warning, "; the errors have stopped")
+    };
     let text = format!(
-        "{what}: {percent:.1} % of the responses in the last minute are 5xx ({failed} of {all})"
+        "{what} {}: {percent:.1} % of the responses in the last minute are 5xx ({failed} of \
+         {all}){end}",
+        responses.name
     );
-    Some(list.add(Severity::Critical, kind, text).rank(failed))
+    Some(list.add(severity, kind, text).rank(failed))
 }
 
 fn dominant_client(list: &mut AttentionList, clients: &SketchSummary, seconds: u64) {
