@@ -45,13 +45,13 @@ pub(crate) struct RecentTraffic {
     started: Instant,
     top: Mutex<TopHistory>,
     /// The oldest first.
-    samples: Mutex<VecDeque<ResponseSample>>,
+    samples: Mutex<VecDeque<TotalsSample>>,
     /// The workers that did not reply to the last collection.
     silent_workers: Mutex<Vec<usize>>,
 }
 
 /// The totals at one time.
-struct ResponseSample {
+struct TotalsSample {
     listeners: CountsByName,
     /// Only sites that have had errors, and only if some listener has had one in the last minute.
     sites: CountsByName,
@@ -165,7 +165,7 @@ fn sample(sources: &ApiContext) {
     // The errors of an only site are those of its listeners.
     let has_several = sites.len() > 1;
     sites.retain(|(_, counts)| has_several && counts.failed > 0);
-    let sample = ResponseSample {
+    let sample = TotalsSample {
         listeners: listener_counts(sources),
         sites: sites.into_iter().collect(),
     };

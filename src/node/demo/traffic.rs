@@ -29,25 +29,25 @@ pub(super) const HOT_TENANT: &str = "acme";
 
 /// The hash of the shard rule gives the first four tenants of the API to `cell-b`, the next two to
 /// `cell-a` and the last two to `cell-c`. So `cell-c` has room for the hot one.
-static SOURCES: [RequestSource; 18] = [
-    RequestSource::visitors(SHOP, &["/", "/products/42", "/cart"], 30),
-    RequestSource::visitors("www.shop.example", &["/images/logo.png"], 4),
-    RequestSource::visitors("staging.example", &["/"], 1),
-    RequestSource::visitors("blog.example", &["/", "/feed.xml"], 2),
-    RequestSource::tenant(SEARCH, "globex", 3),
-    RequestSource::tenant(SEARCH, "hooli", 3),
-    RequestSource::tenant(SEARCH, "wayne", 2),
-    RequestSource::tenant(SEARCH, "wonka", 2),
-    RequestSource::tenant(SEARCH, FLOODING_TENANT, 100).during(Incident::Flood),
-    RequestSource::tenant(API, HOT_TENANT, 1),
-    RequestSource::tenant(API, "globex", 3),
-    RequestSource::tenant(API, "initech", 3),
-    RequestSource::tenant(API, "umbrella", 3),
-    RequestSource::tenant(API, "hooli", 5),
-    RequestSource::tenant(API, "wayne", 5),
-    RequestSource::tenant(API, "wonka", 1),
-    RequestSource::tenant(API, "vandelay", 1),
-    RequestSource::tenant(API, HOT_TENANT, 8).during(Incident::Hot),
+static SOURCES: [DemoSource; 18] = [
+    DemoSource::visitors(SHOP, &["/", "/products/42", "/cart"], 30),
+    DemoSource::visitors("www.shop.example", &["/images/logo.png"], 4),
+    DemoSource::visitors("staging.example", &["/"], 1),
+    DemoSource::visitors("blog.example", &["/", "/feed.xml"], 2),
+    DemoSource::tenant(SEARCH, "globex", 3),
+    DemoSource::tenant(SEARCH, "hooli", 3),
+    DemoSource::tenant(SEARCH, "wayne", 2),
+    DemoSource::tenant(SEARCH, "wonka", 2),
+    DemoSource::tenant(SEARCH, FLOODING_TENANT, 100).during(Incident::Flood),
+    DemoSource::tenant(API, HOT_TENANT, 1),
+    DemoSource::tenant(API, "globex", 3),
+    DemoSource::tenant(API, "initech", 3),
+    DemoSource::tenant(API, "umbrella", 3),
+    DemoSource::tenant(API, "hooli", 5),
+    DemoSource::tenant(API, "wayne", 5),
+    DemoSource::tenant(API, "wonka", 1),
+    DemoSource::tenant(API, "vandelay", 1),
+    DemoSource::tenant(API, HOT_TENANT, 8).during(Incident::Hot),
 ];
 
 /// The number of addresses from which visitors come. A trial needs many.
@@ -68,7 +68,7 @@ const IDLE_CONNECTIONS_MAX: usize = 16;
 const RECORDED_MAX: usize = 1 << 16;
 
 /// A steady stream of similar requests.
-pub(super) struct RequestSource {
+pub(super) struct DemoSource {
     pub(super) host: &'static str,
     pub(super) tenant: Option<&'static str>,
     paths: &'static [&'static str],
@@ -76,9 +76,9 @@ pub(super) struct RequestSource {
     incident: Option<Incident>,
 }
 
-impl RequestSource {
+impl DemoSource {
     const fn visitors(host: &'static str, paths: &'static [&'static str], per_second: u32) -> Self {
-        RequestSource {
+        DemoSource {
             host,
             tenant: None,
             paths,
@@ -88,14 +88,14 @@ impl RequestSource {
     }
 
     const fn tenant(host: &'static str, tenant: &'static str, per_second: u32) -> Self {
-        RequestSource {
+        DemoSource {
             tenant: Some(tenant),
-            ..RequestSource::visitors(host, &["/items", "/items/7"], per_second)
+            ..DemoSource::visitors(host, &["/items", "/items/7"], per_second)
         }
     }
 
     const fn during(self, incident: Incident) -> Self {
-        RequestSource {
+        DemoSource {
             incident: Some(incident),
             ..self
         }
@@ -105,7 +105,7 @@ impl RequestSource {
 /// A request as its client saw it.
 #[derive(Clone)]
 pub(super) struct SeenRequest {
-    pub(super) source: &'static RequestSource,
+    pub(super) source: &'static DemoSource,
     /// False for an error status, a broken connection and a timeout.
     pub(super) is_served: bool,
     /// The first line of the body, in which backends write their names.
@@ -164,7 +164,7 @@ impl DemoTraffic {
         *locked(&self.recorder) = None;
     }
 
-    async fn send_all(self: Arc<Self>, source: &'static RequestSource) {
+    async fn send_all(self: Arc<Self>, source: &'static DemoSource) {
         let hasher = RandomState::new();
         let mut due = Instant::now();
         for number in 0_u64.. {
@@ -197,7 +197,7 @@ impl DemoTraffic {
         }
     }
 
-    async fn send(&self, source: &'static RequestSource, random: u64) {
+    async fn send(&self, source: &'static DemoSource, random: u64) {
         let recorder = locked(&self.recorder).clone();
         let began = Instant::now();
         let response = timeout(RESPONSE_TIMEOUT, self.exchange(source, random)).await;
@@ -213,7 +213,7 @@ impl DemoTraffic {
     }
 
     /// Returns whether the response is a success, and its body.
-    async fn exchange(&self, source: &RequestSource, random: u64) -> io::Result<(bool, String)> {
+    async fn exchange(&self, source: &DemoSource, random: u64) -> io::Result<(bool, String)> {
         let path = source.paths[(random >> 16) as usize % source.paths.len()];
         let mut head = Request::get(path).header("host", source.host);
         // The addresses are those that RFC 5737 reserves for documentation.
