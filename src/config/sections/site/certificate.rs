@@ -152,12 +152,13 @@ impl Config {
         })
     }
 
-    /// Reports whether the CA of `[acme]` is a private one: the system does not trust it, or its own
-    /// name is not public.
+    /// Reports whether the CA of `[acme]` is private: it needs `ca_file`, or has no public name.
     fn has_private_ca(&self) -> bool {
         let url = self.acme.directory.trim_start_matches("https://");
         let host = url.split([':', '/']).next().unwrap_or(url);
-        self.acme.ca_file.is_some() || !is_orderable(host, false)
+        // A container without system CAs needs `ca_file` for the default, too.
+        let is_default = host.ends_with(".letsencrypt.org");
+        !is_default && (self.acme.ca_file.is_some() || !is_orderable(host, false))
     }
 
     fn without_taken<'h>(&self, mut hosts: BTreeSet<&'h str>) -> BTreeSet<&'h str> {

@@ -52,7 +52,8 @@ fn only_orderable_names_without_a_certificate_get_one_each() {
                  \"www.example.com\", \"anexample.org\"]";
     assert_eq!(ordered(&site(hosts)), ["a.net", "anexample.org", "b.net"]);
     for (acme, is_private) in [
-        ("ca_file = \"/ca.pem\"", true),
+        ("ca_file = \"/ca.pem\"", false),
+        ("ca_file = \"/a\"\ndirectory = \"https://ca.net/\"", true),
         ("directory = \"https://ca.internal:9000/acme\"", true),
         ("directory = \"https://ca.net/acme.internal\"", false),
     ] {
