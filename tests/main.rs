@@ -28,6 +28,7 @@ mod l4;
 mod l7;
 mod observability;
 mod overload;
+mod recorded;
 mod reload;
 mod seeds;
 mod soak;

@@ -279,6 +279,9 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
         Ok(initial) => initial,
         Err(error) => {
             stderr::print_line(format_args!("{}: {error}", file.display()));
+            if let Some(claim) = claim {
+                claim.give_up(&error.to_string());
+            }
             return exit_of(&error);
         }
     };

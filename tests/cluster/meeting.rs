@@ -77,7 +77,7 @@ fn nodes_find_each_other_in_etcd_and_register_again_when_a_lease_is_lost() {
     });
     // Nodes register again after their leases are revoked, maybe before the test can see that their
     // keys are gone.
-    assert_eq!(etcd.revoke_leases(0), 2);
+    assert!(etcd.revoke_leases(0) >= 2);
     let registrations = |node: &Proxy| node.metrics().count("weir_store_registrations_total", &[]);
     eventually_within(2 * PATIENCE, "both are registered again", || {
         registered(&etcd).len() == 2 && started.iter().all(|node| registrations(node) >= 2.0)

@@ -17,5 +17,6 @@ mod store;
 mod trials;
 mod upgrades;
 mod verdicts;
+mod versions;
 mod waiting;
 mod without_store;

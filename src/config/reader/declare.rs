@@ -23,11 +23,15 @@ pub(crate) struct Key {
     /// Describes the values that are allowed.
     pub(crate) allowed: fn() -> String,
     pub(crate) words: Words,
+    /// The words that the elements of a list can be.
+    pub(super) element_words: Words,
     pub(crate) table: Option<&'static Table>,
     pub(super) shape: Shape,
     pub(crate) is_secret: bool,
     /// Whether the value is the path of a file.
     pub(super) is_path: bool,
+    /// What to write instead, if the key is removed in the next release.
+    pub(crate) deprecated: Option<&'static str>,
 }
 
 impl Key {
@@ -39,10 +43,12 @@ impl Key {
         distinct: None,
         allowed: String::new,
         words: &[],
+        element_words: &[],
         table: None,
         shape: Shape::Single,
         is_secret: false,
         is_path: false,
+        deprecated: None,
     };
 
     /// Declares a key of type `T`.
@@ -60,11 +66,19 @@ impl Key {
             distinct,
             allowed,
             words: T::WORDS,
+            element_words: T::ELEMENT_WORDS,
             table: T::TABLE,
             shape: T::SHAPE,
             is_secret: T::IS_SECRET,
             is_path: T::IS_PATH,
+            deprecated: None,
         }
+    }
+
+    #[allow(dead_code, reason = "not every release has a deprecated key")]
+    pub(crate) const fn deprecate(mut self, instead: &'static str) -> Key {
+        self.deprecated = Some(instead);
+        self
     }
 
     /// Reports whether the key is a section that must be written, which an example in its
@@ -179,6 +193,8 @@ pub(crate) trait Field: Sized {
     const SHAPE: Shape = Shape::Single;
 
     const WORDS: Words = &[];
+
+    const ELEMENT_WORDS: Words = &[];
 
     /// Whether the type has the value "none".
     const HAS_NONE: bool = false;
@@ -321,13 +337,20 @@ pub(crate) fn shown_keys(keys: &[Key], values: Vec<Option<Shown>>) -> Vec<ShownK
         .collect()
 }
 
-/// Notes each key of a section that is not among the `declared` ones, or that is written twice.
+/// Notes each key of a section that is not among the `declared` ones, or that is written twice,
+/// and warns about deprecated ones.
 fn check_key_names(section: &Value<'_>, declared: &'static [Key], reader: &mut Reader<'_>) {
     let mut known: Vec<&str> = Vec::new();
     for entry in section.entries() {
-        if !hints::has_key(declared, &entry.key) {
+        let Some(key) = hints::find_key(declared, &entry.key) else {
             hints::note_unknown(entry, section.place, declared, reader);
-        } else if known.contains(&&*entry.key) {
+            continue;
+        };
+        if let Some(instead) = key.deprecated {
+            let what = "is deprecated and will be removed in the next release";
+            reader.warning(entry.value.place, what, instead);
+        }
+        if known.contains(&&*entry.key) {
             reader.wrong_key(entry, "duplicate key", "keep one of the two");
         } else {
             known.push(&entry.key);
@@ -394,6 +417,8 @@ impl<T: Field> Field for Option<T> {
     const TABLE: Option<&'static Table> = T::TABLE;
 
     const WORDS: Words = T::WORDS;
+
+    const ELEMENT_WORDS: Words = T::ELEMENT_WORDS;
 
     const IS_SECRET: bool = T::IS_SECRET;
 
@@ -465,6 +490,8 @@ impl<T: Field + PartialEq> Field for Vec<T> {
     const TABLE: Option<&'static Table> = T::TABLE;
 
     const SHAPE: Shape = Shape::List;
+
+    const ELEMENT_WORDS: Words = T::WORDS;
 
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
         let is_list = matches!(value.data, Data::List(_));

@@ -31,6 +31,7 @@ macro_rules! section {
                     $(, distinct $distinct:literal)?
                     $(, like $like:tt)?
                     $(, needs $need:ident)?
+                    $(, deprecated $instead:literal)?
                     ;
             )*
         }
@@ -61,7 +62,7 @@ macro_rules! section {
                     first!($(Some(stringify!($like)),)? None),
                     first!($(Some($distinct),)? None),
                     || <$type as Field>::allowed(rule!($type $(, in $range)? $(, as $parse)?)),
-                )),*];
+                )$(.deprecate($instead))?),*];
 
                 const INLINE: bool = first!($({ let _ = stringify!($inline); true },)? false);
 

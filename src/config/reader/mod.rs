@@ -16,3 +16,4 @@ pub(crate) mod switch;
 pub(crate) mod text;
 pub(crate) mod units;
 pub mod value;
+pub(crate) mod vocabulary;

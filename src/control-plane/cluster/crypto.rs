@@ -20,14 +20,14 @@ use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
-use super::NAME_BYTES_MAX;
 use super::wire::put_text;
+use super::{DATAGRAM_FORMATS, NAME_BYTES_MAX};
 
 /// Maximum number of keys in one file.
 pub const KEYS_MAX: usize = 4;
 
-/// The first bytes of a datagram: the version of its format.
-const VERSION: [u8; 2] = *b"w5";
+/// The first bytes of a datagram: `w`, and its format as a digit.
+const FORMAT_BYTES: usize = 2;
 
 /// Bytes of the recipient's generation.
 const GENERATION_BYTES: usize = 8;
@@ -36,7 +36,7 @@ const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
 /// Bytes that encryption adds to a message.
-pub(super) const SEAL_BYTES: usize = VERSION.len() + GENERATION_BYTES + NONCE_BYTES + TAG_BYTES;
+pub(super) const SEAL_BYTES: usize = FORMAT_BYTES + GENERATION_BYTES + NONCE_BYTES + TAG_BYTES;
 
 /// A nonce. No two datagrams have the same one, not even if they are from different nodes.
 pub(super) type Nonce = [u8; NONCE_BYTES];
@@ -109,8 +109,14 @@ impl ClusterKeys {
         })
     }
 
-    /// Encrypts `plain` into a datagram.
-    pub(super) fn seal(&self, nonce: &Nonce, to: Recipient<'_>, mut plain: Vec<u8>) -> Vec<u8> {
+    /// Encrypts `plain` into a datagram of this format.
+    pub(super) fn seal(
+        &self,
+        format: u8,
+        nonce: &Nonce,
+        to: Recipient<'_>,
+        mut plain: Vec<u8>,
+    ) -> Vec<u8> {
         let (name, generation) = match to {
             Recipient::Any => ("", 0),
             Recipient::Node(name, generation) => (name, generation),
@@ -121,12 +127,16 @@ impl ClusterKeys {
             cipher.encrypt_in_place(&nonce, &context, &mut plain).ok()
         });
         sealed.expect("there is a key, and a datagram is shorter than the cipher's limit");
-        [&VERSION[..], &generation.to_be_bytes(), nonce, &plain].concat()
+        let start = [b'w', b'0' + format];
+        [&start[..], &generation.to_be_bytes(), nonce, &plain].concat()
     }
 
     /// Decrypts a datagram for the node `me` or for any node, if one of the keys has encrypted it.
     pub(super) fn open(&self, datagram: &[u8], me: &str) -> Option<DecryptedDatagram> {
-        let rest = datagram.strip_prefix(&VERSION)?;
+        let (digit, rest) = datagram.strip_prefix(b"w")?.split_first()?;
+        if !DATAGRAM_FORMATS.contains(digit.checked_sub(b'0')?.into()) {
+            return None;
+        }
         let (generation, rest) = rest.split_first_chunk::<GENERATION_BYTES>()?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_BYTES>()?;
         let generation = u64::from_be_bytes(*generation);
@@ -206,6 +216,7 @@ fn key_of(text: &str) -> Option<[u8; 32]> {
 mod tests {
     use super::*;
 
+    const FORMAT: u8 = DATAGRAM_FORMATS.newest;
     const TO: Recipient<'_> = Recipient::Node("n1", 7);
 
     fn keys(text: &str) -> ClusterKeys {
@@ -220,7 +231,7 @@ mod tests {
     fn only_unchanged_datagrams_of_the_same_cluster_decrypt() {
         let (one, two) = ("11".repeat(32), "2f".repeat(32));
         let plain = b"who is there".to_vec();
-        let sealed = keys(&one).seal(&[7; NONCE_BYTES], TO, plain.clone());
+        let sealed = keys(&one).seal(FORMAT, &[7; NONCE_BYTES], TO, plain.clone());
         assert_eq!(sealed.len(), plain.len() + SEAL_BYTES);
         assert_eq!(open(&keys(&one), &sealed), Some(plain.clone()));
         assert_eq!(open(&keys(&two), &sealed), None);
@@ -242,13 +253,13 @@ mod tests {
     fn datagram_decrypts_only_for_its_recipient() {
         let keys = keys(&"11".repeat(32));
         let nonce = [7; NONCE_BYTES];
-        let sealed = keys.seal(&nonce, TO, vec![1]);
+        let sealed = keys.seal(FORMAT, &nonce, TO, vec![1]);
         let opened = keys.open(&sealed, "n1").unwrap();
         assert_eq!(opened.generation, Some(7));
         for other in ["n2", "n", "n11", ""] {
             assert_eq!(keys.open(&sealed, other), None, "{other:?}");
         }
-        let greeting = keys.seal(&nonce, Recipient::Any, vec![1]);
+        let greeting = keys.seal(FORMAT, &nonce, Recipient::Any, vec![1]);
         for node in ["n1", "n2"] {
             assert_eq!(keys.open(&greeting, node).unwrap().generation, None);
         }
@@ -268,9 +279,9 @@ mod tests {
             (&then, &after),
             (&after, &then),
         ] {
-            assert!(open(hearer, &sender.seal(&nonce, TO, vec![1])).is_some());
+            assert!(open(hearer, &sender.seal(FORMAT, &nonce, TO, vec![1])).is_some());
         }
-        assert!(open(&after, &before.seal(&nonce, TO, vec![1])).is_none());
+        assert!(open(&after, &before.seal(FORMAT, &nonce, TO, vec![1])).is_none());
     }
 
     #[test]

@@ -33,6 +33,7 @@ mod swim;
 #[cfg(test)]
 mod tests;
 mod traffic_message;
+mod version;
 mod wire;
 
 pub use auto_limit_message::{AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport};
@@ -49,6 +50,7 @@ pub use peers::{Peer, PeerStatus};
 pub use rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
 pub use state::{NodeLoad, NodePhase, NodeState};
 pub use traffic_message::{Durations, TrafficMessage};
+pub use version::{DATAGRAM_FORMATS, Formats, NodeVersion, STORE_FORMATS, UPGRADE_FORMATS};
 pub use weir_base::Moment;
 pub use wire::{MalformedValue, WireReader};
 

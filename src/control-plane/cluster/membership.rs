@@ -27,6 +27,7 @@ use super::rate_message;
 use super::shared_checks::FindingsMessage;
 use super::state::{NodePhase, NodeState};
 use super::swim::Swim;
+use super::version::{DATAGRAM_FORMATS, NodeVersion};
 use super::wire::{MalformedValue, WireReader, put_member};
 use super::{DATAGRAM_BYTES_MAX, DatagramRejection, Moment, NODES_MAX};
 
@@ -35,7 +36,7 @@ const TELL_FIRST: Duration = Duration::from_millis(50);
 const TELL_LAST: Duration = Duration::from_secs(1);
 
 /// Interval between `Hello` messages to the seed addresses: while no other node is known, and
-/// afterwards.
+/// afterwards. The version of this node is sent at the same times.
 const ASK_ALONE: Duration = Duration::from_secs(1);
 const ASK_LATER: Duration = Duration::from_secs(5);
 
@@ -62,7 +63,7 @@ pub struct NodeSettings {
 
 /// The kind of a datagram, with its number on the wire.
 #[derive(Clone, Copy, PartialEq)]
-enum DatagramKind {
+pub(super) enum DatagramKind {
     /// A [`Topic`], and a message about its table.
     Facts = 6,
     /// Asks the node at an address to identify itself.
@@ -82,9 +83,12 @@ enum DatagramKind {
     AutoLimits = 8,
     /// Reports of groups with the policy `prefix`.
     Prefixes = 9,
+    /// The version of the sender, and the formats that it reads.
+    Version = 10,
 }
 
 /// A message of another node that is not about membership.
+#[derive(Debug, PartialEq)]
 pub enum PeerMessage {
     Findings(FindingsMessage),
     ExternalResults(FactMessage<ExternalResult>),
@@ -329,6 +333,10 @@ impl Membership {
                 from.end()?;
                 self.peers.heard_state(sender, number, state, now);
             }
+            DatagramKind::Version => {
+                let version = NodeVersion::read(&mut from)?;
+                self.peers.heard_version(sender, version);
+            }
             DatagramKind::Swim => self.swim.handle(from.0, highest, now)?,
         }
         Ok(())
@@ -421,7 +429,7 @@ impl Membership {
         self.received.push_back((sender.clone(), message));
     }
 
-    fn say(&mut self, to: Option<&str>, kind: DatagramKind, words: &[u8]) {
+    pub(super) fn say(&mut self, to: Option<&str>, kind: DatagramKind, words: &[u8]) {
         let there = self
             .peers
             .there()
@@ -452,6 +460,12 @@ impl Membership {
                 self.send_hello(seed);
             }
         }
+        // The report that a node got when it joined may have been lost.
+        self.send_version();
+    }
+
+    fn send_version(&mut self) {
+        self.say(None, DatagramKind::Version, &NodeVersion::own().bytes());
     }
 
     fn send_state(&mut self, now: Moment) {
@@ -497,6 +511,7 @@ impl Membership {
         if self.peers.adopt_swim(self.swim.known(), now) {
             self.tell_pause = TELL_FIRST;
             self.tell_at = self.tell_at.min(now);
+            self.send_version();
         }
     }
 
@@ -525,7 +540,13 @@ impl Membership {
         plain.extend_from_slice(&self.number.to_be_bytes());
         plain.push(kind as u8);
         plain.extend_from_slice(body);
-        let datagram = self.keys.seal(&nonce, recipient, plain);
+        let reported = match recipient {
+            Recipient::Any => None,
+            Recipient::Node(name, generation) => self.peers.formats_of(name, generation),
+        };
+        let format = DATAGRAM_FORMATS.newest_for(&[reported]);
+        let format = format.unwrap_or(DATAGRAM_FORMATS.oldest);
+        let datagram = self.keys.seal(format, &nonce, recipient, plain);
         debug_assert!(datagram.len() <= DATAGRAM_BYTES_MAX);
         self.output.push_back((to, datagram));
     }
@@ -544,6 +565,7 @@ impl DatagramKind {
             DatagramKind::Rates,
             DatagramKind::AutoLimits,
             DatagramKind::Prefixes,
+            DatagramKind::Version,
         ];
         let kind = from.u8()?;
         let found = kinds.into_iter().find(|found| *found as u8 == kind);

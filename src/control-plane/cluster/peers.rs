@@ -14,6 +14,7 @@ use super::member::NodeIdentity;
 use super::receive_window::SequenceWindow;
 use super::state::{NodePhase, NodeState};
 use super::swim::{REMEMBER_FOR, REMEMBERED_MAX, SUSPECT_FOR};
+use super::version::{Formats, NodeVersion};
 use super::{DatagramRejection, Moment};
 
 /// Shortest interval between two `Stale` answers to one node.
@@ -71,6 +72,8 @@ pub struct Peer {
     pub state: Option<NodeState>,
     /// Time at which `state` was received.
     pub state_at: Moment,
+    /// The version it has reported in this generation.
+    pub version: Option<NodeVersion>,
     /// True if SWIM knows this generation.
     known: bool,
     /// Since when SWIM has suspected it.
@@ -95,6 +98,7 @@ impl Peer {
             heard: None,
             state: None,
             state_at: now,
+            version: None,
             known: false,
             suspected: None,
             window: SequenceWindow::default(),
@@ -196,6 +200,19 @@ impl Peers {
         }
         peer.told_stale = Some(now);
         Some(peer.member.generation)
+    }
+
+    pub(super) fn heard_version(&mut self, sender: &NodeIdentity, version: NodeVersion) {
+        if let Some(peer) = self.peers.get_mut(&sender.name) {
+            peer.version = Some(version);
+        }
+    }
+
+    /// Returns the formats of datagrams that this generation of a node has reported.
+    pub(super) fn formats_of(&self, name: &str, generation: u64) -> Option<Formats> {
+        let peer = self.peers.get(name)?;
+        let version = peer.version.as_ref()?;
+        (peer.member.generation == generation).then_some(version.datagrams)
     }
 
     /// Stores the state a node reports, unless a newer one was received before.

@@ -19,6 +19,7 @@ mod handover;
 mod map_entries;
 mod merge;
 mod moved_keys;
+mod new_terms;
 mod path;
 mod renames;
 mod render;
@@ -443,6 +444,13 @@ impl Document {
     ) -> impl Iterator<Item = (&'d ObjectPath, &'d Section)> {
         let differences = self.differences_from(before);
         differences.filter_map(|(path, _, now)| Some((path, &now?.value)))
+    }
+
+    /// Returns the keys and named values that objects use and did not use in `before`, each with
+    /// the first such object. The objects of a trial count too.
+    #[must_use]
+    pub fn new_terms_since(&self, before: &Document) -> BTreeMap<String, ObjectPath> {
+        new_terms::since(self, before)
     }
 
     /// Adds and updates the objects in `file`. With `prune`, also removes the objects that are not

@@ -17,9 +17,10 @@ use redb::{
     ReadableTable, TableDefinition,
 };
 use rustix::fs::OFlags;
+use weir_cluster::Formats;
 use weir_runtime::files::open_own;
 
-use super::{Content, Revision, Store, StoreError, StoreFuture, Write, other_format};
+use super::{Content, Revision, Store, StoreError, StoreFuture, Write};
 
 /// The store that an embedded store is a copy of.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,7 +32,7 @@ pub(super) struct CopyOrigin {
 }
 
 /// The format of the file.
-const FORMAT: u32 = 2;
+const FORMAT: u8 = 2;
 
 /// Records by key.
 const OBJECTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("objects");
@@ -315,10 +316,11 @@ fn revision(reading: &ReadTransaction) -> Result<Option<Revision>, StoreError> {
         Some(format) if format == u64::from(FORMAT) => {
             numbers.get(REVISION)?.map(Revision::read).transpose()
         }
-        other => {
-            let found = other.map_or_else(|| "none".to_owned(), |format| format.to_string());
-            Err(other_format(&found, FORMAT))
-        }
+        other => Err(StoreError::Format {
+            found: other.unwrap_or_default(),
+            reads: Formats::new(FORMAT, FORMAT),
+            is_forged: false,
+        }),
     }
 }
 

@@ -35,17 +35,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use weir_base::epoch::{Epoch, REVISION_MAX};
+use weir_cluster::Formats;
 use weir_telemetry::stats::StoreStats;
-
-/// Returns the error for a store of another format than the one that this program reads and writes.
-/// A format increases when configuration keys or the layout that older versions wrote are changed.
-fn other_format(found: &str, format: u32) -> StoreError {
-    StoreError::Failed(format!(
-        "the store has format {found}, this version of weir reads {format}; run \"weir export \
-         --with-secrets\" of the version that wrote it, and start with that file and an empty \
-         store: another path and, with etcd, another prefix in [store]"
-    ))
-}
 
 /// The number of a state of the store; each commit makes the next. An empty store is at 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -114,6 +105,19 @@ pub enum StoreError {
     },
     /// The store cannot be read or written.
     Failed(String),
+    /// The store has a format that this binary does not read.
+    Format {
+        found: u64,
+        reads: Formats,
+        /// True if the signature of the cluster is missing, so that anyone may have written it.
+        is_forged: bool,
+    },
+    /// None of the node's keys has signed this revision.
+    Unsigned {
+        revision: Revision,
+        /// True if it is signed with another key.
+        has_signature: bool,
+    },
     /// A store is not restored, because another node knows a newer revision than this one.
     KnownElsewhere {
         revision: Revision,
@@ -133,6 +137,22 @@ impl fmt::Display for StoreError {
                 )
             }
             StoreError::Failed(why) => f.write_str(why),
+            StoreError::Format { found, reads, .. } => write!(
+                f,
+                "the store has format {found}, and weir {} reads {reads}; use a version that \
+                 reads it. To use this version, run \"weir export --with-secrets\" with the other \
+                 one, and start with that file and an empty store (another path and etcd prefix in \
+                 [store]). If no other version has written to etcd, run \"weir ctl store \
+                 restore\" at a running node",
+                env!("CARGO_PKG_VERSION")
+            ),
+            StoreError::Unsigned { revision, .. } => write!(
+                f,
+                "revision {revision} of the store is not signed with a key in cluster.key_file and \
+                 is ignored. If other nodes serve it, copy their key file to this node. If not, an \
+                 outsider has written it: run \"weir ctl store restore\" at the node with the \
+                 newest epoch"
+            ),
             StoreError::KnownElsewhere { revision, key } => write!(
                 f,
                 "another node knows revision {revision}, which this node does not serve and which \
@@ -181,6 +201,35 @@ pub trait Store: Send + Sync {
     fn meet(&self, _me: Registered, _wanted: Arc<Notify>) -> Option<Registration> {
         None
     }
+
+    /// Tells other nodes what this one can read, for as long as the task runs. Returns `None` if
+    /// all nodes of the store have the same version.
+    fn report_version(&self, _node: Arc<str>) -> Option<JoinHandle<()>> {
+        None
+    }
+
+    /// Returns those of these keys and named values that another node of the store does not know.
+    /// Nodes that are away count too.
+    fn unknown_terms(&self, _terms: Vec<String>) -> StoreFuture<Vec<UnknownTerm>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+}
+
+/// A key or named value of the configuration, with the nodes that do not know it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnknownTerm {
+    pub term: String,
+    /// Never empty.
+    pub nodes: Vec<OlderNode>,
+}
+
+/// A node that lacks a key or named value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OlderNode {
+    pub name: String,
+    pub version: String,
+    /// The key of its report in etcd.
+    pub key: String,
 }
 
 /// A registration of this node, which lasts as long as `others` has a receiver.

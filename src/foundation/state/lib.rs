@@ -42,8 +42,8 @@ pub use live::{
 };
 pub use node::{
     AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
-    HealthEvent, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, RefusedBackend,
-    Shard, Site, SiteLog, Status, Store, Worker,
+    HealthEvent, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, ReadableFormats,
+    RefusedBackend, Shard, Site, SiteLog, Status, Store, Worker,
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,

@@ -158,6 +158,20 @@ pub struct Member {
     /// `alive`, `suspect`, `dead`, `left` or `unheard`.
     pub standing: Word,
     pub reported: Option<EpochOfNode>,
+    /// The version of weir; none until the node has reported it.
+    pub version: Option<String>,
+    pub formats: Option<ReadableFormats>,
+}
+
+/// The formats that a node reads. A format is written only if all of its readers list it.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
+pub struct ReadableFormats {
+    /// The content of etcd.
+    pub store: Vec<u32>,
+    /// The messages between nodes.
+    pub datagrams: Vec<u32>,
+    /// The messages between the two processes of an upgrade.
+    pub upgrade: Vec<u32>,
 }
 
 /// What a node reports to the others.

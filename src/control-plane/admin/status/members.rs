@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use weir_cluster as cluster;
 use weir_control::cluster::{ClusterHandle, ClusterView, OwnState, UNHEARD, name_of};
-use weir_state::{EpochOfNode, Member};
+use weir_state::{EpochOfNode, Member, ReadableFormats};
 
 use crate::ApiContext;
 
@@ -39,7 +39,7 @@ fn this(view: &ClusterView) -> Member {
         generation: Some(view.me.generation),
         standing: "alive".into(),
         reported: Some(reported(&view.state)),
-        ..Member::default()
+        ..with_version(Some(&cluster::NodeVersion::own()))
     }
 }
 
@@ -56,6 +56,7 @@ fn other(cluster: &ClusterHandle, view: &ClusterView, peer: &cluster::Peer) -> M
         clock_ahead_seconds: None,
         standing: peer.standing.name().into(),
         reported: peer.state.as_ref().map(reported),
+        ..with_version(peer.version.as_ref())
     }
 }
 
@@ -71,6 +72,21 @@ fn alone(sources: &ApiContext) -> Member {
         this: true,
         standing: "alive".into(),
         reported: Some(reported(&own.state(&sources.node.progress.borrow()))),
+        ..with_version(Some(&cluster::NodeVersion::own()))
+    }
+}
+
+/// Returns an entry that has only a version and formats.
+fn with_version(report: Option<&cluster::NodeVersion>) -> Member {
+    let list =
+        |formats: cluster::Formats| (formats.oldest..=formats.newest).map(u32::from).collect();
+    Member {
+        version: report.map(|report| report.version.clone()),
+        formats: report.map(|report| ReadableFormats {
+            store: list(report.store),
+            datagrams: list(report.datagrams),
+            upgrade: list(report.upgrade),
+        }),
         ..Member::default()
     }
 }

@@ -74,6 +74,11 @@ pub(super) async fn run(
         Ok(document) => document,
         Err(refusal) => return refused(&refusal, &removed),
     };
+    let store = &sources.node.store;
+    let unknown = store.unknown_to_others(&snapshot.document, &document).await;
+    if !unknown.is_empty() {
+        return refused(&ChangeError::Invalid(unknown), &removed);
+    }
     let epoch = snapshot.epoch;
     let begins_trial = conditions.trial.is_some();
     if begins_trial && let Err(refusal) = trial::check_file(&sources, &ops).await {

@@ -1,4 +1,5 @@
 //! Whole clusters in one thread.
 
 mod fleet;
+mod recorded;
 mod simulated;

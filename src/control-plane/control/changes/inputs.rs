@@ -188,6 +188,8 @@ impl Changes {
     ) -> io::Result<Content> {
         let usable =
             states.find_map(|state| Some((self.store.read("copy", &self.present, &state)?, state)));
+        // The old process of an upgrade would be the better one to serve.
+        let usable = usable.filter(|(_, state)| state.revision.0 >= before.epoch.revision());
         let Some(((document, config), state)) = usable else {
             let hint = match refused {
                 PlanError::Listen(_) if self.file.is_overridden => {

@@ -127,6 +127,10 @@ impl Changes {
         let Some(next) = self.validate(origin, earlier.next).await? else {
             return Ok(ChangeOutcome::Unchanged);
         };
+        if !origin.is_stored() {
+            let present = &self.present.document;
+            self.store.check_readers(present, &next.document).await?;
+        }
         let epoch = self.next_epoch(origin)?;
         let prepared = if let Some(backends) = self.changed_states(origin, &next) {
             PreparedChange::States(backends)

@@ -20,14 +20,15 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use weir_config::Config;
-use weir_document::{Document, Vault};
+use weir_document::{Document, ObjectError, ObjectPath, Vault};
 use weir_runtime::clock::sleep_until_some;
 use weir_store::{
-    Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnservedRevision,
+    Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnknownTerm,
+    UnservedRevision,
 };
 use weir_telemetry::stats::ControlStats;
 
-use super::{ValidConfig, joined};
+use super::{ValidConfig, joined, listed};
 use crate::changes::apply_marker::{ApplyMarker, SKIPPED_FOR};
 use crate::changes::request::ChangeError;
 use crate::cluster::{ClusterSocket, random_bytes};
@@ -127,7 +128,8 @@ impl StoreSync {
         let following = self.following.as_ref()?;
         if let Some(why) = &*following.unserved.load() {
             return Some(ChangeError::Store(format!(
-                "this node cannot serve the newest revision of the store: {why}. If no node can \
+                "this node cannot serve the newest revision of the store: {why}. If a newer \
+                 version has written it, upgrade this node or undo the change. If no node can \
                  serve it, run \"weir ctl store restore\""
             )));
         }
@@ -137,6 +139,24 @@ impl StoreSync {
                 "the store is unreachable: {why}"
             ))),
             Reachability::Untrusted(why) => Some(ChangeError::Store(why.clone())),
+        }
+    }
+
+    /// Rejects a change that uses a key or named value which another node does not know. That node
+    /// could serve neither this revision nor any later one.
+    pub(super) async fn check_readers(
+        &self,
+        before: &Document,
+        after: &Document,
+    ) -> Result<(), ChangeError> {
+        if !self.is_shared() {
+            return Ok(());
+        }
+        let store = self.open().map_err(|_| ChangeError::HandingOver)?;
+        match unknown_to_others(store, before, after).await {
+            Ok(errors) if errors.is_empty() => Ok(()),
+            Ok(errors) => Err(ChangeError::Invalid(errors)),
+            Err(error) => Err(ChangeError::Store(error.to_string())),
         }
     }
 
@@ -296,11 +316,11 @@ impl StoreSync {
         };
         match timeout(within, reading).await {
             Ok(Ok(content)) => (content.revision > known).then_some(content),
-            Ok(Err(StoreError::Failed(why))) => {
-                tracing::warn!(why, "the store was not read again before the start");
+            Ok(Err(why)) => {
+                tracing::warn!(%why, "the store was not read again before the start");
                 None
             }
-            _ => {
+            Err(_) => {
                 tracing::warn!(?within, "not registered in the store before the start");
                 None
             }
@@ -359,6 +379,44 @@ impl StoreSync {
         self.following = None;
         let before = std::mem::replace(&mut self.access, StoreAccess::Released);
         !matches!(before, StoreAccess::Released)
+    }
+}
+
+/// Returns an error for each key and named value that a change begins to use, and that another
+/// node of the store does not know.
+pub(crate) async fn unknown_to_others(
+    store: &dyn Store,
+    before: &Document,
+    after: &Document,
+) -> Result<Vec<ObjectError>, StoreError> {
+    let new = after.new_terms_since(before);
+    if new.is_empty() {
+        return Ok(Vec::new());
+    }
+    let unknown = store.unknown_terms(new.keys().cloned().collect()).await?;
+    let errors = unknown
+        .iter()
+        .map(|unknown| unknown_term_error(unknown, new.get(&unknown.term)));
+    Ok(errors.collect())
+}
+
+fn unknown_term_error(unknown: &UnknownTerm, object: Option<&ObjectPath>) -> ObjectError {
+    let nodes = unknown.nodes.iter();
+    let names = nodes.map(|node| format!("{} (weir {})", node.name, node.version));
+    let key = unknown.nodes.first().map_or("", |node| &node.key);
+    ObjectError {
+        object: object.cloned(),
+        field: String::new(),
+        problem: format!(
+            "{} is unknown to other nodes: {}",
+            unknown.term,
+            listed(names).unwrap_or_default()
+        ),
+        fix: format!(
+            "upgrade them first. A node counts for a day after it has stopped; if it will not \
+             return, run \"etcdctl del {key}\""
+        ),
+        missing: None,
     }
 }
 
@@ -423,6 +481,11 @@ impl ReachabilityLog {
             sight: Reachability::default(),
             at: BTreeMap::new(),
         }
+    }
+
+    /// Reports whether the store responds, and its content is accepted.
+    pub(crate) fn is_current(&self) -> bool {
+        self.feed.borrow().sight == Reachability::Current
     }
 
     /// Waits until there may be something to log; for ever without a shared store. Cancel safe.

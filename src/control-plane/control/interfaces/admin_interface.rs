@@ -15,12 +15,13 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use weir_access_log::AccessLogSwitch;
 use weir_config::Config;
-use weir_document::{Document, Vault};
-use weir_store::{Following, Revision, Store, StoreFuture};
+use weir_document::{Document, ObjectError, Vault};
+use weir_store::{Following, Reachability, Revision, Store, StoreFuture};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
 use crate::certificates::CertificateReader;
 use crate::changes::request::Snapshot;
+use crate::changes::store_sync::unknown_to_others;
 use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
 use crate::inquiries::WorkerInquiries;
@@ -121,6 +122,20 @@ impl StoreState {
         let nothing = Document::default();
         let records = document.sealed_records_since(&nothing, &self.vault, random_bytes);
         Some(store.restore(judged, records))
+    }
+
+    /// Returns the errors with which a change would be rejected because other nodes could not read
+    /// it. While the store cannot be reached, none are known.
+    pub async fn unknown_to_others(&self, before: &Document, after: &Document) -> Vec<ObjectError> {
+        let following = self.following.as_ref();
+        let is_current =
+            following.is_some_and(|store| store.feed.borrow().sight == Reachability::Current);
+        let store = self.shared.as_ref().and_then(Weak::upgrade);
+        let Some(store) = store.filter(|_| is_current) else {
+            return Vec::new();
+        };
+        let errors = unknown_to_others(&*store, before, after).await;
+        errors.unwrap_or_default()
     }
 }
 

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weir_base::epoch::Epoch;
 use weir_config::Config;
 use weir_document::{
     BackendStates, CorruptRecord, Document, Family, NotOpened, ObjectError, Section, Split, Vault,
@@ -21,8 +20,8 @@ use weir_document::{
 };
 use weir_runtime::clock::unix_time;
 use weir_store::{
-    Content, Embedded, Etcd, MemoryStore, Revision, SharedMemoryStore, SigningKeys, Store,
-    StoreError,
+    Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, SigningKeys,
+    Store, StoreError,
 };
 
 use crate::acme;
@@ -95,7 +94,10 @@ impl fmt::Display for InitialConfigError {
             | InitialConfigError::Keys(error)
             | InitialConfigError::Runtime(error) => f.write_str(error),
             InitialConfigError::Mistakes(mistakes) => {
-                f.write_str("the configuration in the store conflicts with the file:")?;
+                f.write_str(
+                    "the configuration in the store conflicts with the file, or is for another \
+                     version of weir:",
+                )?;
                 mistakes
                     .iter()
                     .try_for_each(|mistake| write!(f, "\n{mistake}"))
@@ -115,7 +117,8 @@ impl std::error::Error for InitialConfigError {}
 /// operators gave them in the old process.
 ///
 /// # Errors
-/// If the store cannot be used, or is not valid together with the file.
+/// If the store cannot be used, or is not valid together with the file. In an upgrade, this process
+/// must be able to read the newest revision: an earlier one would undo changes.
 pub async fn load_initial_config(
     file: Split,
     config: &Config,
@@ -124,13 +127,13 @@ pub async fn load_initial_config(
     let place = place_of(config);
     let signing = cluster::signing_keys_of(config.cluster.as_ref())
         .map_err(|error| InitialConfigError::Keys(error.to_string()))?;
-    let mut opened = open(config, signing, before.epoch)
+    let mut opened = open(config, signing, before)
         .await
         .map_err(|error| InitialConfigError::Unusable(place, error))?;
     if file.document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
         opened.wait_until_filled().await;
     }
-    settle(file, config, opened, &before.states).await
+    settle(file, config, opened, before).await
 }
 
 /// Loads the initial configuration from a file and a store that nodes of one process share.
@@ -152,7 +155,7 @@ pub async fn load_initial_config_from(
         states: vec![content],
         marker: ApplyMarker::default(),
     };
-    settle(file, config, opened, &BackendStates::default()).await
+    settle(file, config, opened, &HandedState::default()).await
 }
 
 /// Adds the states that operators gave backends in the old process of an upgrade.
@@ -183,7 +186,7 @@ async fn settle(
     file: Split,
     config: &Config,
     opened: OpenedStore,
-    states_before: &BackendStates,
+    before: &HandedState,
 ) -> Result<InitialConfig, InitialConfigError> {
     let Split { process, document } = file;
     let vault = cluster::vault_of(config.cluster.as_ref())
@@ -209,7 +212,7 @@ async fn settle(
     } else if document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
         return Err(InitialConfigError::Empty(place.clone()));
     } else {
-        let restored = with_states(&process, &document, states_before);
+        let restored = with_states(&process, &document, &before.states);
         let filed = if lasting {
             fit_to_last(&restored).with_applied(&document)
         } else {
@@ -229,7 +232,7 @@ async fn settle(
         .map_err(|error| InitialConfigError::Unusable(place.clone(), error))?
     };
     states.insert(0, newest);
-    let (revision, stored, config) = first_usable(&place, &process, &vault, &mut states)?;
+    let (revision, stored, config) = first_usable(&place, &process, &vault, &mut states, before)?;
     if let Some(etcd) = etcd {
         etcd.disconnect();
     }
@@ -262,18 +265,20 @@ fn check_certificates(config: &Config) -> Result<(), InitialConfigError> {
 }
 
 /// Removes states, newest first, until the first one left is a valid configuration together with
-/// the file.
+/// the file. In an upgrade, that must be the newest.
 fn first_usable(
     place: &str,
     process: &Section,
     vault: &Vault,
     states: &mut Vec<Content>,
+    before: &HandedState,
 ) -> Result<(Revision, Document, Config), InitialConfigError> {
     let mut refused = None;
     while let Some(content) = states.first() {
         let revision = content.revision;
         match read(place, process, vault, content) {
             Ok((document, config)) => return Ok((revision, document, config)),
+            Err(error) if before.is_takeover() => return Err(error),
             Err(error) => {
                 tracing::error!(%revision, %error, "cannot serve this revision of the store");
                 refused.get_or_insert(error);
@@ -354,19 +359,22 @@ impl OpenedStore {
 async fn open(
     config: &Config,
     signing: SigningKeys,
-    before: Epoch,
+    before: &HandedState,
 ) -> Result<OpenedStore, StoreError> {
     let shared = config.store.as_ref().filter(|store| store.is_shared());
     let etcd = shared.map(|shared| Etcd::new(shared, signing));
     let store: Arc<dyn Store> = match (&etcd, &config.store) {
         (Some(etcd), _) => Arc::new(etcd.clone()),
         (None, Some(store)) => open_embedded(store.path.clone()).await?,
-        (None, None) => Arc::new(MemoryStore::after(Revision(before.revision()))),
+        (None, None) => Arc::new(MemoryStore::after(Revision(before.epoch.revision()))),
     };
     let mut states = match &etcd {
         Some(etcd) => etcd.begin().await?,
         None => vec![store.load().await?],
     };
+    if let Some(etcd) = etcd.as_ref().filter(|_| before.is_takeover()) {
+        check_takeover(etcd, before.is_store_current).await?;
+    }
     let marker = match shared {
         Some(shared) => ApplyMarker::open(&shared.path, &mut states),
         None => ApplyMarker::default(),
@@ -378,6 +386,36 @@ async fn open(
         states,
         marker,
     })
+}
+
+/// Fails if this process must leave a store in etcd to the old one.
+async fn check_takeover(etcd: &Etcd, is_current_before: bool) -> Result<(), StoreError> {
+    let is_settled = match etcd.reachability() {
+        Reachability::Current => true,
+        Reachability::Away(_) => !is_current_before,
+        Reachability::Untrusted(_) => false,
+    };
+    if is_settled {
+        return Ok(());
+    }
+    match etcd.load().await {
+        Err(error) if prevents_takeover(&error, is_current_before) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Reports whether a process that gets this error from etcd must not take over. If the old process
+/// cannot use etcd either, an upgrade loses nothing, and may be the remedy.
+fn prevents_takeover(error: &StoreError, is_current_before: bool) -> bool {
+    match error {
+        StoreError::Format { .. } => true,
+        // The first node that gets a `[cluster]` section signs the store once it has taken over.
+        StoreError::Unsigned {
+            has_signature: false,
+            ..
+        } => false,
+        _ => is_current_before,
+    }
 }
 
 /// Opens the store at `path` on a blocking thread, because opening waits for the disk.
@@ -407,6 +445,7 @@ fn fresh_seed() -> u64 {
 mod tests {
     use super::*;
     use crate::tests::etcd_settings;
+    use weir_base::epoch::Epoch;
     use weir_document::{ObjectPath, Operation, split};
     use weir_fixtures::etcd::EtcdServer;
     use weir_store::StoreFeed;
@@ -459,6 +498,28 @@ mod tests {
             told.contains("listeners/web: address: 127.0.0.1:1 is already"),
             "{told}"
         );
+    }
+
+    #[test]
+    fn takeover_is_refused_if_it_would_lose_the_store() {
+        let format = StoreError::Format {
+            found: 7,
+            reads: weir_cluster::Formats::new(5, 6),
+            is_forged: true,
+        };
+        let unsigned = |has_signature| StoreError::Unsigned {
+            revision: Revision(3),
+            has_signature,
+        };
+        for (error, is_refused) in [
+            (format, [true, true]),
+            (StoreError::Failed("no response".into()), [true, false]),
+            (unsigned(true), [true, false]),
+            (unsigned(false), [false, false]),
+        ] {
+            let found = [true, false].map(|is_current| prevents_takeover(&error, is_current));
+            assert_eq!(found, is_refused, "{error}");
+        }
     }
 
     #[tokio::test]

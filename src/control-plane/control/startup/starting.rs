@@ -217,6 +217,8 @@ impl StartingParts {
             heartbeats,
             gossip,
             store: Arc::downgrade(&setup.initial.store),
+            node: cluster::name_of(setup.initial.config.cluster.as_ref()),
+            reporting: None,
             reachability: self.following.as_ref().map(ReachabilityLog::new),
             health_thread: None,
             orders: self.certificates.orders.clone(),

@@ -1,7 +1,7 @@
 //! What a node runs beside its workers: the admin interface, the sockets for heartbeats and other
 //! nodes, health checks, orders of certificates, and the export of spans.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -28,6 +28,10 @@ pub(crate) struct ControlServices {
     pub(crate) gossip: Option<ClusterSocket>,
     /// The store in which nodes register.
     pub(crate) store: Weak<dyn Store>,
+    /// The name of this node.
+    pub(crate) node: Arc<str>,
+    /// The task that reports the version of this node in the store.
+    pub(crate) reporting: Option<JoinHandle<()>>,
     pub(crate) reachability: Option<ReachabilityLog>,
     /// Checks and measures backends, as long as this process gets new requests.
     pub(crate) health_thread: Option<HealthThread>,
@@ -50,8 +54,12 @@ impl ControlServices {
         if let Some(socket) = &mut self.heartbeats {
             socket.listen(handle.health());
         }
+        let store = self.store.upgrade();
         if let Some(gossip) = &mut self.gossip {
-            gossip.listen(self.store.upgrade().as_deref());
+            gossip.listen(store.as_deref());
+        }
+        if let (None, Some(store)) = (&self.reporting, store) {
+            self.reporting = store.report_version(Arc::clone(&self.node));
         }
     }
 
@@ -70,7 +78,12 @@ impl ControlServices {
     /// Ends everything that the new process of an upgrade continues.
     pub(super) fn leave_to_successor(&mut self) {
         (self.heartbeats, self.gossip, self.reachability) = (None, None, None);
-        let tasks = [&mut self.ordering, &mut self.trials, &mut self.rebalancing];
+        let tasks = [
+            &mut self.ordering,
+            &mut self.trials,
+            &mut self.rebalancing,
+            &mut self.reporting,
+        ];
         for task in tasks.into_iter().filter_map(Option::take) {
             task.abort();
         }

@@ -19,6 +19,7 @@ use weir_link::DrainLimits;
 
 use super::predecessor::{Predecessor, adopted_hash};
 use super::{GRACE, ShutdownProgress, Supervisor};
+use crate::changes::store_sync::ReachabilityLog;
 use crate::changes::supervision::ChangeMode;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
@@ -349,6 +350,7 @@ impl Supervisor {
         let socket = self.upgrade.socket.as_ref();
         let heartbeats = self.services.heartbeats.as_ref();
         let gossip = self.services.gossip.as_ref();
+        let store = self.services.reachability.as_ref();
         tables.health.set_handed_over(true);
         Ok(Handoff {
             listeners: tables.planner.duplicates()?,
@@ -366,6 +368,7 @@ impl Supervisor {
                 known: tables.health.known(),
                 states: snapshot.document.states_since(&snapshot.file),
                 quic: tables.planner.quic.layouts(),
+                is_store_current: store.is_some_and(ReachabilityLog::is_current),
             },
         })
     }

@@ -53,7 +53,7 @@ impl UpgradeChannel {
         self.0.set_write_timeout(timeout)
     }
 
-    /// Notifies the other process that nothing is handed over, and closes the channel.
+    /// Notifies the other process that the old one continues, and closes the channel.
     pub(crate) fn refuse(&self, why: &str) {
         let word = UpgradeMessage::Keep { why: why.into() };
         if self.wait_at_most(Some(REFUSE_WITHIN)).is_ok() {

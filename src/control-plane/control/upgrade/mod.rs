@@ -23,7 +23,8 @@
 //!
 //! `Yours` is the point of no return. A failure before it leaves the old process as it was: it
 //! sends `Keep` if it can, opens its store again and continues; the new one ends. If the channel
-//! breaks without `Keep`, the old process has died, so the new one continues.
+//! breaks without `Keep`, the old process has died, so the new one continues. A new process that
+//! cannot use the store sends `Keep` itself, so that the old one can log the reason.
 
 mod channel;
 mod outbox;

@@ -14,10 +14,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
+use weir_cluster::{Formats, UPGRADE_FORMATS};
 
 use super::channel::{DESCRIPTORS_MAX, UpgradeChannel};
 use super::outbox::{LimitReports, UpgradeOutbox};
-use super::protocol::{FollowedConfig, HandedState, PROTOCOL, SocketId, UpgradeMessage};
+use super::protocol::{FollowedConfig, HandedState, SocketId, UpgradeMessage};
 use crate::cluster::{HandedLimits, LimitSharing};
 use crate::process::signals::ControlSignal;
 
@@ -158,12 +159,19 @@ fn converse(
     steps: &mpsc::Sender<UpgradeStep>,
 ) -> Result<u32, String> {
     let pid = match hear(channel, deadline)? {
-        UpgradeMessage::Ask { protocol, .. } if protocol != PROTOCOL => {
-            return Err(format!(
-                "the new process speaks protocol {protocol}, not {PROTOCOL}"
-            ));
-        }
-        UpgradeMessage::Ask { pid, version, .. } => {
+        UpgradeMessage::Ask {
+            protocol,
+            newest_protocol,
+            pid,
+            version,
+        } => {
+            let formats = Formats::new(protocol, newest_protocol.unwrap_or(protocol));
+            if UPGRADE_FORMATS.newest_for(&[Some(formats)]).is_none() {
+                return Err(format!(
+                    "weir {version} reads upgrade messages of {formats}, and the running version \
+                     {UPGRADE_FORMATS}; upgrade one release at a time, or restart weir"
+                ));
+            }
             tracing::info!(pid, version, "a new process is taking over");
             pid
         }
@@ -173,6 +181,9 @@ fn converse(
     say_all(channel, give).map_err(|error| format!("cannot send to the new process: {error}"))?;
     match hear(channel, deadline)? {
         UpgradeMessage::Serving => {}
+        UpgradeMessage::Keep { why } => {
+            return Err(format!("the new process cannot take over: {why}"));
+        }
         other => return Err(format!("the new process sent {other:?} instead of serving")),
     }
     let (reload, limits) = ask(steps, |answer| UpgradeStep::Yield { pid, answer })?;

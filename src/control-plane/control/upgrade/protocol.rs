@@ -1,5 +1,6 @@
 //! The messages between the two processes, as JSON. Either process may have the older version, and
-//! ignores what it does not know.
+//! ignores fields that it does not know. A new field needs a default; a new message or a new
+//! meaning needs a new format in `UPGRADE_FORMATS`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,16 +18,16 @@ use crate::health::BackendSnapshot;
 use crate::process::signals::ControlSignal;
 use crate::quic_ports::PortLayout;
 
-/// The version of the protocol, which rises when a message changes its meaning. The old process
-/// refuses versions that it does not know.
-pub(super) const PROTOCOL: u32 = 2;
-
 /// A message between the two processes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum UpgradeMessage {
     /// The new process is ready to take over.
     Ask {
-        protocol: u32,
+        /// The oldest format of messages that it reads.
+        protocol: u8,
+        /// The newest one, if that is another.
+        #[serde(default)]
+        newest_protocol: Option<u8>,
         /// The id of the new process.
         pid: u32,
         /// The version of weir.
@@ -37,7 +38,7 @@ pub(super) enum UpgradeMessage {
     Config(Box<FollowedConfig>),
     /// The slots of each limit that the old process may use, in reply to [`UpgradeMessage::Uses`].
     Granted(BTreeMap<u64, SlotGrant>),
-    /// The old process continues; the new one must end.
+    /// The old process continues; the new one must end. Either of them may decide that.
     Keep { why: String },
     /// The old process, and all before it, serve the configuration of this epoch.
     Serves(u64),
@@ -115,6 +116,17 @@ pub struct HandedState {
     /// The UDP ports of listeners.
     #[serde(default)]
     pub quic: Vec<PortLayout>,
+    /// True if the old process follows a shared store.
+    #[serde(default)]
+    pub is_store_current: bool,
+}
+
+impl HandedState {
+    /// Reports whether this state is from another process. Without one, it is the default.
+    #[must_use]
+    pub(crate) fn is_takeover(&self) -> bool {
+        self.pid != 0
+    }
 }
 
 /// Serializes an epoch as its number.
@@ -129,5 +141,26 @@ mod number {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Epoch, D::Error> {
         u64::deserialize(from).map(Epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_fixtures::recorded::{Recording, changed_values};
+
+    use super::*;
+
+    /// A field that is lost on the way is one that this version ignores, or no longer sends.
+    #[test]
+    fn recorded_messages_are_read_and_written_with_all_their_fields() {
+        let file = "upgrade.json";
+        for recording in Recording::all() {
+            for (kind, recorded) in recording.read_json(file).as_object().unwrap() {
+                let message: UpgradeMessage = serde_json::from_str(&recorded.to_string())
+                    .unwrap_or_else(|error| panic!("{kind}: {error}"));
+                let written = serde_json::to_value(message).unwrap();
+                recording.assert_none(file, changed_values("", recorded, &written));
+            }
+        }
     }
 }

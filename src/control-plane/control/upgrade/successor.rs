@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use weir_base::epoch::Epoch;
+use weir_cluster::UPGRADE_FORMATS;
 
 use super::InheritedState;
 use super::channel::UpgradeChannel;
 use super::outbox::UpgradeOutbox;
 use super::predecessor::UpgradeStep;
-use super::protocol::{HandedState, PROTOCOL, SocketId, UpgradeMessage};
+use super::protocol::{HandedState, SocketId, UpgradeMessage};
 use super::upgrade_socket::{STDIN, VARIABLE, check_peer};
 use crate::cluster::{HandedLimits, LimitSharing};
 
@@ -107,7 +108,8 @@ pub fn claim(
     let channel = UpgradeChannel::new(stream);
     channel.wait_at_most(Some(timeout)).map_err(broken)?;
     let ask = UpgradeMessage::Ask {
-        protocol: PROTOCOL,
+        protocol: UPGRADE_FORMATS.oldest,
+        newest_protocol: Some(UPGRADE_FORMATS.newest),
         pid: std::process::id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
@@ -168,6 +170,11 @@ impl TakeoverClaim {
     #[must_use]
     pub fn state(&self) -> &HandedState {
         &self.handed.state
+    }
+
+    /// Tells the old process why this one does not take over.
+    pub fn give_up(self, why: &str) {
+        self.channel.refuse(why);
     }
 
     /// Takes the sockets and state out of the claim.

@@ -109,6 +109,17 @@ impl TrialRecords {
         hash_before.wrapping_sub(removed).wrapping_add(added)
     }
 
+    /// Returns the objects that were added or changed since `before`.
+    pub(crate) fn written_since(
+        &self,
+        before: &TrialRecords,
+    ) -> impl Iterator<Item = (&ObjectPath, &Entry)> {
+        self.changed_since(before).into_iter().filter_map(|path| {
+            let (path, entry) = self.objects.get_key_value(&path)?;
+            Some((path, entry.as_deref()?))
+        })
+    }
+
     fn changed_since(&self, before: &TrialRecords) -> Vec<ObjectPath> {
         let differences = before.objects.diff(&self.objects);
         let paths = differences.map(|difference| match difference {

@@ -7,10 +7,12 @@
 //! | `hash/REVISION` | the hash of the content at one of the last revisions |
 //! | `part/ID/NUMBER` | a piece of a base, or of a large change |
 //! | `node/NAME` | address and generation of a node, under a lease (`registration`) |
+//! | `version/NAME`, `vocabulary/NAME` | what a node can read, under a lease (`versions`) |
 //! | `waiting/ID` | none; a process has lost a commit (`turns`) |
 //! | `known/STORE/REVISION` | a node knows this revision, which the store has lost (`restoring`) |
 //!
-//! Heads, changes and nodes have a signature in a second line.
+//! Heads, changes and the keys of nodes have a signature in a second line. No format may change
+//! how a head is signed, or where it has its format.
 //!
 //! A state is its base and the changes since. Records have no keys of their own because etcd
 //! accepts at most 128 operations and 1.5 MiB in a transaction, and a configuration of a thousand
@@ -28,8 +30,9 @@ use std::sync::Arc;
 
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use weir_cluster::STORE_FORMATS;
 
-use super::super::{Content, Revision, StoreError, Write, other_format};
+use super::super::{Content, Revision, StoreError, Write};
 use super::signature::{self, SigningKeys};
 
 /// Maximum size of one value; etcd refuses requests over 1.5 MiB.
@@ -51,9 +54,6 @@ pub(super) const HASHES_KEPT: u64 = 8192;
 /// Maximum size of one change or base.
 pub(super) const PARTS_BYTES_MAX: usize = 256 * PART_BYTES;
 
-/// The format of the content in etcd.
-pub(super) const FORMAT: u32 = 5;
-
 /// Maximum size of the keys and records of a state. As JSON the state may be twice as large, and
 /// must fit into a base.
 const CONTENT_BYTES_MAX: usize = PARTS_BYTES_MAX / 2;
@@ -69,7 +69,8 @@ const CHANGE: &str = "change";
 /// The value of `head`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
-    layout: u32,
+    /// The format of this revision.
+    pub(super) layout: u8,
     /// The id of the store, chosen when it was filled.
     pub(super) store: u64,
     /// The newest revision.
@@ -87,7 +88,7 @@ pub(super) struct Head {
 /// The part of a head that all formats have.
 #[derive(Deserialize)]
 struct HeadFormat {
-    layout: u32,
+    layout: u64,
 }
 
 /// A whole state, in parts.
@@ -133,10 +134,10 @@ pub(super) enum Writes {
 pub(super) struct TextRecords(BTreeMap<String, Option<String>>);
 
 impl Head {
-    /// Creates the head of a new state.
+    /// Creates the head of a new state, in the oldest format.
     pub(super) fn new(store: u64, revision: Revision, hash: String, base: Option<Base>) -> Head {
         Head {
-            layout: FORMAT,
+            layout: STORE_FORMATS.oldest,
             store,
             revision: revision.0,
             hash,
@@ -157,13 +158,18 @@ impl Head {
         }
         let (text, signature) = signature::split(value);
         let HeadFormat { layout } = read(text)?;
-        if layout != FORMAT {
-            return Err(other_format(&layout.to_string(), FORMAT));
+        let is_forged = keys.open(HEAD, value).is_none();
+        if !STORE_FORMATS.contains(layout) {
+            return Err(StoreError::Format {
+                found: layout,
+                reads: STORE_FORMATS,
+                is_forged,
+            });
         }
         let mut head: Head = read(text)?;
         let revision = head.revision;
-        if keys.open(HEAD, value).is_none() {
-            return Err(unsigned(revision));
+        if is_forged {
+            return Err(unsigned(revision, value));
         }
         if head.base_revision() > revision {
             let base = head.base_revision();
@@ -198,7 +204,7 @@ impl ChangeRecord {
         let (text, _) = signature::split(value);
         let change: ChangeRecord = read(text)?;
         if keys.open(CHANGE, value).is_none() {
-            return Err(unsigned(change.revision));
+            return Err(unsigned(change.revision, value));
         }
         Revision::read(change.revision).map(|_| change)
     }
@@ -210,12 +216,12 @@ impl ChangeRecord {
 }
 
 /// Returns the error for a head or change that none of the node's keys has signed.
-fn unsigned(revision: u64) -> StoreError {
-    StoreError::Failed(format!(
-        "revision {revision} of the store is not signed with a key in cluster.key_file and is \
-         ignored. If other nodes serve it, copy their key file to this node. If not, an outsider \
-         has written it: run \"weir ctl store restore\" at the node with the newest epoch"
-    ))
+fn unsigned(revision: u64, value: &[u8]) -> StoreError {
+    let (_, signature) = signature::split(value);
+    StoreError::Unsigned {
+        revision: Revision(revision),
+        has_signature: signature.is_some(),
+    }
 }
 
 fn read<T: for<'d> Deserialize<'d>>(value: &[u8]) -> Result<T, StoreError> {

@@ -31,6 +31,7 @@ mod signature;
 pub mod simulated;
 mod transaction;
 mod turns;
+mod versions;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,6 +39,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use weir_cluster::STORE_FORMATS;
 use weir_config::StoreConfig;
 use weir_telemetry::stats::StoreStats;
 
@@ -54,10 +57,11 @@ use self::settling::{ReadOutcome, Settling};
 pub use self::signature::SigningKeys;
 use self::transaction::PreparedCommit;
 use self::turns::CommitTurns;
+use self::versions::VersionReports;
 use super::copy::Copied;
 use super::{
     Content, Following, Reachability, Registered, RegisteredNodes, Registration, Revision, Store,
-    StoreError, StoreFaults, StoreFeed, StoreFuture, Write, copy,
+    StoreError, StoreFaults, StoreFeed, StoreFuture, UnknownTerm, Write, copy,
 };
 
 /// Maximum number of times that a commit is sent to each member while no response arrives.
@@ -89,6 +93,7 @@ struct Shared {
     /// Time at which this node last marked the revision that it knows (`restoring`).
     marked: Mutex<Option<Instant>>,
     settling: Mutex<Settling>,
+    versions: VersionReports,
     faults: Arc<StoreFaults>,
     /// Makes `head_watch` read immediately.
     wanted: Notify,
@@ -117,6 +122,7 @@ impl Etcd {
                 feed: watch::Sender::new(StoreFeed::default()),
                 marked: Mutex::default(),
                 settling: Mutex::default(),
+                versions: VersionReports::default(),
                 faults: Arc::default(),
                 wanted: Notify::new(),
                 stats: Arc::new(stats),
@@ -129,7 +135,8 @@ impl Etcd {
     /// used only if it is not older than the copy.
     ///
     /// # Errors
-    /// If etcd cannot be read and there is no local copy, or the copy cannot be read.
+    /// If etcd cannot be read and there is no local copy, if the copy cannot be read, or if
+    /// etcd has another format: this binary would never see another change.
     pub async fn begin(&self) -> Result<Vec<Content>, StoreError> {
         let path = self.shared.settings.path.clone();
         let copied = tokio::task::spawn_blocking(move || copy::read(&path))
@@ -178,6 +185,13 @@ impl Etcd {
         let content = Arc::clone(&self.shared.lock().content);
         match result {
             Ok(()) => {}
+            Err(ReadError::Untrusted(
+                error @ StoreError::Format {
+                    is_forged: false, ..
+                },
+            )) => {
+                return Err(error);
+            }
             Err(error) if content.revision == Revision(0) => return Err(error.into_error()),
             Err(error) => {
                 let error = error.into_error();
@@ -192,6 +206,12 @@ impl Etcd {
         earlier.insert(0, Content::clone(&content));
         earlier.dedup_by_key(|content| content.revision);
         Ok(earlier)
+    }
+
+    /// Returns the result of the last read.
+    #[must_use]
+    pub fn reachability(&self) -> Reachability {
+        self.shared.feed.borrow().sight.clone()
     }
 
     /// Drops the connection, because it belongs to a tokio runtime that is about to end.
@@ -252,6 +272,16 @@ impl Store for Etcd {
         };
         let task = tokio::spawn(meeting.run());
         Some(Registration { others, task })
+    }
+
+    fn report_version(&self, node: Arc<str>) -> Option<JoinHandle<()>> {
+        let shared = Arc::downgrade(&self.shared);
+        Some(tokio::spawn(self.shared.versions.keep(shared, node)))
+    }
+
+    fn unknown_terms(&self, terms: Vec<String>) -> StoreFuture<Vec<UnknownTerm>> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move { shared.versions.unknown(&shared, &terms).await })
     }
 }
 
@@ -531,6 +561,7 @@ impl Shared {
         writes: &[Write],
         is_anew: bool,
     ) -> Result<PreparedCommit, StoreError> {
+        let format = self.versions.format(self, STORE_FORMATS).await?;
         let token = RandomState::new().hash_one(0);
         let expected = known.content.revision;
         let revision = Revision::read(expected.0 + 1)?;
@@ -559,8 +590,10 @@ impl Shared {
             0 => token.max(1),
             store => store,
         };
+        let mut head = Head::new(store, revision, digest.hash(), base);
+        head.layout = format;
         Ok(PreparedCommit {
-            head: Head::new(store, revision, digest.hash(), base),
+            head,
             change: ChangeRecord {
                 revision: revision.0,
                 token,

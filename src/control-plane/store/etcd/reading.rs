@@ -62,11 +62,14 @@ pub(super) enum ReadError {
     /// etcd did not respond, or refused the request.
     Failed(EtcdError),
     /// The content was rejected.
-    Untrusted(String),
+    Untrusted(StoreError),
 }
 
 impl ReadError {
     pub(super) fn into_error(self) -> StoreError {
+        if let ReadError::Untrusted(error) = self {
+            return error;
+        }
         StoreError::Failed(match self.sight() {
             Reachability::Away(why) | Reachability::Untrusted(why) => why,
             Reachability::Current => String::new(),
@@ -81,7 +84,7 @@ impl ReadError {
                  \"weir ctl store restore\" at the node with the newest revision"
             )),
             ReadError::Failed(error) => Reachability::Away(error.text()),
-            ReadError::Untrusted(why) => Reachability::Untrusted(why),
+            ReadError::Untrusted(error) => Reachability::Untrusted(error.to_string()),
         }
     }
 }
@@ -94,7 +97,7 @@ impl From<EtcdError> for ReadError {
 
 impl From<StoreError> for ReadError {
     fn from(error: StoreError) -> ReadError {
-        ReadError::Untrusted(error.to_string())
+        ReadError::Untrusted(error)
     }
 }
 
@@ -283,7 +286,7 @@ async fn parts(etcd: &Shared, place: &ContentParts) -> Result<Option<TextRecords
             "the store lists parts of {} bytes, the maximum is {PARTS_BYTES_MAX}",
             place.bytes
         );
-        return Err(ReadError::Untrusted(why));
+        return Err(StoreError::Failed(why).into());
     }
     let mut pieces = Vec::new();
     // One by one, because together they may exceed the maximum size of a response.

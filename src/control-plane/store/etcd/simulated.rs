@@ -160,7 +160,7 @@ impl Known {
         if let Err(ReadError::Untrusted(why)) =
             trusted(&read.head, &evidence, &self.0, Duration::ZERO)
         {
-            return Err(why);
+            return Err(why.to_string());
         }
         if self.0.store != 0 && read.head.revision == self.0.content.revision.0 {
             return Ok(false);

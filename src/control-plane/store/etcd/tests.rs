@@ -13,6 +13,7 @@ use super::*;
 use crate::Embedded;
 
 mod hostile;
+mod mixed_versions;
 mod signed;
 
 /// Time limit for each step, on a busy machine.

@@ -1,6 +1,7 @@
 //! Tests that the page is valid, exact and complete.
 
 mod grammar;
+mod recorded;
 mod tools;
 
 use weir_base::fault::Fault;

@@ -43,7 +43,7 @@ fn load_within_the_limit_gets_its_slots_wherever_it_moves() {
     let mut world = cluster();
     for wanted in [[20, 0, 0], [0, 20, 0], [0, 0, 30], [8, 22, 0]] {
         assert!(!run_holding(&mut world, wanted, SOON), "{wanted:?}");
-        assert_eq!(world.under_way() as usize, wanted.iter().sum());
+        assert_eq!(world.under_way() as usize, wanted.iter().sum::<usize>());
     }
 }
 

@@ -4,7 +4,6 @@ use weir_runtime::clock::unix_time;
 
 use super::super::layout::PARTS_BYTES_MAX;
 use super::*;
-use crate::etcd::layout::FORMAT;
 
 /// Writes a change and its head, as an attacker with access to etcd can. A signature is kept.
 pub(super) async fn forge(
@@ -80,7 +79,8 @@ async fn changes_are_made_after_the_highest_revision_that_can_be_forged() {
     let mut forged = 0;
     for revision in [u64::MAX >> 29, 16 * unix_time().as_secs()] {
         let head = serde_json::json!({
-            "layout": FORMAT, "store": one.shared.lock().store, "revision": revision,
+            "layout": STORE_FORMATS.oldest,
+            "store": one.shared.lock().store, "revision": revision,
             "hash": one.shared.lock().hash,
             "base": {"revision": revision, "parts": {"id": "x", "bytes": all.len()}},
         });
