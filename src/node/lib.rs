@@ -277,13 +277,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     let before = claim.as_ref().map(TakeoverClaim::state);
     let initial = match establish(split, &config, before.unwrap_or(&alone)) {
         Ok(initial) => initial,
-        Err(error) => {
-            stderr::print_line(format_args!("{}: {error}", file.display()));
-            if let Some(claim) = claim {
-                claim.give_up(&error.to_string());
-            }
-            return exit_of(&error);
-        }
+        Err(error) => return not_established(file, &error, claim),
     };
     // The previous process may still have the certificates that the files had before.
     if claim.is_some() && !are_none(&certificates.mistakes_in_directory(&initial.config)) {
@@ -356,6 +350,15 @@ fn claim(config: &Config, takeover: bool) -> Result<Option<TakeoverClaim>, Takeo
         }
         other => other,
     }
+}
+
+/// Reports why there is no initial configuration, also to the old process of an upgrade.
+fn not_established(file: &Path, error: &InitialConfigError, claim: Option<TakeoverClaim>) -> Exit {
+    stderr::print_line(format_args!("{}: {error}", file.display()));
+    if let Some(claim) = claim {
+        claim.give_up(&error.to_string());
+    }
+    exit_of(error)
 }
 
 fn exit_of(error: &InitialConfigError) -> Exit {
