@@ -78,7 +78,7 @@ struct HeadWatch {
 async fn hang(shared: &Arc<Shared>) -> Option<HeadWatch> {
     let (member, mut client) = shared.members.client().await.ok()?;
     let watching = client.watch(shared.keys.head());
-    let stream = timeout(shared.settings.timeout, watching)
+    let stream = timeout(shared.members.settings().timeout, watching)
         .await
         .ok()?
         .ok()?;

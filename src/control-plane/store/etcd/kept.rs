@@ -62,7 +62,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
     if is_kept || store == 0 {
         return (content, true);
     }
-    let path = shared.settings.path.clone();
+    let path = shared.members.settings().path.clone();
     let copied = Arc::clone(&content);
     let written = Arc::clone(&kept.content);
     let writing = tokio::task::spawn_blocking(move || {
@@ -89,7 +89,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
         Err(_) => format!("timed out after {KEEP_WITHIN:?}"),
     };
     shared.stats.copy_failures.inc();
-    let path = shared.settings.path.display();
+    let path = shared.members.settings().path.display();
     if kept.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
         kept.logged = Some(Instant::now());
         tracing::error!(%path, error, "cannot write this node's copy of the store");

@@ -63,6 +63,10 @@ impl EtcdMembers {
         }
     }
 
+    pub(super) fn settings(&self) -> &StoreConfig {
+        &self.settings
+    }
+
     pub(super) fn count(&self) -> usize {
         self.settings.etcd.len()
     }

@@ -80,7 +80,6 @@ struct Shared {
     members: EtcdMembers,
     keys: KeyLayout,
     signing: SigningKeys,
-    settings: StoreConfig,
     seen: Mutex<SeenState>,
     /// The state of the node's local copy.
     kept: tokio::sync::Mutex<Kept>,
@@ -115,7 +114,6 @@ impl Etcd {
                 keys,
                 turns: Mutex::new(CommitTurns::new(Instant::now())),
                 signing,
-                settings: settings.clone(),
                 seen: Mutex::default(),
                 kept: tokio::sync::Mutex::default(),
                 served: Arc::default(),
@@ -138,7 +136,7 @@ impl Etcd {
     /// If etcd cannot be read and there is no local copy, if the copy cannot be read, or if
     /// etcd has another format: this binary would never see another change.
     pub async fn begin(&self) -> Result<Vec<Content>, StoreError> {
-        let path = self.shared.settings.path.clone();
+        let path = self.shared.members.settings().path.clone();
         let copied = tokio::task::spawn_blocking(move || copy::read(&path))
             .await
             .map_err(|error| StoreError::Failed(error.to_string()))??;
