@@ -90,9 +90,33 @@ fn check(sections: &[TomlSection]) -> Result<Config, PlacedProblems> {
     if !unreachable.is_empty() {
         Err(unreachable)
     } else if has_kind(sections, SectionKind::Placeholder) {
+        check_placeholders_are_reached(sections)?;
         load(&PrintedSections::for_check(sections, |_| true))
     } else {
         Ok(config)
+    }
+}
+
+/// Finds the placeholders whose requests all go to earlier routes. Behind another placeholder they
+/// only cause a warning, but deleting that one would make the configuration invalid.
+fn check_placeholders_are_reached(sections: &[TomlSection]) -> Result<(), PlacedProblems> {
+    let mut narrowed = sections.to_vec();
+    for (index, section) in narrowed.iter_mut().enumerate() {
+        // With a condition of its own, a placeholder covers no other route.
+        if section.kind == SectionKind::Placeholder {
+            let name = format!("placeholder-{index}");
+            let table = format!("{{ name = \"{name}\", present = true }}");
+            section.keys.put(Key::Query, &name, table, section.from);
+        }
+    }
+    let Err(mut problems) = load(&PrintedSections::for_check(&narrowed, |_| true)) else {
+        return Ok(());
+    };
+    problems.retain(|_, problem| is_unreachable(problem));
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(problems)
     }
 }
 

@@ -52,8 +52,8 @@ pub(super) enum CounterLimit {
 }
 
 /// Returns the limit for a rule that rejects requests above a counter, if weir has that counter.
-pub(super) fn limit<'a>(
-    acls: &mut AclReader<'a, '_>,
+pub(super) fn limit(
+    acls: &AclReader<'_, '_>,
     line: &OldDirective,
     condition: &RuleCondition,
 ) -> Option<CounterLimit> {
@@ -176,6 +176,9 @@ pub(super) fn trusted_proxies(
     }
     if is_header {
         keys.set_text(Key::ClientAddressHeader, &header, from);
+        let text = "weir also believes the X-Forwarded-Proto of these proxies when it redirects to \
+                    a path, keeps their X-Request-Id, and appends their address to X-Forwarded-For";
+        report.different(from, text);
         let hops = occurrence
             .strip_prefix('-')
             .and_then(|hops| hops.parse::<u8>().ok());
@@ -221,9 +224,11 @@ pub(super) fn tests_proxy_address(
 ) -> bool {
     let mut tests_source = false;
     when.each_test(&mut |test| tests_source |= test.attribute == Attribute::Client);
-    if !tests_source {
-        return false;
-    }
+    tests_source && sees_proxy_address(acls, line)
+}
+
+/// Returns true if a rule runs before HAProxy replaces the source address with the client's.
+pub(super) fn sees_proxy_address(acls: &AclReader<'_, '_>, line: &OldDirective) -> bool {
     let is_before_header = line.word(1) == "connection";
     let lines = acls
         .proxy

@@ -1,10 +1,12 @@
 //! Reads the conditions of rules: named and inline ACLs, pattern files and maps.
 
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use super::fetch::{Fetch, Sample, SampleCall};
 use super::matching::{AclComparison, AclPlace, MatchMethod};
+use super::variables::{self, Assignment, StoredValue, VariableEvent};
 use super::{HaproxyFile, ProxySection, rewrite};
 use crate::directive::OldDirective;
 use crate::files;
@@ -41,6 +43,8 @@ struct Evaluation {
     /// The result that stateful tests are assumed to have.
     assumption: bool,
     stateful: Vec<StatefulTest>,
+    /// The number of tests of variables so far. Their results hold only for this rule.
+    variable_tests: usize,
 }
 
 struct MapFile {
@@ -61,9 +65,18 @@ pub(super) struct AclReader<'a, 'f> {
     pub(super) is_tcp: bool,
     /// The message that the rules apply to. It decides what `hdr` refers to.
     pub(super) side: MessageSide,
+    /// The reader of the rules that run before those of this one.
+    pub(super) earlier: Option<&'f AclReader<'a, 'f>>,
+    pub(super) events: Vec<VariableEvent<'a>>,
     acls: HashMap<AclName<'a>, Vec<&'a OldDirective>>,
-    known: HashMap<AclName<'a>, Predicate>,
+    known: RefCell<HashMap<AclName<'a>, Predicate>>,
+    /// The conditions of the rules on which variables depend.
+    remembered: RefCell<HashMap<DirectiveId, Predicate>>,
+    /// The number of such conditions that are being read.
+    depth: Cell<usize>,
 }
+
+const DEPTH_MAX: usize = 16;
 
 impl RuleCondition {
     /// Returns the condition for a rule that has no key for stateful tests. Counters count as below
@@ -89,11 +102,11 @@ impl RuleCondition {
 }
 
 impl<'a, 'f> AclReader<'a, 'f> {
+    /// Creates the reader for the request rules of a frontend.
     pub(super) fn new(
         file: &'f HaproxyFile<'a>,
         proxy: &'f ProxySection<'a>,
         is_tcp: bool,
-        side: MessageSide,
     ) -> Self {
         let mut acls: HashMap<_, Vec<_>> = HashMap::new();
         for acl in proxy.all(&["acl"]) {
@@ -104,17 +117,50 @@ impl<'a, 'f> AclReader<'a, 'f> {
             file,
             proxy,
             is_tcp,
-            side,
+            side: MessageSide::Request,
+            earlier: None,
+            events: variables::events(proxy, is_tcp),
             acls,
-            known: HashMap::new(),
+            known: RefCell::default(),
+            remembered: RefCell::default(),
+            depth: Cell::new(0),
         }
     }
 
-    pub(super) fn condition(&mut self, rule: &'a OldDirective) -> RuleCondition {
+    /// Creates the reader for rules that run after those of this one.
+    pub(super) fn followed_by(&'f self, proxy: &'f ProxySection<'a>, side: MessageSide) -> Self {
+        let mut next = AclReader::new(self.file, proxy, self.is_tcp);
+        next.side = side;
+        next.earlier = Some(self);
+        if side == MessageSide::Response {
+            next.events.clear();
+        }
+        next
+    }
+
+    /// Returns the condition of a rule on which a variable depends. It may test other variables, so
+    /// reading it for each use would take exponential time.
+    pub(super) fn remembered_condition(&self, rule: &'a OldDirective) -> Predicate {
+        if let Some(known) = self.remembered.borrow().get(&rule.id) {
+            return known.clone();
+        }
+        let depth = self.depth.get();
+        if depth == DEPTH_MAX {
+            return Predicate::Unknown;
+        }
+        self.depth.set(depth + 1);
+        let when = self.condition(rule).stateless(rule.id, self.file.report);
+        self.depth.set(depth);
+        self.remembered.borrow_mut().insert(rule.id, when.clone());
+        when
+    }
+
+    pub(super) fn condition(&self, rule: &'a OldDirective) -> RuleCondition {
         let mut evaluation = Evaluation {
             rule: rule.id,
             assumption: false,
             stateful: Vec::new(),
+            variable_tests: 0,
         };
         let usual = self.evaluate(rule, &mut evaluation);
         let mut stateful = std::mem::take(&mut evaluation.stateful);
@@ -132,7 +178,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         }
     }
 
-    fn evaluate(&mut self, rule: &'a OldDirective, evaluation: &mut Evaluation) -> Predicate {
+    fn evaluate(&self, rule: &'a OldDirective, evaluation: &mut Evaluation) -> Predicate {
         let Some((kind, words)) = rule.rest(arguments(rule).len()).split_first() else {
             return Predicate::constant(true);
         };
@@ -170,7 +216,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         }
     }
 
-    fn named(&mut self, name: &'a str, evaluation: &mut Evaluation) -> Predicate {
+    fn named(&self, name: &'a str, evaluation: &mut Evaluation) -> Predicate {
         // An ACL of the proxy hides one of its defaults, except from the rules of the defaults.
         let is_own =
             evaluation.rule > self.proxy.section.id && self.acls.contains_key(&(name, true));
@@ -181,10 +227,10 @@ impl<'a, 'f> AclReader<'a, 'f> {
         for line in lines {
             self.file.report.used_by(line.id, evaluation.rule);
         }
-        if let Some(known) = self.known.get(&key) {
+        if let Some(known) = self.known.borrow().get(&key) {
             return known.clone();
         }
-        let stateful_before = evaluation.stateful.len();
+        let before = (evaluation.stateful.len(), evaluation.variable_tests);
         let result = Predicate::any(lines.iter().map(|line| {
             let words: Vec<&str> = line.rest(2).iter().map(String::as_str).collect();
             self.test(&words, line.id, evaluation)
@@ -193,8 +239,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
         let is_complete = lines
             .iter()
             .all(|line| !self.file.report.is_missing(line.id));
-        if is_complete && evaluation.stateful.len() == stateful_before {
-            self.known.insert(key, result.clone());
+        if is_complete && (evaluation.stateful.len(), evaluation.variable_tests) == before {
+            self.known.borrow_mut().insert(key, result.clone());
         }
         result
     }
@@ -204,23 +250,12 @@ impl<'a, 'f> AclReader<'a, 'f> {
         let report = self.file.report;
         report.carried(from);
         let predicate = words.split_first().and_then(|(expression, words)| {
-            let (mut sample, method) = self.acl_sample(expression, from);
+            let (sample, method) = acl_sample(expression);
             let comparison = self.comparison(method, words, from)?;
-            // A variable keeps a header's old value, but the walk would test the new one.
-            let header = sample
-                .header_name()
-                .filter(|_| sample.is_stored && !sample.is_host());
-            if self.side == MessageSide::Request
-                && header.is_some_and(|name| self.may_follow_header_change(name, evaluation.rule))
-            {
-                return None;
-            }
-            if let Some(value) = self.stateful(&sample, &comparison.values, from, evaluation) {
-                return Some(Predicate::constant(value));
-            }
-            match self.take_map(&mut sample, from) {
-                Some(map) => self.test_map(&sample, map, &comparison, from),
-                None => self.compare(&sample, comparison, from),
+            if sample.fetch == Fetch::Variable {
+                self.test_variable(&sample, &comparison, from, evaluation)
+            } else {
+                self.test_sample(sample, comparison, from, evaluation)
             }
         });
         predicate.unwrap_or_else(|| {
@@ -231,55 +266,98 @@ impl<'a, 'f> AclReader<'a, 'f> {
         })
     }
 
-    /// Parses the expression of an ACL, whose fetch may end with a match method, as `path_beg`
-    /// does.
-    fn acl_sample(&self, expression: &str, from: DirectiveId) -> (Sample, MatchMethod) {
-        let sample = self.sample(expression, from);
-        if sample.fetch == Fetch::Other
-            && let Some((name, suffix)) = sample.call.name.rsplit_once('_')
-            && matches!(
-                suffix,
-                "beg" | "end" | "sub" | "dir" | "dom" | "reg" | "cnt"
+    fn test_variable(
+        &self,
+        variable: &Sample,
+        comparison: &AclComparison,
+        from: DirectiveId,
+        evaluation: &mut Evaluation,
+    ) -> Option<Predicate> {
+        evaluation.variable_tests += 1;
+        let mut arguments = variable.call.argument.splitn(2, ',');
+        let assignments = variables::assignments(self, arguments.next()?, evaluation.rule);
+        let mut test = |value: &Sample| {
+            self.test_sample(
+                variable.reading(value),
+                comparison.clone(),
+                from,
+                evaluation,
             )
-        {
-            let call = SampleCall {
-                name: name.to_owned(),
-                argument: sample.call.argument.clone(),
+            .unwrap_or(Predicate::Unknown)
+        };
+        let unset = match arguments.next() {
+            Some(default) => test(&Sample::text(default)),
+            None => Predicate::constant(false),
+        };
+        let mut result = unset.clone();
+        for assignment in assignments {
+            let passes = match &assignment.value {
+                StoredValue::Sample(value) => test(value),
+                StoredValue::Unset => unset.clone(),
+                StoredValue::FormerHeader(_) | StoredValue::Unknown => Predicate::Unknown,
             };
-            let method = MatchMethod::named(suffix);
-            return (Sample::new(call, sample.converters), method);
+            if passes.value() != Some(true) {
+                let applies = Predicate::all([assignment.when.clone(), assignment.is_found]);
+                result = Predicate::all([applies.not(), result]);
+            }
+            result = Predicate::any([Predicate::all([assignment.when, passes]), result]).bounded();
         }
-        (sample, MatchMethod::Exact)
+        if matches!(result, Predicate::Unknown) {
+            let text = "weir cannot tell what this variable holds here";
+            self.file.report.missing(from, text);
+        }
+        Some(result)
     }
 
-    /// Parses a sample expression. A variable that is set once, for all requests, stands for its
-    /// expression.
-    pub(super) fn sample(&self, expression: &str, from: DirectiveId) -> Sample {
-        let mut sample = Sample::parse(expression);
+    fn test_sample(
+        &self,
+        sample: Sample,
+        comparison: AclComparison,
+        from: DirectiveId,
+        evaluation: &mut Evaluation,
+    ) -> Option<Predicate> {
+        match self.stateful(&sample, &comparison.values, from, evaluation) {
+            Some(value) => Some(Predicate::constant(value)),
+            None => self.test_message(sample, comparison, from),
+        }
+    }
+
+    /// Returns the test for a sample that depends on the request or the response alone.
+    fn test_message(
+        &self,
+        mut sample: Sample,
+        comparison: AclComparison,
+        from: DirectiveId,
+    ) -> Option<Predicate> {
+        match self.take_map(&mut sample, from) {
+            Some(map) => self.test_map(&sample, map, &comparison, from),
+            None => self.compare(&sample, comparison, from),
+        }
+    }
+
+    /// Returns the test for requests in which a whole expression yields a value.
+    pub(super) fn has_value(&self, sample: &Sample, from: DirectiveId) -> Predicate {
+        let found = AclComparison::new(MatchMethod::Found, Vec::new());
+        self.test_message(sample.clone(), found, from)
+            .unwrap_or(Predicate::Unknown)
+    }
+
+    /// Parses a sample expression of a rule. A variable stands for its expression if that is the
+    /// same for all requests.
+    pub(super) fn sample(&self, expression: &str, rule: DirectiveId) -> Sample {
+        let sample = Sample::parse(expression);
         if sample.fetch != Fetch::Variable {
             return sample;
         }
-        let name = &sample.call.argument;
-        let action = format!("set-var({name})");
-        let rules = self.proxy.all(&["http-request:*", "tcp-request:*"]);
-        let setters: Vec<_> = rules
-            .into_iter()
-            .filter(|rule| changes_variable(rule, name))
-            .collect();
-        let [setter] = setters[..] else { return sample };
-        let Some(value) = setter
-            .after(&action)
-            .filter(|_| arguments(setter) == setter.words)
-        else {
-            return sample;
-        };
-        self.file.report.carried(setter.id);
-        self.file.report.used_by(setter.id, from);
-        let mut stored = Sample::parse(value);
-        stored.converters.append(&mut sample.converters);
-        Sample {
-            is_stored: true,
-            ..Sample::new(stored.call, stored.converters)
+        match &variables::assignments(self, &sample.call.argument, rule)[..] {
+            [
+                Assignment {
+                    when,
+                    value: StoredValue::Sample(value) | StoredValue::FormerHeader(value),
+                    ..
+                },
+            ] if when.value() == Some(true) => sample.reading(value),
+            _ => sample,
         }
     }
 
@@ -335,7 +413,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
         }
         let is_list =
             sample.is_header() || matches!(sample.fetch, Fetch::Cookie | Fetch::Parameter);
-        if sample.is_stored && is_list && !sample.is_host() {
+        let compares_values = comparison.method != MatchMethod::Found;
+        if sample.is_stored && is_list && compares_values && !sample.is_host() {
             report.different(from, ALL_VALUES);
         }
         let place = AclPlace {
@@ -471,8 +550,12 @@ impl<'a, 'f> AclReader<'a, 'f> {
         from: DirectiveId,
     ) -> Option<Predicate> {
         let cases = self.map_cases(sample, &map, from)?;
-        if comparison.method == MatchMethod::Found && map.default.is_empty() {
-            return Some(Predicate::any(cases.into_iter().map(|(when, _)| when)));
+        if comparison.method == MatchMethod::Found {
+            return Some(if map.default.is_empty() {
+                Predicate::any(cases.into_iter().map(|(when, _)| when))
+            } else {
+                self.exists(sample, from)
+            });
         }
         let mut values = comparison.values.iter();
         let is_equality = match comparison.method {
@@ -543,7 +626,46 @@ impl<'a, 'f> AclReader<'a, 'f> {
     ) -> Option<Vec<(Predicate, String)>> {
         let (before, rest) = format.split_once("%[")?;
         let (expression, after) = rest.rsplit_once(']')?;
-        let mut sample = self.sample(expression, from);
+        let sample = Sample::parse(expression);
+        let mut cases = Vec::new();
+        if sample.fetch == Fetch::Variable {
+            let assignments = variables::assignments(self, &sample.call.argument, from);
+            for (index, assignment) in assignments.into_iter().enumerate().rev() {
+                let values = match &assignment.value {
+                    StoredValue::Sample(value) => {
+                        self.name_parts(sample.reading(value), before, after, from)?
+                    }
+                    StoredValue::Unset => vec![(Predicate::constant(true), String::new())],
+                    StoredValue::FormerHeader(_) | StoredValue::Unknown => return None,
+                };
+                let mut applies = assignment.when;
+                // Without an earlier value, it makes no difference whether one is found.
+                if index > 0 {
+                    applies = Predicate::all([applies, assignment.is_found]);
+                }
+                for (when, value) in values {
+                    cases.push((Predicate::all([applies.clone(), when]), value));
+                }
+            }
+        } else {
+            cases = self.name_parts(sample, before, after, from)?;
+        }
+        cases.push((Predicate::constant(true), String::new()));
+        cases.retain(|(when, _)| when.value() != Some(false));
+        for (_, name) in &mut cases {
+            *name = format!("{before}{name}{after}");
+        }
+        Some(cases)
+    }
+
+    /// Returns the values that a sample can put between `before` and `after` in a backend's name.
+    fn name_parts(
+        &self,
+        mut sample: Sample,
+        before: &str,
+        after: &str,
+        from: DirectiveId,
+    ) -> Option<Vec<(Predicate, String)>> {
         let map = self.take_map(&mut sample, from).unwrap_or_else(|| {
             let proxies = self.file.proxies.iter();
             let names = proxies
@@ -561,23 +683,30 @@ impl<'a, 'f> AclReader<'a, 'f> {
         let mut cases = self.map_cases(&sample, &map, from)?;
         // Without a sample, the map is not consulted and yields nothing.
         cases.push((self.exists(&sample, from), map.default));
-        cases.push((Predicate::constant(true), String::new()));
-        for (_, name) in &mut cases {
-            *name = format!("{before}{name}{after}");
-        }
         Some(cases)
     }
 }
 
 const ALL_VALUES: &str = "weir tests every value of a list, where HAProxy takes only one";
 
-/// Returns true if a rule sets or unsets a variable in any way.
-fn changes_variable(rule: &OldDirective, name: &str) -> bool {
-    arguments(rule).iter().any(|word| {
-        word.split_once('(').is_some_and(|(action, rest)| {
-            action.contains("set-var") && rest.split([',', ')']).next() == Some(name)
-        })
-    })
+/// Parses the expression of an ACL, whose fetch may end with a match method, as `path_beg` does.
+fn acl_sample(expression: &str) -> (Sample, MatchMethod) {
+    let sample = Sample::parse(expression);
+    if sample.fetch == Fetch::Other
+        && let Some((name, suffix)) = sample.call.name.rsplit_once('_')
+        && matches!(
+            suffix,
+            "beg" | "end" | "sub" | "dir" | "dom" | "reg" | "cnt"
+        )
+    {
+        let call = SampleCall {
+            name: name.to_owned(),
+            argument: sample.call.argument.clone(),
+        };
+        let method = MatchMethod::named(suffix);
+        return (Sample::new(call, sample.converters), method);
+    }
+    (sample, MatchMethod::Exact)
 }
 
 /// Returns the definition of one of HAProxy's predefined ACLs.
@@ -607,4 +736,12 @@ pub(super) fn arguments(rule: &OldDirective) -> &[String] {
     let mut words = rule.rest(1).iter();
     let end = words.position(|word| word == "if" || word == "unless");
     &rule.words[..end.map_or(rule.words.len(), |index| index + 1)]
+}
+
+/// Returns the position of the action among the words of a rule.
+pub(super) fn action_index(rule: &OldDirective) -> usize {
+    match rule.name() {
+        "tcp-request" | "tcp-response" => 2,
+        name => usize::from(name.starts_with("http-")),
+    }
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::access::{self, CounterLimit};
-use super::acl::{AclReader, RuleCondition, arguments};
+use super::acl::{AclReader, RuleCondition, action_index, arguments};
 use super::{format, headers, rewrite, table};
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted};
@@ -52,11 +52,7 @@ pub(super) struct ActionReader<'a, 'f> {
 
 impl<'l> RuleAction<'l> {
     fn parse(line: &'l OldDirective) -> Option<RuleAction<'l>> {
-        let start = match line.name() {
-            "tcp-request" | "tcp-response" => 2,
-            name => usize::from(name.starts_with("http-")),
-        };
-        let (name, rest) = arguments(line).get(start..)?.split_first()?;
+        let (name, rest) = arguments(line).get(action_index(line)..)?.split_first()?;
         let kind = match &**name {
             "allow" | "accept" => ActionKind::Allow,
             "deny" | "block" => ActionKind::Respond(403),
@@ -148,7 +144,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         condition: RuleCondition,
         rest: &Rc<[ProxyRule]>,
     ) -> Option<ProxyRule> {
-        match access::limit(&mut self.acls, action.line, &condition) {
+        match access::limit(&self.acls, action.line, &condition) {
             Some(CounterLimit::Rate(rule)) => Some(rule),
             Some(CounterLimit::Connections(keys)) => {
                 self.listener.extend(&keys);

@@ -5,7 +5,8 @@ use crate::report::matches_wildcard;
 /// The part of a request or connection that an expression reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fetch {
-    Constant(bool),
+    /// A text, a number or a boolean that is written in the configuration.
+    Constant,
     /// The host followed by the path.
     Base,
     Path,
@@ -97,9 +98,8 @@ impl Fetch {
     fn named(name: &str) -> Fetch {
         let bare = name.strip_prefix("req.").or(name.strip_prefix("req_"));
         match bare.unwrap_or(name) {
-            "always_true" | "wait_end" => Fetch::Constant(true),
+            "always_true" | "always_false" | "wait_end" | "bool" | "int" | "str" => Fetch::Constant,
             "proto_http" => Fetch::IsHttp,
-            "always_false" => Fetch::Constant(false),
             "base" => Fetch::Base,
             "path" => Fetch::Path,
             "query" => Fetch::Query,
@@ -151,6 +151,40 @@ impl Sample {
             call,
             converters,
         }
+    }
+
+    pub(super) fn text(text: &str) -> Sample {
+        let call = SampleCall {
+            name: "str".to_owned(),
+            argument: text.to_owned(),
+        };
+        Sample::new(call, Vec::new())
+    }
+
+    /// For an expression that reads a variable, returns what it yields if that holds `value`.
+    pub(super) fn reading(&self, value: &Sample) -> Sample {
+        let converters = [&value.converters[..], &self.converters].concat();
+        Sample {
+            is_stored: true,
+            ..Sample::new(value.call.clone(), converters)
+        }
+    }
+
+    /// Returns the value of a constant as HAProxy converts it to text.
+    pub(super) fn constant(&self) -> Option<String> {
+        let argument = &*self.call.argument;
+        let text = match (&*self.call.name, argument) {
+            ("always_true" | "wait_end", _) | ("bool", "true" | "1") => "1".to_owned(),
+            ("always_false", _) | ("bool", "false" | "0") => "0".to_owned(),
+            ("int", _) => argument.parse::<i64>().ok()?.to_string(),
+            ("str", _) if !argument.contains(['"', '\'', '\\', '$']) => argument.to_owned(),
+            _ => return None,
+        };
+        Some(match self.conversion()?.case {
+            Some(LetterCase::Lower) => text.to_ascii_lowercase(),
+            Some(LetterCase::Upper) => text.to_ascii_uppercase(),
+            None => text,
+        })
     }
 
     pub(super) fn is_header(&self) -> bool {

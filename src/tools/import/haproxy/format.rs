@@ -27,7 +27,12 @@ pub(super) fn translate(acls: &AclReader<'_, '_>, format: &str, from: DirectiveI
             .and_then(|inner| inner.split_once(']'));
         let (name, rest) = match bracketed {
             Some((expression, rest)) => {
-                (variable(acls, &acls.sample(expression, from), from), rest)
+                let sample = acls.sample(expression, from);
+                if let Some(constant) = sample.constant() {
+                    text += &without_variables(&(constant + rest));
+                    continue;
+                }
+                (variable(acls, &sample, from), rest)
             }
             None => {
                 let rest = part.trim_start_matches(char::is_alphabetic);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::acl::{AclReader, arguments};
+use super::acl::{AclReader, action_index, arguments};
 use super::fetch::SampleCall;
 use super::format;
 use super::rewrite::shift_groups;
@@ -39,14 +39,17 @@ pub(super) fn keys(
     }
 }
 
-/// Returns the names of the headers in ACLs and conditions, except for `Host` and for the
-/// conditions of rules that only change a header.
+/// Returns the names of the headers in ACLs, variables and conditions, except for `Host` and for
+/// the conditions of rules that only change a header.
 pub(super) fn tested(sections: &[OldDirective]) -> BTreeSet<String> {
     let lines = sections.iter().flat_map(|section| &section.block);
     let deciding = lines.filter(|line| line.name() == "acl" || !line.word(1).ends_with("-header"));
-    let words = deciding.flat_map(|line| match line.name() {
-        "acl" => line.rest(2),
-        _ => line.rest(arguments(line).len()),
+    let words = deciding.flat_map(|line| {
+        if line.name() == "acl" || line.word(action_index(line)).starts_with("set-var") {
+            line.rest(2)
+        } else {
+            line.rest(arguments(line).len())
+        }
     });
     words
         .flat_map(|word| SampleCall::parse_list(word))

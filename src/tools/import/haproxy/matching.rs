@@ -26,8 +26,8 @@ pub(super) enum MatchMethod {
     Count,
     /// An address within networks.
     Address,
-    /// A number or a boolean.
     Integer,
+    Boolean,
     Other,
 }
 
@@ -77,7 +77,8 @@ impl MatchMethod {
         match name {
             "str" => MatchMethod::Exact,
             "ip" => MatchMethod::Address,
-            "int" | "bool" => MatchMethod::Integer,
+            "int" => MatchMethod::Integer,
+            "bool" => MatchMethod::Boolean,
             "beg" => MatchMethod::Prefix,
             "end" => MatchMethod::Suffix,
             "sub" => MatchMethod::Substring,
@@ -102,6 +103,9 @@ impl AclComparison {
 
     /// Returns the predicate for a sample, or `None` if weir cannot test it.
     pub(super) fn predicate(mut self, sample: &Sample, place: &AclPlace<'_>) -> Option<Predicate> {
+        if sample.fetch == Fetch::Constant {
+            return self.of_constant(sample).map(Predicate::constant);
+        }
         let conversion = sample.conversion()?;
         self.follow_case(&conversion);
         if self.method == MatchMethod::Count {
@@ -111,7 +115,11 @@ impl AclComparison {
             return Some(if is_present { found } else { found.not() });
         }
         match sample.fetch {
-            Fetch::Constant(value) => Some(Predicate::constant(value)),
+            Fetch::IsTls | Fetch::ClientAddress | Fetch::ListenerPort
+                if self.method == MatchMethod::Found =>
+            {
+                Some(Predicate::constant(true))
+            }
             Fetch::IsHttp => {
                 if place.is_tcp {
                     let text = "weir does not detect HTTP, so every connection counts as HTTP";
@@ -121,7 +129,7 @@ impl AclComparison {
             }
             Fetch::IsTls
                 if self.values.is_empty()
-                    && matches!(self.method, MatchMethod::Exact | MatchMethod::Integer) =>
+                    && matches!(self.method, MatchMethod::Exact | MatchMethod::Boolean) =>
             {
                 let https = vec![Pattern::Exact("https".to_owned())];
                 Some(Predicate::test(Attribute::Scheme, https))
@@ -135,7 +143,9 @@ impl AclComparison {
                     networks.collect::<Option<_>>()?,
                 ))
             }
-            Fetch::ListenerPort => {
+            Fetch::ListenerPort
+                if matches!(self.method, MatchMethod::Exact | MatchMethod::Integer) =>
+            {
                 let numbers = self.values.iter().filter(|value| *value != "eq");
                 let ports =
                     numbers.map(|port| Some(Pattern::Exact(port.parse::<u16>().ok()?.to_string())));
@@ -152,6 +162,47 @@ impl AclComparison {
                 }
             }
         }
+    }
+
+    fn of_constant(&self, sample: &Sample) -> Option<bool> {
+        let text = sample.constant()?;
+        // Without `-m`, the type of the fetch decides.
+        let method = match (self.method, &*sample.call.name) {
+            (MatchMethod::Exact, "int") if !sample.is_stored => MatchMethod::Integer,
+            (MatchMethod::Exact, name) if self.values.is_empty() => {
+                (!sample.is_stored && name != "str").then_some(MatchMethod::Boolean)?
+            }
+            (method, _) => method,
+        };
+        match method {
+            MatchMethod::Found => Some(true),
+            MatchMethod::Boolean => Some(text.parse::<i64>().ok()? != 0),
+            MatchMethod::Integer => self.of_number(text.parse().ok()?),
+            _ => self.values.iter().try_fold(false, |found, value| {
+                let pattern = Pattern::regex(&self.expression(value)?, self.ignores_case)?;
+                Some(found || pattern.matches(&text))
+            }),
+        }
+    }
+
+    fn of_number(&self, number: i64) -> Option<bool> {
+        if let [operator, limit] = &self.values[..]
+            && operator.starts_with(char::is_alphabetic)
+        {
+            let limit: i64 = limit.parse().ok()?;
+            return match &**operator {
+                "eq" => Some(number == limit),
+                "ge" => Some(number >= limit),
+                "gt" => Some(number > limit),
+                "le" => Some(number <= limit),
+                "lt" => Some(number < limit),
+                _ => None,
+            };
+        }
+        let mut values = self.values.iter();
+        values.try_fold(false, |found, value| {
+            Some(value.parse::<i64>().ok()? == number || found)
+        })
     }
 
     /// Compares without case if a converter has changed it. Values in the other case never match.
@@ -209,7 +260,7 @@ impl AclComparison {
         // Routes compare only text.
         if matches!(
             self.method,
-            MatchMethod::Address | MatchMethod::Integer | MatchMethod::Other
+            MatchMethod::Address | MatchMethod::Integer | MatchMethod::Boolean | MatchMethod::Other
         ) {
             return None;
         }
@@ -232,6 +283,7 @@ impl AclComparison {
                 Some(Predicate::test(Attribute::Method, methods.collect()))
             }
             Fetch::Method => self.whole(&Attribute::Method),
+            Fetch::Base if self.method == MatchMethod::Found => Some(Predicate::constant(true)),
             Fetch::Base => self.base(place),
             Fetch::Path => self.path(conversion.decodes, place),
             Fetch::Url if self.method == MatchMethod::Prefix && !self.has_any(&['?']) => {
@@ -355,29 +407,38 @@ impl AclComparison {
             return Some(Predicate::test(attribute.clone(), anything));
         }
         let tests = self.values.iter().map(|value| {
-            // An environment variable that is not set, or an escape in a path that weir decodes.
-            if value.contains("${") || *attribute == Attribute::Path && value.contains('%') {
+            let expression = self.expression(value)?;
+            // weir decodes the escapes in a path.
+            if *attribute == Attribute::Path && value.contains('%') {
                 return None;
             }
             let ignores_case = self.ignores_case && value.contains(char::is_alphabetic);
-            let text = escape(value);
-            let expression = match self.method {
-                MatchMethod::Suffix if !ignores_case => {
-                    let suffix = vec![Pattern::Suffix(value.clone())];
-                    return Some(Predicate::test(attribute.clone(), suffix));
-                }
-                MatchMethod::Exact => format!("^{text}$"),
-                MatchMethod::Prefix => format!("^{text}"),
-                MatchMethod::Suffix => format!("{text}$"),
-                MatchMethod::Substring => text,
-                MatchMethod::Directory => between(value, "/?"),
-                MatchMethod::Domain => between(value, "/?.:"),
-                MatchMethod::Regex => value.clone(),
-                _ => return None,
-            };
-            Some(Predicate::regex(attribute, &expression, ignores_case))
+            Some(if self.method == MatchMethod::Suffix && !ignores_case {
+                Predicate::test(attribute.clone(), vec![Pattern::Suffix(value.clone())])
+            } else {
+                Predicate::regex(attribute, &expression, ignores_case)
+            })
         });
         tests.collect::<Option<Vec<_>>>().map(Predicate::any)
+    }
+
+    /// Returns the expression for the texts that match one value.
+    fn expression(&self, value: &str) -> Option<String> {
+        // An environment variable that is not set.
+        if value.contains("${") {
+            return None;
+        }
+        let text = escape(value);
+        Some(match self.method {
+            MatchMethod::Exact => format!("^{text}$"),
+            MatchMethod::Prefix => format!("^{text}"),
+            MatchMethod::Suffix => format!("{text}$"),
+            MatchMethod::Substring => text,
+            MatchMethod::Directory => between(value, "/?"),
+            MatchMethod::Domain => between(value, "/?.:"),
+            MatchMethod::Regex => value.to_owned(),
+            _ => return None,
+        })
     }
 
     /// Returns the test for any one element of a list.

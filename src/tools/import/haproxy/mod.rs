@@ -18,6 +18,7 @@ mod rules;
 mod server;
 mod table;
 mod userlist;
+mod variables;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -30,6 +31,7 @@ use crate::model::Translation;
 use crate::report::{ImportReport, matches_wildcard};
 use parse::HaproxyParser;
 pub(crate) use parse::is_section;
+use variables::VariableWriters;
 
 /// The sections of a configuration.
 struct HaproxyFile<'a> {
@@ -42,6 +44,7 @@ struct HaproxyFile<'a> {
     keywords: BTreeSet<String>,
     /// The names of the headers that conditions test, in lower case.
     tested_headers: BTreeSet<String>,
+    variables: VariableWriters<'a>,
     directory: ConfigDirectory,
     report: &'a ImportReport,
 }
@@ -172,6 +175,7 @@ impl<'a> HaproxyFile<'a> {
             backends: HashMap::new(),
             keywords: BTreeSet::new(),
             tested_headers: headers::tested(sections),
+            variables: VariableWriters::of(sections),
             directory,
             report,
         };

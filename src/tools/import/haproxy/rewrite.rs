@@ -76,10 +76,10 @@ pub(super) fn rule(
         report.different(from, "in weir, the new path begins with exactly one slash");
     }
     // A later rule may test a variable that still holds the old path.
-    let new_path = if acls.file.has(&["http-request:set-var*"]) {
-        NewPath::Unknown
-    } else {
+    let new_path = if acls.file.variables.is_empty() {
         rewrite.new_path()
+    } else {
+        NewPath::Unknown
     };
     let matches = match &new_path {
         NewPath::Prefixed { old, .. } => Predicate::path(Pattern::Prefix(old.clone())),

@@ -17,7 +17,7 @@ use crate::routes::{ProxyRule, RuleEffect};
 
 /// The keywords for requests, in the order in which they apply. After `allow` or `accept`, a
 /// request skips the other rules of its step.
-const REQUEST_STEPS: [&str; 8] = [
+pub(super) const REQUEST_STEPS: [&str; 8] = [
     "tcp-request:connection",
     "tcp-request:session",
     "tcp-request:content",
@@ -48,6 +48,8 @@ const RELAYED: &str = "the frontend also has backends in mode tcp, so weir relay
 struct FrontendRules<'a, 'f> {
     file: &'f HaproxyFile<'a>,
     frontend: &'f ProxySection<'a>,
+    /// The reader of the frontend's rules for requests.
+    acls: &'f AclReader<'a, 'f>,
     is_tcp: bool,
     /// The port for servers that have none.
     port: Option<u16>,
@@ -111,17 +113,18 @@ fn add_frontend<'a>(
         .insert(proxy.name().to_owned(), captures.collect());
     hints.ports.insert(proxy.name().to_owned(), ports.clone());
 
-    let mut reader = ActionReader::new(AclReader::new(file, proxy, is_tcp, MessageSide::Request));
+    let mut reader = ActionReader::new(AclReader::new(file, proxy, is_tcp));
     let mut frontend = FrontendRules {
         file,
         frontend: proxy,
+        acls: &reader.acls,
         is_tcp,
         port: ports.first().copied().filter(|_| ports.len() == 1),
-        response: response_rules(file, proxy, is_tcp),
+        response: response_rules(&reader.acls),
         backends: HashMap::new(),
         translation,
     };
-    let choice = frontend.choice(&mut reader.acls);
+    let choice = frontend.choice();
     let rules = request_rules(&mut reader, choice);
     add_access_log(file, proxy, translation);
     let server = Rc::new(VirtualServer {
@@ -196,12 +199,15 @@ fn request_rules(reader: &mut ActionReader<'_, '_>, rest: Vec<ProxyRule>) -> Rc<
     [first].into_iter().chain(rest.iter().cloned()).collect()
 }
 
-fn response_rules<'a>(
-    file: &HaproxyFile<'a>,
-    proxy: &ProxySection<'a>,
-    is_tcp: bool,
-) -> Vec<ProxyRule> {
-    let mut reader = ActionReader::new(AclReader::new(file, proxy, is_tcp, MessageSide::Response));
+/// Returns the rules for responses of the proxy whose rules for requests `requests` reads.
+fn response_rules(requests: &AclReader<'_, '_>) -> Vec<ProxyRule> {
+    let AclReader {
+        file,
+        proxy,
+        is_tcp,
+        ..
+    } = *requests;
+    let mut reader = ActionReader::new(requests.followed_by(proxy, MessageSide::Response));
     let mut rules = Vec::new();
     for line in proxy.all(&["http-response:*", "rsp*", "http-after-response:*"]) {
         if is_tcp {
@@ -259,7 +265,8 @@ fn settings(file: &HaproxyFile<'_>, proxy: &ProxySection<'_>) -> TomlKeys {
 
 impl<'a> FrontendRules<'a, '_> {
     /// Returns the rules that choose a backend.
-    fn choice(&mut self, acls: &mut AclReader<'a, '_>) -> Vec<ProxyRule> {
+    fn choice(&mut self) -> Vec<ProxyRule> {
+        let acls = self.acls;
         let file = self.file;
         let mut rules = Vec::new();
         for line in self.frontend.all(&["use_backend"]) {
@@ -335,7 +342,11 @@ impl<'a> FrontendRules<'a, '_> {
         let from = proxy.section.id;
         // The rules of a `listen` section run once, as those of the frontend.
         let is_frontend = from == self.frontend.section.id;
-        let acls = AclReader::new(file, proxy, self.is_tcp, MessageSide::Request);
+        let acls = if is_frontend {
+            AclReader::new(file, proxy, self.is_tcp)
+        } else {
+            self.acls.followed_by(proxy, MessageSide::Request)
+        };
         let mut reader = ActionReader::new(acls);
         if self.is_tcp && proxy.is_http() {
             file.report.different(from, RELAYED);
@@ -345,7 +356,7 @@ impl<'a> FrontendRules<'a, '_> {
             Some(group) => {
                 rules.push(ProxyRule::change(self.final_headers(proxy), from));
                 if !is_frontend {
-                    rules.extend(response_rules(file, proxy, self.is_tcp));
+                    rules.extend(response_rules(&reader.acls));
                 }
                 rules.extend(self.response.iter().cloned());
                 for line in proxy.all(&["use-server"]) {

@@ -1,9 +1,12 @@
 //! Who may use a location: addresses, passwords, other services and rate limits.
 
-use super::place::RequestPlace;
+use super::location::LocationBlock;
+use super::place::{PlaceContent, RequestPlace};
 use super::scope::NginxScope;
 use super::value::RequestVariable;
-use super::{NginxImport, auth_request, parse, pcre, real_ip, table, upstream, variables};
+use super::{
+    NginxImport, auth_request, descendants, parse, pcre, real_ip, table, upstream, variables,
+};
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::key::Key;
@@ -32,28 +35,55 @@ enum AddressStyle {
 const CASES_MAX: usize = 8;
 
 pub(super) fn rules<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> Vec<ProxyRule> {
-    rules_in_style(import, place, AddressStyle::Keys)
+    rules_in_style(import, place, &place.scope, AddressStyle::Keys)
 }
 
 /// Returns the rules of a location that requests pass on their way to another one.
 pub(super) fn rules_before_jump<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,
+    destination: &NginxScope<'a>,
 ) -> Vec<ProxyRule> {
-    rules_in_style(import, place, AddressStyle::Route)
+    rules_in_style(import, place, destination, AddressStyle::Route)
 }
 
+/// Returns a place with the results of its authentication, which the named location `next` may use.
+pub(super) fn after_passing<'a>(
+    place: &RequestPlace<'a>,
+    next: LocationBlock<'a>,
+) -> RequestPlace<'a> {
+    let destination = place.outside().enter(next);
+    let has_error_pages = !destination.scope.error_pages().is_empty();
+    let may_be_left = descendants(&next.block.block).iter().any(|directive| {
+        directive.name() == "rewrite" || directive.name() == "return" && has_error_pages
+    });
+    let mut passed = place.clone();
+    // The keys for authentication also set its headers, so they must know the last location.
+    if may_be_left || !matches!(destination.content(), PlaceContent::Proxy(_)) {
+        for set in place.scope.all("auth_request_set") {
+            let unknown = RequestVariable::Unknown.into();
+            passed.scope.variables.define(set.word(1), unknown, None);
+        }
+    } else {
+        auth_request::define_variables(&mut passed.scope);
+        passed.scope.history.has_password |= asks_for_password(&place.scope);
+    }
+    passed
+}
+
+/// `destination` is the scope whose headers the backend gets.
 fn rules_in_style<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,
+    destination: &NginxScope<'a>,
     style: AddressStyle,
 ) -> Vec<ProxyRule> {
     let scope = &place.scope;
     let mut rules = unknown_guards(scope);
     rules.extend(rate_limits(import, scope));
-    let mut methods = basic_auth(import, scope);
+    let mut methods = basic_auth(import, scope, destination);
     if let Some(request) = scope.enabled("auth_request") {
-        methods.push(auth_request::rule(import, place, request));
+        methods.push(auth_request::rule(import, place, destination, request));
     }
     let lists = scope.all("allow deny");
     if scope.setting("satisfy").is_some_and(|how| how.has("any")) && !methods.is_empty() {
@@ -103,7 +133,11 @@ pub(super) fn unknown_guards(scope: &NginxScope<'_>) -> Vec<ProxyRule> {
 }
 
 /// Returns a rule for each realm that `auth_basic` can have.
-fn basic_auth<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> Vec<ProxyRule> {
+fn basic_auth<'a>(
+    import: &NginxImport<'a>,
+    scope: &NginxScope<'a>,
+    destination: &NginxScope<'a>,
+) -> Vec<ProxyRule> {
     let Some(realm) = scope.enabled("auth_basic") else {
         return Vec::new();
     };
@@ -117,7 +151,10 @@ fn basic_auth<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> Vec<Proxy
         return vec![scope.untranslatable(&Predicate::constant(true), FORBIDDEN, users.id, why)];
     };
     let content = file_content(&import.directory.find(&path));
-    let header = user_header(scope).map_or(String::new(), |header| {
+    let header = user_header(destination).map_or(String::new(), |header| {
+        if realm.word(1).contains('$') || scope.is_set_to("satisfy", "any") {
+            scope.report.different(header.id, table::UNVERIFIED_USER);
+        }
         scope.report.different(header.id, table::SITE_WIDE_HEADER);
         format!(", user_header = {}", quoted(header.word(1)))
     });
@@ -135,12 +172,17 @@ fn basic_auth<'a>(import: &NginxImport<'a>, scope: &NginxScope<'a>) -> Vec<Proxy
 
 /// Returns the `proxy_set_header` that passes on the name which `auth_basic` has verified.
 pub(super) fn user_header<'a>(scope: &NginxScope<'a>) -> Option<&'a OldDirective> {
-    scope.find("auth_basic_user_file")?;
-    scope
-        .find("auth_basic")
-        .filter(|realm| realm.word(1) != "off")?;
+    if !asks_for_password(scope) && !scope.history.has_password {
+        return None;
+    }
     let mut headers = scope.all("proxy_set_header").into_iter();
     headers.find(|header| header.word(2) == "$remote_user")
+}
+
+pub(super) fn asks_for_password(scope: &NginxScope<'_>) -> bool {
+    let realm = scope.find("auth_basic");
+    realm.is_some_and(|realm| realm.word(1) != "off")
+        && scope.find("auth_basic_user_file").is_some()
 }
 
 /// Returns the rule for `allow` and `deny`, of which the first match decides.

@@ -22,9 +22,11 @@ type Obstacle = &'static str;
 
 const UNCLEAR: Obstacle = "weir needs a location that only passes the request to a fixed address";
 
+/// Returns the rule for an `auth_request`. `destination` is the scope that passes the request on.
 pub(super) fn rule<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,
+    destination: &NginxScope<'a>,
     request: &OldDirective,
 ) -> ProxyRule {
     let scope = &place.scope;
@@ -36,7 +38,9 @@ pub(super) fn rule<'a>(
     };
     let mut answered = place.clone();
     define_variables(&mut answered.scope);
-    let copied = copied_headers(&answered.scope);
+    let mut destination = destination.clone();
+    define_variables(&mut destination);
+    let copied = copied_headers(&destination);
     if !copied.is_empty() {
         let lines = copied.iter().map(|(header, source)| {
             scope.report.different(header.id, table::SITE_WIDE_HEADER);
@@ -50,11 +54,11 @@ pub(super) fn rule<'a>(
             Vec::from_iter(lines).join(", ")
         ));
     }
-    match cookie_header(&answered.scope) {
+    match cookie_header(&destination) {
         Some(header) => scope.report.carried(header.id),
         None => fields.push("pass_cookies = false".to_owned()),
     }
-    let mut pages = scope.all("error_page").into_iter();
+    let mut pages = scope.error_pages().into_iter();
     if let Some(page) = pages.find(|page| page.has("401")) {
         match login(&answered, page) {
             Some(url) => {
@@ -84,7 +88,8 @@ pub(super) fn rule<'a>(
     ProxyRule::guard(all, RuleEffect::Change(keys), from)
 }
 
-/// Defines the variables of `auth_request_set`, which are empty without an `auth_request`.
+/// Defines the variables of `auth_request_set`. Without an `auth_request`, they keep their value or
+/// are empty.
 pub(super) fn define_variables(scope: &mut NginxScope<'_>) {
     let request = scope.find("auth_request");
     let is_asked = request.is_some_and(|request| request.word(1) != "off");
@@ -93,12 +98,12 @@ pub(super) fn define_variables(scope: &mut NginxScope<'_>) {
             Some(name) => RequestVariable::AuthHeader(name.replace('_', "-").to_lowercase()),
             None => RequestVariable::Unknown,
         };
-        let value = if is_asked {
-            value.into()
-        } else {
-            WordValue::default()
-        };
-        scope.variables.define(set.word(1), value, Some(set.id));
+        let variables = &mut scope.variables;
+        if is_asked {
+            variables.define(set.word(1), value.into(), Some(set.id));
+        } else if !variables.is_assigned(set.word(1)) {
+            variables.define(set.word(1), WordValue::default(), Some(set.id));
+        }
     }
 }
 
@@ -119,8 +124,9 @@ pub(super) fn cookie_header<'a>(scope: &NginxScope<'a>) -> Option<&'a OldDirecti
 }
 
 fn source_header(scope: &NginxScope<'_>, header: &OldDirective) -> Option<String> {
-    let mut sets = scope.all("auth_request_set").into_iter();
-    sets.find(|set| set.word(1) == header.word(2))?;
+    if !scope.variables.is_assigned(header.word(2)) {
+        return None;
+    }
     match variables::value(scope, header.word(2), header.id)?.variable()? {
         RequestVariable::AuthHeader(name) => Some(name.clone()),
         _ => None,
@@ -198,6 +204,7 @@ fn is_diverted(service: &RequestPlace<'_>) -> bool {
         .flat_map(|block| block.children("rewrite"));
     let mut rewrites = server.children("rewrite").chain(conditional);
     has_other_outcome
+        || scope.history.has_skipped_steps
         || rewrites.any(|rewrite| {
             let test = ValueTest::Matches {
                 regex: rewrite.word(1),

@@ -14,7 +14,7 @@ use super::location::{LocationBlock, LocationKind};
 use super::place::{PlaceContent, RequestPlace};
 use super::{descendants, table};
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, quoted};
+use crate::document::TomlKeys;
 use crate::key::Key;
 use crate::model::Translation;
 use crate::pattern::Pattern;
@@ -28,16 +28,19 @@ const HANDLER: &str = "nginx handles these requests";
 /// The headers in which weir describes the client, and the variables of weir that fill them.
 const CLIENT_HEADERS: [&str; 5] = [
     "Weir-Client: {client_address}",
-    "Weir-Scheme: {scheme}",
+    SCHEME_HEADER,
     "Weir-Port: {public_port}",
     // The copy may test or extend these two, so it gets them as the original did.
     "X-Forwarded-For: {http_x_forwarded_for}",
     "X-Forwarded-Proto: {http_x_forwarded_proto}",
 ];
 
+const SCHEME_HEADER: &str = "Weir-Scheme: {scheme}";
+
 /// The copy of a server in the nginx behind weir.
 pub(super) struct Delegate {
-    group: TomlKeys,
+    /// The keys of the routes that lead to it.
+    route: TomlKeys,
     /// An internal location that only `X-Accel-Redirect` can lead to.
     download: Option<DirectiveId>,
     /// Whether nginx gets requests for anything but files.
@@ -111,8 +114,15 @@ impl Delegate {
         let token = format!("Weir-Token: {}", endpoint.token);
         let verify = server.scope.find("ssl_verify_client");
         let subject = verify.map(|_| "Weir-Subject: {client_subject}");
+        let has_trusted_proxies = server.scope.find("set_real_ip_from").is_some();
+        let mut route = TomlKeys::default();
         for line in CLIENT_HEADERS.into_iter().chain(subject).chain([&*token]) {
-            keys.push_text(Key::RequestSetHeader, line, from);
+            // A trusted proxy can choose {scheme}. Only a route knows the scheme of its listener.
+            if has_trusted_proxies && line == SCHEME_HEADER {
+                route.push_text(Key::RequestSetHeader, line, from);
+            } else {
+                keys.push_text(Key::RequestSetHeader, line, from);
+            }
         }
         if subject.is_none() {
             keys.push_text(Key::RequestRemoveHeader, "weir-subject", from);
@@ -125,8 +135,9 @@ impl Delegate {
                         location and import again";
             server.scope.report.missing(internal, text);
         }
+        route.set_text(Key::Group, &group, from);
         Delegate {
-            group: TomlKeys::one(Key::Group, quoted(&group), from),
+            route,
             download: need.download,
             has_other_tasks: Cell::new(false),
         }
@@ -136,7 +147,7 @@ impl Delegate {
         if why != FILES {
             self.has_other_tasks.set(true);
         }
-        ProxyRule::guard(when, RuleEffect::Delegate(self.group.clone()), from)
+        ProxyRule::guard(when, RuleEffect::Delegate(self.route.clone()), from)
     }
 
     /// Returns the directive for which the requests at a place go to nginx, and an explanation.

@@ -89,16 +89,10 @@ impl HeaderDirective<'_, '_> {
                 report.different(self.directive.id, text);
             }
         }
-        let mut parts = value.iter().flat_map(|value| value.parts());
-        if parts.any(|part| {
-            matches!(part, ValuePart::Variable(RequestVariable::Header(name))
-                if name != "host" && name != "upgrade")
-        }) {
-            let text = "a variable for a repeated header has all its lines, as in nginx since 1.23";
-            report.different_everywhere(text);
-        }
-        if value.is_some_and(|value| value.has(&RequestVariable::Host)) {
-            report.different_everywhere(table::HOST_AS_WRITTEN);
+        for part in value.iter().flat_map(|value| value.parts()) {
+            if let ValuePart::Variable(variable) = part {
+                self.report_differences(variable);
+            }
         }
         let template = value.and_then(WordValue::template);
         keys::header(
@@ -108,5 +102,24 @@ impl HeaderDirective<'_, '_> {
             self.directive,
             report,
         )
+    }
+
+    fn report_differences(&self, variable: &RequestVariable) {
+        let report = self.scope.report;
+        let from = self.directive.id;
+        match variable {
+            RequestVariable::Header(name) if name != "host" && name != "upgrade" => {
+                report.different_everywhere(
+                    "a variable for a repeated header has all its lines, as in nginx since 1.23",
+                );
+                if name.contains('-') && self.scope.is_set_to("underscores_in_headers", "on") {
+                    let text = "weir copies the header only if its name has no underscores";
+                    report.different(from, text);
+                }
+            }
+            RequestVariable::Host => report.different_everywhere(table::HOST_AS_WRITTEN),
+            RequestVariable::RemoteUser => report.different(from, table::UNVERIFIED_USER),
+            _ => {}
+        }
     }
 }

@@ -213,7 +213,7 @@ fn exact_choices<'a>(
     plain.retain(|location| location.is_prefix() || location.kind == LocationKind::Exact);
     let paths: HashSet<&str> = plain.iter().map(|location| location.pattern).collect();
     let mut choices = Vec::new();
-    for location in plain {
+    for &location in &plain {
         if location.kind == LocationKind::Exact {
             choices.push(LocationChoice::new(location.matches(scope), location));
         }
@@ -224,9 +224,12 @@ fn exact_choices<'a>(
             && directives.any(|directive| directive.name().ends_with("_pass"))
         {
             let when = path_test(scope, Pattern::Exact(bare.to_owned()));
+            // Of two locations with this path, the exact one has the settings for the redirect.
+            let mut twins = plain.iter().filter(|twin| twin.pattern == location.pattern);
+            let exact = twins.find(|twin| twin.kind == LocationKind::Exact);
             choices.push(LocationChoice {
                 adds_slash: true,
-                ..LocationChoice::new(when, location)
+                ..LocationChoice::new(when, *exact.unwrap_or(&location))
             });
         }
     }

@@ -217,6 +217,10 @@ impl<'a> NginxImport<'a> {
     }
 
     fn http_rules(&mut self, place: &mut RequestPlace<'a>, name: &str) -> Vec<ProxyRule> {
+        if place.scope.is_set_to("underscores_in_headers", "on") {
+            let text = "a rule that sets or removes the request header X-A also removes X_A";
+            place.scope.report.different_everywhere(text);
+        }
         let Some((need, endpoint)) = DelegateNeed::of(place).zip(self.next_endpoint()) else {
             return server::rules(self, place);
         };

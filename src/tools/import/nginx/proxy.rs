@@ -284,6 +284,9 @@ impl<'a> ProxyPass<'_, 'a> {
         let without_query = own.strip_suffix(&RequestVariable::Query);
         let keys = replace_whole(without_query.as_ref().unwrap_or(own), from)?;
         report.different(from, table::DECODED_PATH);
+        if own.has(&RequestVariable::Path) {
+            report.different(from, table::DECODED_NEWLINE);
+        }
         if without_query.is_none() {
             report.different(from, table::QUERY_STAYS);
         }

@@ -32,8 +32,8 @@ pub(super) fn listener_keys(scope: &NginxScope<'_>) -> TomlKeys {
         keys.push_text(Key::TrustedProxies, &network.text(), proxy.id);
         let from = header.unwrap_or(proxy).id;
         keys.set_text(Key::ClientAddressHeader, &name.to_ascii_lowercase(), from);
-        let text = "weir also believes the X-Forwarded-Proto of these proxies, keeps their \
-                    X-Request-Id, and appends their address to X-Forwarded-For";
+        let text = "weir also believes the X-Forwarded-Proto of these proxies when it redirects to \
+                    a path, keeps their X-Request-Id, and appends their address to X-Forwarded-For";
         report.different(from, text);
         if scope.enabled("real_ip_recursive").is_none() {
             keys.set(Key::TrustedHops, 1, from);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::place::{PlaceContent, RequestPlace};
 use super::scope::NginxScope;
 use super::value::{RequestVariable, WordValue};
-use super::{NginxImport, auth_request, headers, table, variables};
+use super::{NginxImport, access, auth_request, headers, table, variables};
 use crate::directive::{OldDirective, bytes, milliseconds};
 use crate::document::{TomlKeys, file_content, quoted, size};
 use crate::files;
@@ -96,6 +96,13 @@ pub(super) fn redirect(
     let keys = keys::redirect(status, &template.text, regex, from, scope.report)?;
     if url.has_decoded_path() {
         scope.report.different(from, table::DECODED_PATH);
+    }
+    if url.has(&RequestVariable::Path) {
+        scope.report.different(from, table::DECODED_NEWLINE);
+    }
+    if url.has(&RequestVariable::Query) {
+        let text = "a redirect keeps the \"?\" of an empty query, which nginx drops";
+        scope.report.different_everywhere(text);
     }
     if url.has(&RequestVariable::Host) || !template.text.contains("://") {
         scope.report.different_everywhere(table::HOST_AS_WRITTEN);
@@ -201,7 +208,7 @@ fn error_pages<'a>(
     let scope = &place.scope;
     let intercepts = scope.is_set_to("proxy_intercept_errors", "on");
     let has_login = scope.find("auth_request").is_some() && !scope.is_set_to("auth_request", "off");
-    for directive in scope.all("error_page") {
+    for directive in scope.error_pages() {
         let Some((target, codes)) = directive.rest(1).split_last() else {
             continue;
         };
@@ -228,6 +235,7 @@ fn error_pages<'a>(
             continue;
         }
         let can_occur = statuses.iter().any(|code| match (status, code) {
+            (None | Some(403 | 404), 401) if access::asks_for_password(scope) => true,
             (Some(status), _) => status == *code,
             (None, 401) => !has_login,
             (None, _) => intercepts || matches!(code, 400 | 403 | 413 | 429 | 497 | 500..),

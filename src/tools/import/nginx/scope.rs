@@ -14,6 +14,7 @@ use crate::routes::{ProxyRule, RuleEffect};
 pub(super) struct NginxScope<'a> {
     pub(super) report: &'a ImportReport,
     pub(super) variables: ScopeVariables<'a>,
+    pub(super) history: RequestHistory,
     context: NginxContext,
     /// The settings of each block: `http`, the server, and then those inside it.
     levels: Vec<Rc<[&'a OldDirective]>>,
@@ -24,6 +25,17 @@ pub(super) struct NginxScope<'a> {
 pub(super) enum NginxContext {
     Http,
     Stream,
+}
+
+/// What has happened to a request on its way to a block.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RequestHistory {
+    /// It has skipped a `return` or `set` of the server, which its subrequests still pass.
+    pub(super) has_skipped_steps: bool,
+    /// An `error_page` has redirected it, and no other will.
+    pub(super) has_error_page: bool,
+    /// It has passed the `auth_basic` of an earlier location.
+    pub(super) has_password: bool,
 }
 
 /// What the translation finds out about a server as a whole.
@@ -50,6 +62,7 @@ impl<'a> NginxScope<'a> {
         let outside = NginxScope {
             report,
             variables: ScopeVariables::new(block),
+            history: RequestHistory::default(),
             context,
             levels: Vec::new(),
             server: Rc::default(),
@@ -107,6 +120,15 @@ impl<'a> NginxScope<'a> {
         let all = self.levels.iter().flat_map(|level| level.iter().copied());
         all.filter(|directive| is_among(directive.name(), names))
             .collect()
+    }
+
+    /// Returns the `error_page` directives that can still apply to the request.
+    pub(super) fn error_pages(&self) -> Vec<&'a OldDirective> {
+        if self.history.has_error_page {
+            Vec::new()
+        } else {
+            self.all("error_page")
+        }
     }
 
     /// Returns the directive with a name that is in force.

@@ -171,6 +171,13 @@ impl<'a> RequestProgress<'a> {
         self
     }
 
+    /// Records that the request leaves out `steps`.
+    fn skip(&mut self, steps: &[RewriteStep<'_>]) {
+        let mut steps = steps.iter();
+        self.place.scope.history.has_skipped_steps |= self.place.location().is_none()
+            && steps.any(|step| matches!(step, RewriteStep::Return(_) | RewriteStep::Set(_)));
+    }
+
     fn at(&self, choice: &LocationChoice<'a>) -> RequestProgress<'a> {
         RequestProgress {
             place: self.place.at(choice),
@@ -238,7 +245,9 @@ impl<'a> ServerRules<'a, '_> {
                 }
                 RewriteStep::Break(directive) => {
                     report.carried(directive.id);
-                    (directive, self.after_steps(&progress.clone().stop()))
+                    let mut stopped = progress.clone().stop();
+                    stopped.skip(&steps[index + 1..]);
+                    (directive, self.after_steps(&stopped))
                 }
             };
             if !inner.is_empty() {
@@ -400,13 +409,16 @@ impl<'a> ServerRules<'a, '_> {
         let report = place.scope.report;
         report.carried(directive.id);
         // `error_page 418 = @other; return 418;` is the usual way to enter another location.
-        let pages = place.scope.all("error_page");
+        let pages = place.scope.error_pages();
+        let mut redirected = progress.clone();
+        let history = &mut redirected.place.scope.history;
+        history.has_error_page = !place.scope.is_set_to("recursive_error_pages", "on");
         let mut matching = pages.iter().filter(|page| page.has(directive.word(1)));
         if let Some(page) = matching.next().filter(|_| directive.words.len() == 2)
             && let [.., equals, name] = &page.words[..]
             && equals == "="
             && let Some(location) = LocationBlock::named(place.server(), name)
-            && let Some(rules) = self.jump(location, progress)
+            && let Some(rules) = self.jump(location, &redirected)
         {
             report.carried(page.id);
             return rules;
@@ -483,6 +495,9 @@ impl<'a> ServerRules<'a, '_> {
         if flag == "break" {
             progress = progress.stop();
         }
+        if !flag.is_empty() {
+            progress.skip(later);
+        }
         let place = &progress.place;
         if progress.needs_location {
             let choices = location::choices(place.server(), &place.scope);
@@ -518,13 +533,18 @@ impl<'a> ServerRules<'a, '_> {
             }
             PlaceContent::Jump(files, location) => {
                 scope.report.carried(files.id);
-                let mut rules = access::rules_before_jump(self.import, place);
+                let passed = RequestProgress {
+                    place: access::after_passing(place, location),
+                    ..progress.clone()
+                };
+                let destination = passed.place.outside().enter(location);
+                let mut rules = access::rules_before_jump(self.import, place, &destination.scope);
                 if !rules.is_empty() {
                     let text = "rejections here have the response headers of the named location, \
                                 or none; address rules of both locations precede authentication";
                     scope.report.different(files.id, text);
                 }
-                rules.extend(self.jump(location, progress).unwrap_or_else(|| {
+                rules.extend(self.jump(location, &passed).unwrap_or_else(|| {
                     let text = format!("leads to itself; these requests get {CLOSED}");
                     scope.report.missing(files.id, text);
                     vec![ProxyRule::finish(answer(CLOSED, files.id), files.id)]

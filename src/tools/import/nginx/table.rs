@@ -30,6 +30,12 @@ pub(super) const UNUSED: &str = "nothing that is carried over uses it";
 pub(super) const DECODED_PATH: &str = "nginx builds the new path from the decoded one; weir keeps \
     the client's bytes, such as %2F, \"//\" or an empty query, and begins with exactly one slash";
 
+pub(super) const DECODED_NEWLINE: &str = "nginx turns a %0A in $uri into a line break, with which \
+    a client can add headers; weir keeps it encoded";
+
+pub(super) const UNVERIFIED_USER: &str = "where no password is checked, nginx passes on the name \
+    that the client claims, and weir none";
+
 pub(super) const QUERY_STAYS: &str = "nginx drops the query of the request, and weir passes it on";
 
 pub(super) const REPEATED_HEADER: &str = "if a header is repeated, weir tests each line; nginx \

@@ -113,6 +113,11 @@ impl<'a> ScopeVariables<'a> {
         self.query = query;
     }
 
+    /// Returns true if a word is a variable that `set` or the like has given a value.
+    pub(super) fn is_assigned(&self, word: &str) -> bool {
+        word.starts_with('$') && self.assigned.contains_key(&variable_name(word))
+    }
+
     /// Gives a variable one value for all requests.
     pub(super) fn define(&mut self, name: &str, value: WordValue, source: Option<DirectiveId>) {
         let assigned = AssignedValue {

@@ -228,7 +228,7 @@ impl<'a> RouteWalk<'a> {
                 if let Err(key) = keys::apply(&mut partial.route.keys, change) {
                     let text = format!(
                         "a route can have only one {key}; a placeholder responds with {CLOSED} to \
-                         requests that need two"
+                         requests that need two and pass the first"
                     );
                     self.report.missing(from, text);
                     self.add_placeholder(CLOSED, from, partial);
@@ -375,6 +375,12 @@ impl<'a> RouteWalk<'a> {
             }
             if key.name == Key::Redirect {
                 key.value = self.facts.shortened_redirect(&key.value);
+            }
+            // The old proxies mean the scheme of the listener, whatever a trusted proxy claims.
+            if self.facts.has_trusted_proxies && key.value.contains("{scheme}") {
+                let parts = key.value.split("{{");
+                let filled = parts.map(|part| part.replace("{scheme}", self.facts.scheme()));
+                key.value = Vec::from_iter(filled).join("{{");
             }
             self.report.carried(key.from);
             self.usage.wrote(key.from);

@@ -149,6 +149,91 @@ fn comparison_that_is_not_one_of_text_gets_a_placeholder() {
 }
 
 #[test]
+fn variable_has_the_value_of_the_last_rule_that_the_request_passed() {
+    for (rules, expected) in [
+        (
+            "http-request deny unless { var(txn.a) -m found }
+             http-request set-var(txn.a) path",
+            "/ => 403",
+        ),
+        (
+            "http-request deny if { var(txn.a) -m found }
+             tcp-request content set-var(txn.a) always_false if METH_POST",
+            "/ => a\nPOST / => 403",
+        ),
+        (
+            "acl flagged var(txn.a) -m bool
+             http-request deny deny_status 404 if flagged
+             http-request set-var(txn.a) bool(true)
+             http-request set-var(txn.a) int(0) if { path /open }
+             http-request deny if flagged",
+            "/ => 403\n/open => a",
+        ),
+        (
+            "http-request set-var(txn.a) hdr(x-ok)
+             http-request unset-var(txn.a) if METH_GET
+             http-request deny unless { var(txn.a) -m found }",
+            "/ x-ok:1 => 403\nPOST / x-ok:1 => a\nPOST / => 403",
+        ),
+        (
+            "http-request set-var(txn.a) str(b)
+             http-request set-var(txn.a) req.fhdr(x-to)
+             use_backend %[var(txn.a)]",
+            "/ => b\n/ x-to:c => c\n/ x-to:z => a",
+        ),
+        (
+            "http-request allow if METH_POST
+             http-request set-var(txn.a) int(5)
+             use_backend b if { var(txn.a,1) -m int gt 2 }",
+            "/ => b\nPOST / => a",
+        ),
+    ] {
+        let case = Case::of(&with_rules(rules));
+        case.expect(expected);
+        assert!(case.listed("Missing").is_empty(), "{}", case.all());
+    }
+}
+
+#[test]
+fn backend_sees_the_variables_of_each_frontend() {
+    let case = Case::of(
+        "defaults\n mode http
+         frontend web\n bind :80\n http-request set-var(txn.ok) bool(1) if { src 10.0.0.0/8 }
+          default_backend a
+         backend a\n http-request set-var(txn.ok) bool(0) if METH_POST
+          http-request deny unless { var(txn.ok) -m bool }\n server s 10.0.0.1:80",
+    );
+    case.expect("/ => 403\n/ from=10.0.0.1 => a\nPOST / from=10.0.0.1 => 403");
+}
+
+#[test]
+fn variable_that_may_come_from_elsewhere_gets_a_placeholder() {
+    for rules in [
+        "http-request deny if { var(sess.a) -m found }\nhttp-request set-var(sess.a) int(1)",
+        "http-request deny if { var(proc.a) -m found }\nhttp-request set-var(proc.a) int(1)",
+        "http-request deny if { var(txn.a) -m found }\nacl x path,set-var(txn.a) /b",
+        "http-request deny if { var(txn.a) -m found }
+         tcp-request content set-var(txn.a,ifnotempty) path",
+    ] {
+        let case = Case::of(&with_rules(rules));
+        case.expect("/ => 403");
+        assert!(case.listed("Missing").contains(&5), "{}", case.all());
+    }
+}
+
+#[test]
+fn variables_that_depend_on_each_other_take_bounded_work() {
+    let mut rules = String::new();
+    for number in 0..60 {
+        let test = format!("{{ var(txn.v{number}) -m found }}");
+        let next = number + 1;
+        rules += &format!("http-request set-var(txn.v{next}) int(1) if {test} || !{test}\n");
+    }
+    rules += "http-request deny if { var(txn.v60) -m found }";
+    Case::of(&with_rules(&rules)).expect("/ => 403");
+}
+
+#[test]
 fn client_cannot_pass_a_test_of_a_value_that_rules_change() {
     for rules in [
         "http-request del-header X-Ok unless { ssl_c_used }

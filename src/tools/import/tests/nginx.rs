@@ -436,3 +436,75 @@ fn name_for_tls_follows_the_host() {
     );
     case.has(r#"tls.server_name = "{host}""#);
 }
+
+/// Returns a server with an authentication service at /verify and these directives.
+fn with_service(directives: &str) -> Case {
+    Case::of(&format!(
+        "server {{ location = /verify {{ internal; proxy_pass http://10.0.0.9; }}
+            location @login {{ return 302 /login; }}
+            {directives} }}"
+    ))
+}
+
+#[test]
+fn backend_gets_the_headers_of_the_location_that_try_files_leads_to() {
+    let case = with_service(
+        "location / { auth_request /verify; auth_request_set $user $upstream_http_x_id;
+            proxy_set_header X-Unused $user; try_files /dev/null @app; }
+         location /b { auth_basic b; auth_basic_user_file /dev/null; try_files /dev/null @b; }
+         location @app { proxy_set_header X-User $user; proxy_pass http://app; }
+         location @b { proxy_set_header X-Name $remote_user; proxy_pass http://app; }",
+    );
+    case.has("set_header = [\"X-User: x-id\"]\nuser_header = \"X-Name\"");
+    assert!(!case.imported.text().contains("X-Unused"), "{}", case.all());
+}
+
+#[test]
+fn request_gets_only_one_error_page() {
+    let case = with_service(
+        "auth_request /verify; error_page 401 = @login;
+         location / { error_page 418 = @app; return 418; }
+         location @app { proxy_pass http://app; }",
+    );
+    let text = case.imported.text();
+    let mut routes = text.split("\n\n");
+    let route = routes.find(|route| route.contains("group = \"app\""));
+    assert!(!route.unwrap().contains("login ="), "{text}");
+}
+
+#[test]
+fn steps_that_a_request_skips_still_apply_to_its_authentication() {
+    let case = with_service(
+        "rewrite ^/a$ /b break; if ($http_x_bad) { return 403; }
+         location / { auth_request /verify; proxy_pass http://app; }",
+    );
+    case.expect("/a x-bad:1 => 403");
+}
+
+#[test]
+fn exact_location_decides_about_the_redirect_that_adds_its_slash() {
+    Case::of("server { location /a/ { proxy_pass http://app; } location = /a/ { internal; } }")
+        .expect("/a => 404\n/a/b => app");
+}
+
+#[test]
+fn trusted_proxy_cannot_choose_the_scheme() {
+    let case = Case::of(
+        "server { set_real_ip_from 10.0.0.0/8; root /srv;
+            location /a { proxy_set_header X-Scheme $scheme; proxy_pass http://app; } }",
+    );
+    case.has("\"Weir-Scheme: http\"\n\"X-Scheme: http\"");
+    assert!(!case.imported.text().contains("{scheme}"), "{}", case.all());
+}
+
+#[test]
+fn placeholder_that_no_request_reaches_is_left_out_even_behind_another() {
+    let case = Case::of(
+        r"server { if ($time_iso8601 ~ ^19) { return 403; }
+            location / { rewrite ^/a/(.*)$ /b/$1 last; proxy_pass http://root; }
+            location ~ ^/a/ { proxy_pass http://a; }
+            location ~ \.js$ { proxy_pass http://js; } }",
+    );
+    let placeholders = case.imported.text().matches("placeholder-").count();
+    assert_eq!(placeholders, 1, "{}", case.all());
+}
