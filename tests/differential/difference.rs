@@ -16,7 +16,7 @@ pub struct Observation {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Aspect {
-    /// Only weir forwarded the request.
+    /// Only weir forwarded the request, or served it.
     Admitted,
     /// Only the original forwarded it.
     Rejected,
@@ -28,11 +28,31 @@ pub enum Aspect {
     ResponseHeader(String),
 }
 
+/// An [`Aspect`] without the name of its header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DifferenceKind {
+    Admitted,
+    Target,
+    Backend,
+    Rejected,
+    Status,
+    Location,
+    RequestHeader,
+    ResponseHeader,
+}
+
 pub struct Difference<'a> {
     pub aspect: Aspect,
     pub request: &'a TestRequest,
     pub old: &'a Observation,
     pub new: &'a Observation,
+}
+
+/// The values of a request header, each as one list.
+pub struct HeaderValues {
+    pub sent: String,
+    pub old: String,
+    pub new: String,
 }
 
 /// A kind of difference that is acceptable if the report mentions it.
@@ -44,10 +64,31 @@ pub struct Excuse {
 }
 
 /// Excuses that apply to every original.
-const SHARED_EXCUSES: &[Excuse] = &[Excuse {
-    note: "placeholder",
-    covers: |difference| difference.new.status() == Some(PLACEHOLDER_STATUS),
-}];
+const SHARED_EXCUSES: &[Excuse] = &[
+    Excuse {
+        note: "placeholder",
+        covers: |difference| difference.new.status() == Some(PLACEHOLDER_STATUS),
+    },
+    Excuse {
+        note: "drops the forwarding headers",
+        covers: |difference| difference.drops_forwarding_header(),
+    },
+    Excuse {
+        note: "appends their address to X-Forwarded-For",
+        covers: |difference| difference.appends_proxy(),
+    },
+    Excuse {
+        note: "believes the X-Forwarded-Proto of these proxies when it redirects",
+        covers: |difference| difference.locations().is_some_and(|(old, new)| old == new),
+    },
+    Excuse {
+        note: "also removes X_A",
+        covers: |difference| {
+            let values = difference.request_header(|name| name.contains('_'));
+            values.is_some_and(|values| values.new.is_empty())
+        },
+    },
+];
 
 /// Request headers that describe one connection.
 const HOP_HEADERS: [&str; 3] = ["connection", "keep-alive", "content-length"];
@@ -59,7 +100,52 @@ const ADDED_HEADERS: [&str; 4] = [
     "x-request-id",
 ];
 
+impl Aspect {
+    pub fn kind(&self) -> DifferenceKind {
+        match self {
+            Aspect::Admitted => DifferenceKind::Admitted,
+            Aspect::Rejected => DifferenceKind::Rejected,
+            Aspect::Backend => DifferenceKind::Backend,
+            Aspect::Target => DifferenceKind::Target,
+            Aspect::Status => DifferenceKind::Status,
+            Aspect::Location => DifferenceKind::Location,
+            Aspect::RequestHeader(_) => DifferenceKind::RequestHeader,
+            Aspect::ResponseHeader(_) => DifferenceKind::ResponseHeader,
+        }
+    }
+}
+
+impl DifferenceKind {
+    pub const ALL: [DifferenceKind; 8] = [
+        Self::Admitted,
+        Self::Target,
+        Self::Backend,
+        Self::Rejected,
+        Self::Status,
+        Self::Location,
+        Self::RequestHeader,
+        Self::ResponseHeader,
+    ];
+
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Admitted => "weir admits what the original rejects",
+            Self::Target => "another target",
+            Self::Backend => "another backend",
+            Self::Rejected => "weir rejects what the original admits",
+            Self::Status => "another status",
+            Self::Location => "another Location",
+            Self::RequestHeader => "another request header",
+            Self::ResponseHeader => "another response header",
+        }
+    }
+}
+
 impl Observation {
+    fn is_success(&self) -> bool {
+        matches!(self.status(), Some(200..300))
+    }
+
     pub fn status(&self) -> Option<u16> {
         self.response.as_ref()?.second_word().parse().ok()
     }
@@ -96,6 +182,51 @@ impl<'a> Difference<'a> {
             .collect()
     }
 
+    /// Returns the values that the backends of the original and of weir got, if the difference is
+    /// in a request header whose name passes a test.
+    pub fn request_header(&self, is_meant: impl Fn(&str) -> bool) -> Option<HeaderValues> {
+        let Aspect::RequestHeader(name) = &self.aspect else {
+            return None;
+        };
+        is_meant(name).then_some(())?;
+        Some(HeaderValues {
+            sent: list(self.request.values(name)),
+            old: list(self.old.forwarded()?.head.values(name)),
+            new: list(self.new.forwarded()?.head.values(name)),
+        })
+    }
+
+    /// Returns the addresses of both redirects, if they are the difference. A scheme that weir has
+    /// taken from the request does not count, because it can accompany any other difference.
+    pub fn locations(&self) -> Option<(String, String)> {
+        let old = self.old.location(self.request)?;
+        let mut new = self.new.location(self.request)?;
+        if self.request.values("x-forwarded-proto") == ["https"] && old.starts_with("http:") {
+            new = new.replacen("https:", "http:", 1);
+        }
+        (self.aspect == Aspect::Location).then_some((old, new))
+    }
+
+    /// Returns true if weir has dropped a forwarding header of the client, or a part of it.
+    pub fn drops_forwarding_header(&self) -> bool {
+        let values = self
+            .request_header(|name| name.starts_with("x-forwarded-") || name.starts_with("x-real-"));
+        values.is_some_and(|HeaderValues { sent, old, new }| {
+            let is_gone = !new.starts_with(&sent) || old == format!("{sent}, {new}");
+            old.starts_with(&sent) && !sent.is_empty() && is_gone
+        })
+    }
+
+    /// Returns true if weir has only appended to the `X-Forwarded-For` that the original sends.
+    pub fn appends_proxy(&self) -> bool {
+        let values = self.request_header(|name| name == "x-forwarded-for");
+        let client = self.request.client.to_string();
+        values.is_some_and(|HeaderValues { old, new, .. }| {
+            let mut entries = new.split(", ").collect::<Vec<_>>();
+            entries.pop() == Some(&client) && old.split(", ").all(|entry| entries.contains(&entry))
+        })
+    }
+
     /// Returns the note of the first excuse that covers this difference and is in the report.
     pub fn excuse(&self, excuses: &[Excuse], imported: &ImportResult) -> Option<&'static str> {
         let mut all = SHARED_EXCUSES.iter().chain(excuses);
@@ -122,6 +253,7 @@ fn aspects(request: &TestRequest, old: &Observation, new: &Observation) -> Vec<A
                 });
             aspects.extend(names.map(|name| Aspect::RequestHeader(name.to_owned())));
         }
+        (None, None) if new.is_success() && !old.is_success() => return vec![Aspect::Admitted],
         (None, None) => {}
     }
     if old.status() != new.status() {
@@ -146,12 +278,11 @@ fn differing_headers<'h>(old: &'h Head, new: &'h Head) -> BTreeSet<&'h str> {
         .chain(&new.headers)
         .map(|(name, _)| &**name);
     names
-        .filter(|name| list(old, name) != list(new, name))
+        .filter(|name| list(old.values(name)) != list(new.values(name)))
         .collect()
 }
 
-fn list(head: &Head, name: &str) -> String {
-    let mut values = head.values(name);
+pub fn list(mut values: Vec<&str>) -> String {
     values.retain(|value| !value.is_empty());
     values.join(", ")
 }

@@ -32,7 +32,7 @@ mod port;
 mod process;
 mod request;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -41,7 +41,7 @@ use std::process::Command;
 use weir_fixtures::simulated::SeededRng;
 
 use backends::StubBackends;
-use difference::{Difference, Excuse, Observation};
+use difference::{Difference, DifferenceKind, Excuse, Observation};
 use imported::ImportResult;
 use port::Port;
 use process::Running;
@@ -82,9 +82,39 @@ struct Tally {
     requests: usize,
     forwarded: usize,
     same: usize,
-    /// Differences, by the note that excuses them.
-    excused: BTreeMap<&'static str, usize>,
-    failed_seeds: Vec<u64>,
+    /// The numbers of differences, by the note that excuses them and their kind.
+    excused: BTreeMap<&'static str, BTreeMap<DifferenceKind, usize>>,
+    /// For each kind of difference, the seeds in which one has an excuse.
+    reported: BTreeMap<DifferenceKind, BTreeSet<u64>>,
+    /// For each kind of difference, the seeds in which one has none.
+    unreported: BTreeMap<DifferenceKind, BTreeSet<u64>>,
+}
+
+impl Tally {
+    fn failed_seeds(&self) -> BTreeSet<u64> {
+        self.unreported.values().flatten().copied().collect()
+    }
+
+    fn print(&self, configurations: u64) {
+        println!(
+            "{configurations} configurations, {} requests, {} forwarded by the original, {} the same",
+            self.requests, self.forwarded, self.same
+        );
+        for (note, kinds) in &self.excused {
+            let count: usize = kinds.values().sum();
+            println!("{count:>8} reported: {note} {kinds:?}");
+        }
+        println!("{:<42}reported  unreported", "seeds with this difference");
+        for kind in DifferenceKind::ALL {
+            let reported = self.reported.get(&kind).map_or(0, BTreeSet::len);
+            let seeds = Vec::from_iter(self.unreported.get(&kind).into_iter().flatten());
+            let description = kind.description();
+            println!(
+                "{description:<42}{reported:>8}{:>12} {seeds:?}",
+                seeds.len()
+            );
+        }
+    }
 }
 
 /// Runs `default_count` seeds, or those that the environment specifies.
@@ -97,17 +127,11 @@ pub fn compare_with(original: &Original, default_count: u64) {
     for seed in first..first + count {
         run_seed(original, seed, &backends, &mut tally);
     }
-    println!(
-        "{count} configurations, {} requests, {} forwarded by the original, {} the same",
-        tally.requests, tally.forwarded, tally.same
-    );
-    for (note, count) in &tally.excused {
-        println!("{count:>8} reported: {note}");
-    }
+    tally.print(count);
+    let failed = tally.failed_seeds();
     assert!(
-        tally.failed_seeds.is_empty(),
-        "unreported differences; repeat one with WEIR_SEED: {:?}",
-        tally.failed_seeds
+        failed.is_empty(),
+        "unreported differences; repeat one with WEIR_SEED: {failed:?}"
     );
     assert!(
         count < 5 || tally.same * 2 > tally.requests && tally.forwarded * 5 > tally.requests,
@@ -144,6 +168,7 @@ fn run_seed(original: &Original, seed: u64, backends: &StubBackends, tally: &mut
     let _behind = imported.start_nginx(&stage, &context);
     let after = observe(imported.command(&deleted), &scenario, &stage, &context);
 
+    // The first unreported difference of each kind.
     let mut findings = Vec::new();
     for ((request, old), new) in scenario.requests.iter().zip(&before).zip(&after) {
         let differences = Difference::between(request, old, new);
@@ -151,22 +176,22 @@ fn run_seed(original: &Original, seed: u64, backends: &StubBackends, tally: &mut
         tally.forwarded += usize::from(old.forwarded().is_some());
         tally.same += usize::from(differences.is_empty());
         for difference in differences {
-            match difference.excuse(original.excuses, &imported) {
-                Some(note) => *tally.excused.entry(note).or_default() += 1,
-                None => findings.push(difference.to_string()),
+            let kind = difference.aspect.kind();
+            if let Some(note) = difference.excuse(original.excuses, &imported) {
+                let kinds = tally.excused.entry(note).or_default();
+                *kinds.entry(kind).or_default() += 1;
+                tally.reported.entry(kind).or_default().insert(seed);
+            } else if tally.unreported.entry(kind).or_default().insert(seed) {
+                findings.push(difference.to_string());
             }
         }
     }
-    if !findings.is_empty() {
-        // The details of many seeds would bury each other.
-        if tally.failed_seeds.len() < 10 {
-            println!("==== {context}\nlines deleted: {deleted:?}\n{imported}");
-        }
-        println!(
-            "seed {seed}: {}",
-            findings[..findings.len().min(3)].join("\n")
-        );
-        tally.failed_seeds.push(seed);
+    // The details of many seeds would bury each other.
+    if !findings.is_empty() && tally.failed_seeds().len() <= 10 {
+        println!("==== {context}\nlines deleted: {deleted:?}\n{imported}");
+    }
+    for finding in findings {
+        println!("seed {seed}: {finding}");
     }
 }
 

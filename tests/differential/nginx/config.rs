@@ -38,6 +38,13 @@ map $office $realm { default closed; 1 off; }
 geo $office { default 0; 127.0.0.0/16 1; 127.0.2.0/24 0; 10.0.0.0/8 1; }
 "#;
 
+/// Both kinds of authentication, each with a header that tells the backend who the user is.
+const AUTHENTICATIONS: [&str; 2] = [
+    "auth_basic a; auth_basic_user_file users; proxy_set_header X-User $remote_user;",
+    "auth_request /verify; error_page 401 = @login;\n\
+     auth_request_set $user $upstream_http_x_auth_user; proxy_set_header X-User $user;",
+];
+
 pub fn write(rng: &mut SeededRng, stage: &Stage<'_>) -> String {
     let root = stage.directory.display();
     fs::write(stage.directory.join("users"), PASSWORD_LINE).unwrap();
@@ -153,10 +160,19 @@ impl NginxWriter<'_> {
                 self.location(&head, matcher);
             }
         }
+        if self.rng.percent(15) {
+            self.line("location /files/a {");
+            self.one_of(&AUTHENTICATIONS);
+            self.one_of(&[
+                "try_files /dev/null @app; }",
+                "error_page 418 = @app; return 418; }",
+            ]);
+        }
         let service = self.stage.backends.address(AUTH);
         self.line(&format!(
             "location = /verify {{ internal; proxy_pass http://{service}/check;\n\
-             proxy_pass_request_body off; proxy_set_header X-Original-URI $request_uri; }}"
+             proxy_pass_request_body off; proxy_set_header X-Original-URI $request_uri;\n\
+             auth_request_set $user \"\"; }}"
         ));
         self.one_of(&[
             "location @login { return 302 https://a.test/?rd=$scheme://$http_host$request_uri; }",
@@ -164,6 +180,7 @@ impl NginxWriter<'_> {
         ]);
         self.one_of(&[
             "location @app { proxy_pass http://BACKEND; }",
+            "location @app { proxy_set_header X-User $user; proxy_pass http://BACKEND; }",
             "location @app { allow 127.0.1.0/24; deny all; proxy_pass http://two; }",
         ]);
         self.line("}");
@@ -276,10 +293,9 @@ impl NginxWriter<'_> {
                 "auth_basic $realm; auth_basic_user_file ROOT/users;",
                 "auth_basic off; auth_request off;",
                 "satisfy any; allow 127.0.1.5; deny all; auth_basic a; auth_basic_user_file users;",
-                "auth_basic a; auth_basic_user_file users; proxy_set_header X-User $remote_user;",
+                AUTHENTICATIONS[0],
                 "auth_request /verify;",
-                "auth_request /verify; error_page 401 = @login;\n\
-                 auth_request_set $user $upstream_http_x_auth_user; proxy_set_header X-User $user;",
+                AUTHENTICATIONS[1],
             ]);
         }
         if self.rng.percent(2 * percent) {

@@ -31,29 +31,27 @@ pub const EXCUSES: &[Excuse] = &[
     },
     Excuse {
         note: "weir passes on request headers with an underscore",
-        covers: |difference| request_header(difference).is_some_and(|name| name.contains('_')),
+        covers: |difference| {
+            let values = difference.request_header(|name| name.contains('_'));
+            values.is_some_and(|values| values.old.is_empty() && values.new == values.sent)
+        },
     },
     Excuse {
-        note: "drops the forwarding headers",
+        note: "nginx turns a %0A in $uri into a line break",
         covers: |difference| {
-            request_header(difference).is_some_and(|name| {
-                (name.starts_with("x-forwarded-") || name == "x-real-ip")
-                    && !difference.request.values(name).is_empty()
+            let addresses = match difference.aspect {
+                Aspect::Target => target(difference.old).zip(target(difference.new)),
+                _ => locations(difference),
+            };
+            addresses.is_some_and(|(old, new)| {
+                let line = new.split_once("%0a").map(|(line, _)| line);
+                line.is_some_and(|line| plain(line) == plain(&old))
             })
         },
     },
     Excuse {
-        note: "weir also believes the X-Forwarded-Proto",
-        covers: |difference| {
-            let is_claimed = difference.request.values("x-forwarded-proto") == ["https"];
-            match &difference.aspect {
-                Aspect::RequestHeader(name) if name == "x-forwarded-for" => {
-                    !difference.request.values("x-real-ip").is_empty()
-                }
-                Aspect::Location | Aspect::ResponseHeader(_) => is_claimed,
-                _ => false,
-            }
-        },
+        note: "a redirect keeps the \"?\" of an empty query",
+        covers: |difference| locations(difference).is_some_and(|(old, new)| new == old + "?"),
     },
     Excuse {
         note: "nginx builds the new path from the decoded one",
@@ -77,20 +75,28 @@ pub const EXCUSES: &[Excuse] = &[
     Excuse {
         note: "$host keeps the client's letter case",
         covers: |difference| {
-            let host = difference.request.values("host")[0];
-            let is_usual =
-                host.contains(':') && !host.contains(".:") && host == host.to_lowercase();
-            !is_usual
-                && (difference.aspect == Aspect::Location
-                    || request_header(difference) == Some("x-host"))
+            let host = difference.request_header(|name| name == "x-host");
+            respells_host(difference)
+                || host
+                    .is_some_and(|host| host.new.to_lowercase().trim_end_matches('.') == host.old)
+        },
+    },
+    Excuse {
+        note: "its redirects are relative",
+        covers: |difference| {
+            let mut locations = difference
+                .new
+                .response
+                .iter()
+                .flat_map(|head| head.values("location"));
+            locations.any(|location| location.starts_with('/')) && respells_host(difference)
         },
     },
     Excuse {
         note: "with its port and letter case",
         covers: |difference| {
-            let sent = difference.request.values("host");
-            request_header(difference) == Some("host")
-                && difference.new.forwarded().unwrap().head.values("host") == sent
+            let host = difference.request_header(|name| name == "host");
+            host.is_some_and(|host| host.new == host.sent && bare_host(&host.new) == host.old)
         },
     },
     Excuse {
@@ -100,7 +106,24 @@ pub const EXCUSES: &[Excuse] = &[
     Excuse {
         note: "a variable for a repeated header",
         covers: |difference| {
-            request_header(difference) == Some("x-copy") && repeats_header(difference)
+            difference.request_header(|name| name == "x-copy").is_some()
+                && difference.request.values("x-mode").len() > 1
+        },
+    },
+    Excuse {
+        note: "weir copies the header only if its name has no underscores",
+        covers: |difference| {
+            let copy = difference.request_header(|name| name == "x-copy");
+            copy.is_some_and(|copy| {
+                copy.new.is_empty() && difference.request.values("x_mode") == [&copy.old]
+            })
+        },
+    },
+    Excuse {
+        note: "nginx passes on the name that the client claims",
+        covers: |difference| {
+            let user = difference.request_header(|name| name == "x-user");
+            user.is_some_and(|user| user.old == "ann" && user.new.is_empty())
         },
     },
     Excuse {
@@ -138,7 +161,11 @@ pub const EXCUSES: &[Excuse] = &[
     },
     Excuse {
         note: "a route can have only one",
-        covers: |difference| difference.new.status() == Some(401),
+        covers: |difference| {
+            let has_password = !difference.request.values("authorization").is_empty();
+            let has_asked_service = !difference.new.received.is_empty();
+            difference.new.status() == Some(401) && (!has_password || has_asked_service)
+        },
     },
     Excuse {
         note: "weir sends its own error page",
@@ -156,15 +183,8 @@ pub const EXCUSES: &[Excuse] = &[
     Excuse {
         note: "weir removes the client's header of this name",
         covers: |difference| {
-            request_header(difference) == Some("x-user")
-                && difference
-                    .new
-                    .forwarded()
-                    .unwrap()
-                    .head
-                    .values("x-user")
-                    .is_empty()
-                && !difference.request.values("x-user").is_empty()
+            let user = difference.request_header(|name| name == "x-user");
+            user.is_some_and(|user| user.old == user.sent && user.new.is_empty())
         },
     },
     Excuse {
@@ -184,7 +204,9 @@ pub const EXCUSES: &[Excuse] = &[
     Excuse {
         note: "headers that begin with Weir-",
         covers: |difference| {
-            request_header(difference).is_some_and(|name| name.starts_with("weir-"))
+            let values =
+                difference.request_header(|name| name.starts_with("weir-") && name != "weir-token");
+            values.is_some()
         },
     },
     Excuse {
@@ -192,13 +214,6 @@ pub const EXCUSES: &[Excuse] = &[
         covers: |difference| difference.new.status() == Some(503),
     },
 ];
-
-fn request_header<'d>(difference: &'d Difference<'_>) -> Option<&'d str> {
-    match &difference.aspect {
-        Aspect::RequestHeader(name) => Some(name),
-        _ => None,
-    }
-}
 
 fn repeats_header(difference: &Difference<'_>) -> bool {
     let request = difference.request;
@@ -211,25 +226,62 @@ fn leaves_root(path: &str) -> bool {
     decoded(path).starts_with("/../")
 }
 
+/// Returns true if two redirects differ in the spelling or the port of the client's host.
+fn respells_host(difference: &Difference<'_>) -> bool {
+    has_unusual_host(difference) && locations(difference).is_some_and(|(old, new)| old == new)
+}
+
+/// Returns the addresses of both redirects, without the spelling of an unusual host.
+fn locations(difference: &Difference<'_>) -> Option<(String, String)> {
+    let (old, new) = difference.locations()?;
+    Some(if has_unusual_host(difference) {
+        (with_bare_host(&old), with_bare_host(&new))
+    } else {
+        (old, new)
+    })
+}
+
+fn has_unusual_host(difference: &Difference<'_>) -> bool {
+    let host = difference.request.values("host")[0];
+    !host.starts_with(&format!("{}:", bare_host(host)))
+}
+
+/// Returns a host in lower case, without its port and final dot.
+fn bare_host(host: &str) -> String {
+    let name = host.split(':').next().unwrap();
+    name.trim_end_matches('.').to_lowercase()
+}
+
+fn with_bare_host(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return url.to_owned();
+    };
+    let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    format!("{scheme}://{}{target}", bare_host(host))
+}
+
 /// Returns the targets or the redirects of both proxies, in a form in which spelling is irrelevant.
 fn addresses(difference: &Difference<'_>) -> Option<(String, String)> {
-    Some((
-        address(difference, difference.old)?,
-        address(difference, difference.new)?,
+    let (old, new) = match difference.aspect {
+        Aspect::Target => target(difference.old).zip(target(difference.new))?,
+        _ => locations(difference)?,
+    };
+    Some((plain(&old), plain(&new)))
+}
+
+fn target(observation: &Observation) -> Option<String> {
+    let line = &observation.forwarded()?.head.first_line;
+    // nginx sends the spaces of a decoded path as they are.
+    let (_, rest) = line.split_once(' ')?;
+    Some(format!(
+        "/{}",
+        rest.trim_end_matches(" HTTP/1.1")
+            .trim_end_matches(" HTTP/1.0")
     ))
 }
 
-fn address(difference: &Difference<'_>, observation: &Observation) -> Option<String> {
-    let mut text = decoded(&match difference.aspect {
-        Aspect::Target => {
-            let line = &observation.forwarded()?.head.first_line;
-            // nginx sends the spaces of a decoded path as they are.
-            let (_, rest) = line.split_once(' ')?;
-            format!("/{}", rest.rsplit_once(' ')?.0)
-        }
-        Aspect::Location => observation.location(difference.request)?,
-        _ => return None,
-    });
+fn plain(address: &str) -> String {
+    let mut text = decoded(address);
     text.push('?');
     for (spelling, plain) in [
         ("/./", "/"),
@@ -242,7 +294,7 @@ fn address(difference: &Difference<'_>, observation: &Observation) -> Option<Str
             text = text.replace(spelling, plain);
         }
     }
-    Some(text.trim_end_matches(['?', '&']).to_owned())
+    text.trim_end_matches(['?', '&']).to_owned()
 }
 
 /// Returns true if weir's address is that of nginx followed by the query of the request.

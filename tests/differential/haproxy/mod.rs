@@ -3,6 +3,8 @@
 //! Rules and requests draw from the same few paths, names and values, so that most rules match
 //! some requests and miss others by a little.
 
+mod excuses;
+
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -10,7 +12,6 @@ use std::process::Command;
 
 use weir_fixtures::simulated::SeededRng;
 
-use crate::difference::{Aspect, Difference, Excuse, Observation};
 use crate::process::binary;
 use crate::request::{CLIENTS, TestRequest, hostile_header, hostile_path, hostile_query};
 use crate::{Original, REQUESTS, Scenario, Stage, UNTRANSLATABLE, compare_with, pick};
@@ -22,6 +23,8 @@ const HEADERS: [&str; 2] = ["X-Mode", "X-Role"];
 const NAMES: [&str; 2] = ["role", "debug"];
 const VALUES: [&str; 3] = ["admin", "on", "beta"];
 const BACKENDS: [&str; 3] = ["a", "b", "c"];
+/// The variables for numbers and booleans.
+const FLAGS: [&str; 3] = ["txn.flag", "txn.flag", "req.flag"];
 
 /// The password "secret" with SHA-crypt, and the header that presents it.
 const PASSWORD_HASH: &str = "$5$rounds=1000$weir$XGXVKZcMeZoWW/EP1.G9oRN6BQIEy39rXBD5Vrv0iD0";
@@ -34,7 +37,7 @@ fn imported_haproxy_differs_only_as_reported() {
         file_name: "haproxy.cfg",
         generate,
         command,
-        excuses: EXCUSES,
+        excuses: excuses::EXCUSES,
     };
     compare_with(&haproxy, 8);
 }
@@ -45,165 +48,35 @@ fn command(file: &Path) -> Command {
     command
 }
 
-const EXCUSES: &[Excuse] = &[
-    Excuse {
-        note: "weir responds with 400 to a target",
-        covers: |difference| {
-            let request = difference.request;
-            let path = request
-                .path()
-                .to_ascii_lowercase()
-                .replace("%2e", ".")
-                .replace("%2f", "/");
-            let is_odd = path.contains("..") || path.contains('\\') || path.starts_with("//");
-            difference.new.status() == Some(400) && (is_odd || !request.target.is_ascii())
-        },
-    },
-    Excuse {
-        note: "weir matches the decoded path",
-        covers: |difference| {
-            let path = difference.request.path();
-            path.contains('%')
-                || path.contains("//")
-                || path.contains("/./")
-                || path.ends_with("/.")
-        },
-    },
-    Excuse {
-        note: "weir ignores the port, the letter case and a final dot",
-        covers: |difference| !HOSTS.contains(&difference.request.values("host")[0]),
-    },
-    Excuse {
-        note: "inside quotes",
-        covers: |difference| has_in_header(difference, '"'),
-    },
-    Excuse {
-        note: "may span several elements",
-        covers: |difference| has_in_header(difference, ','),
-    },
-    Excuse {
-        note: "also removes X_A",
-        covers: |difference| request_header(difference).contains('_'),
-    },
-    Excuse {
-        note: "drops the forwarding headers",
-        covers: |difference| {
-            let name = request_header(difference);
-            let is_forwarding = name.starts_with("x-forwarded-") || name == "x-real-client";
-            is_forwarding && !difference.request.values(name).is_empty()
-        },
-    },
-    Excuse {
-        note: "is added once",
-        covers: |difference| {
-            let request = difference.old.forwarded().map(|received| &received.head);
-            let values = match (&difference.aspect, request, &difference.old.response) {
-                (Aspect::RequestHeader(name), Some(head), _)
-                | (Aspect::ResponseHeader(name), _, Some(head)) => head.values(name),
-                _ => return false,
-            };
-            values.windows(2).any(|pair| pair[0] == pair[1])
-        },
-    },
-    Excuse {
-        note: "CDN-Loop",
-        covers: |difference| request_header(difference) == "cdn-loop",
-    },
-    Excuse {
-        note: "also apply to the responses of weir itself",
-        covers: |difference| {
-            difference.old.status() == Some(401)
-                && matches!(
-                    difference.aspect,
-                    Aspect::ResponseHeader(_) | Aspect::Location
-                )
-        },
-    },
-    Excuse {
-        note: "weir copies all values of the header",
-        covers: |difference| request_header(difference) == "x-copy",
-    },
-    Excuse {
-        note: "weir tests every value of a list",
-        covers: |difference| {
-            let values = difference.request.values("x-role");
-            values.len() > 1 || values.iter().any(|value| value.contains(','))
-        },
-    },
-    Excuse {
-        note: "the new path begins with exactly one slash",
-        covers: |difference| {
-            let Some(old) = difference.old.forwarded() else {
-                return false;
-            };
-            let target = old.head.second_word();
-            target.starts_with("//") || !target.starts_with('/')
-        },
-    },
-    Excuse {
-        note: "weir appends the query",
-        covers: |difference| {
-            difference.aspect == Aspect::Location && difference.request.query().is_some()
-        },
-    },
-    Excuse {
-        note: "weir appends the slash to the path",
-        covers: |difference| {
-            difference.aspect == Aspect::Location
-                && (difference.request.path().ends_with('/')
-                    || difference.request.query().is_some())
-        },
-    },
-    Excuse {
-        note: "weir uses the request as the client sent it",
-        covers: |difference| {
-            difference.aspect == Aspect::Location || request_header(difference) == "x-url"
-        },
-    },
-    Excuse {
-        note: "weir tests the request as the client sent it",
-        // Only a request whose path was changed looks different to later rules.
-        covers: |difference| {
-            let sides = [difference.old, difference.new].into_iter();
-            let mut forwarded = sides.filter_map(Observation::forwarded).peekable();
-            forwarded.peek().is_none()
-                || forwarded.any(|got| got.head.second_word() != difference.request.target)
-        },
-    },
-    Excuse {
-        note: "left out for requests that many",
-        covers: |difference| {
-            matches!(
-                difference.aspect,
-                Aspect::Target | Aspect::RequestHeader(_) | Aspect::ResponseHeader(_)
-            )
-        },
-    },
-];
-
-/// Returns the name of the request header that differs, or "" for other differences.
-fn request_header<'d>(difference: &'d Difference<'_>) -> &'d str {
-    match &difference.aspect {
-        Aspect::RequestHeader(name) => name,
-        _ => "",
-    }
-}
-
-fn has_in_header(difference: &Difference<'_>, c: char) -> bool {
-    let mut headers = difference.request.headers.iter();
-    headers.any(|(_, value)| value.contains(c))
-}
-
 struct ConfigWriter<'a> {
     rng: &'a mut SeededRng,
     directory: &'a Path,
     text: String,
     /// The number of files and ACLs so far, for their names.
     names: usize,
+    variables: VariableUse,
+}
+
+/// How a configuration uses variables. weir leaves out a rule that keeps nobody out if it cannot
+/// tell what its variable holds, and no excuse covers that.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VariableUse {
+    None,
+    /// Any rule tests them, and weir can follow all of them.
+    Traceable,
+    /// Only rejections test them. They may outlive a request, or hold a header that changes later.
+    InRejections,
 }
 
 fn generate(rng: &mut SeededRng, stage: &Stage<'_>) -> Scenario {
+    let uses = [
+        VariableUse::None,
+        VariableUse::None,
+        VariableUse::Traceable,
+        VariableUse::InRejections,
+    ];
     let mut writer = ConfigWriter {
+        variables: pick(rng, &uses),
         rng,
         directory: stage.directory,
         text: format!(
@@ -227,7 +100,20 @@ fn generate(rng: &mut SeededRng, stage: &Stage<'_>) -> Scenario {
         if writer.rng.percent(10) {
             writer.request_rule();
         }
+        if writer.variables == VariableUse::Traceable && writer.rng.percent(20) {
+            let test = writer.variable_test();
+            writer.line(&format!(
+                "http-response set-header X-Var yes if {{ {test} }}"
+            ));
+        }
         writeln!(writer.text, " server s {}", stage.backends.address(name)).unwrap();
+    }
+    if writer.variables != VariableUse::None {
+        // No request gets here. A variable that nothing sets could come from a script.
+        writer.text += "backend spare\n";
+        for name in ["txn.flag", "req.flag", "txn.text", "txn.pool"] {
+            writer.line(&format!("http-request set-var({name}) int(1)"));
+        }
     }
     Scenario {
         config: writer.text,
@@ -290,12 +176,22 @@ impl ConfigWriter<'_> {
             let default = pick(self.rng, &["", ",b"]);
             self.line(&format!("use_backend %[{sample},{map}({file}{default})]"));
         }
+        if self.variables == VariableUse::Traceable && self.rng.percent(25) {
+            for _ in 0..2 {
+                let value = pick(self.rng, &["str(b)", "str(c)", "str(none)"]);
+                self.rule(&format!("http-request set-var(txn.pool) {value}"), 80);
+            }
+            self.line("use_backend %[var(txn.pool)]");
+        }
         if self.rng.percent(95) {
             self.line("default_backend a");
         }
     }
 
     fn request_rule(&mut self) {
+        while self.variables != VariableUse::None && self.rng.percent(55) {
+            self.variable_rule();
+        }
         let header = pick(self.rng, &HEADERS);
         let value = pick(self.rng, &VALUES);
         match self.rng.below(20) {
@@ -308,6 +204,9 @@ impl ConfigWriter<'_> {
             8..=10 => {
                 let redirect = self.redirect();
                 self.rule(&format!("http-request {redirect}"), 100);
+            }
+            11 | 12 if self.variables == VariableUse::Traceable => {
+                self.rule("http-request allow", 100);
             }
             11 => self.rule(&format!("http-request set-header {header} {value}"), 50),
             12 => self.rule(&format!("http-request del-header {header}"), 50),
@@ -347,6 +246,63 @@ impl ConfigWriter<'_> {
             }
             _ => self.untranslatable(),
         }
+    }
+
+    fn variable_rule(&mut self) {
+        let is_traceable = self.variables == VariableUse::Traceable;
+        let mut flag = pick(self.rng, &FLAGS);
+        let mut keyword = "http-request";
+        if !is_traceable && self.rng.percent(30) {
+            keyword = "tcp-request content";
+        }
+        if !is_traceable && self.rng.percent(15) {
+            flag = "sess.flag";
+        }
+        let action = match self.rng.below(10) {
+            0..=2 => {
+                let value = pick(
+                    self.rng,
+                    &["bool(true)", "bool(0)", "int(2)", "always_false"],
+                );
+                format!("set-var({flag}) {value}")
+            }
+            3..=5 => {
+                let values = ["str(admin)", "str(on)", "path", "method", "req.hdr(x-role)"];
+                format!("set-var(txn.text) {}", pick(self.rng, &values))
+            }
+            6 => format!("unset-var({})", pick(self.rng, &[flag, "txn.text"])),
+            _ => {
+                let test = self.variable_test();
+                let scope = if flag == "sess.flag" {
+                    flag
+                } else {
+                    "txn.flag"
+                };
+                let test = test.replace("txn.flag", scope);
+                let other = self.test();
+                let not = pick(self.rng, &["", "", "!"]);
+                let rest = pick(self.rng, &["", &format!(" !{{ {other} }}")]).to_owned();
+                return self.line(&format!("http-request deny if {not}{{ {test} }}{rest}"));
+            }
+        };
+        let test = self.test();
+        let condition = pick(self.rng, &["", "if", "if", "unless"]);
+        if condition.is_empty() {
+            self.line(&format!("{keyword} {action}"));
+        } else {
+            self.line(&format!("{keyword} {action} {condition} {{ {test} }}"));
+        }
+    }
+
+    fn variable_test(&mut self) -> String {
+        if self.rng.percent(50) {
+            let flag = pick(self.rng, &FLAGS);
+            let default = pick(self.rng, &["", "", "", ",1"]);
+            let test = pick(self.rng, &["found", "bool", "int gt 1", "int 0 2", "str 1"]);
+            return format!("var({flag}{default}) -m {test}");
+        }
+        let tests = ["found", "str admin", "str on GET", "beg /api", "sub a"];
+        format!("var(txn.text) -m {}", pick(self.rng, &tests))
     }
 
     fn untranslatable(&mut self) {
@@ -428,6 +384,9 @@ impl ConfigWriter<'_> {
     }
 
     fn test(&mut self) -> String {
+        if self.variables == VariableUse::Traceable && self.rng.percent(25) {
+            return self.variable_test();
+        }
         let case = pick(self.rng, &["", "", "", " -i"]);
         let directory = pick(self.rng, &DIRECTORIES);
         let file = pick(self.rng, &FILES);
