@@ -217,13 +217,17 @@ impl<'a> Difference<'a> {
         })
     }
 
-    /// Returns true if weir has only appended to the `X-Forwarded-For` that the original sends.
+    /// Returns true if weir has kept the `X-Forwarded-For` of a proxy and appended its address,
+    /// where the original appends nothing or the address that the proxy claims.
     pub fn appends_proxy(&self) -> bool {
         let values = self.request_header(|name| name == "x-forwarded-for");
-        let client = self.request.client.to_string();
-        values.is_some_and(|HeaderValues { old, new, .. }| {
-            let mut entries = new.split(", ").collect::<Vec<_>>();
-            entries.pop() == Some(&client) && old.split(", ").all(|entry| entries.contains(&entry))
+        let proxy = self.request.client.to_string();
+        let claimed = list(self.request.values("x-real-ip"));
+        values.is_some_and(|HeaderValues { sent, old, new }| {
+            new == list(vec![&sent, &proxy])
+                && old
+                    .split(", ")
+                    .all(|entry| new.contains(entry) || claimed.contains(entry))
         })
     }
 

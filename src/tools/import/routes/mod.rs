@@ -546,6 +546,10 @@ impl SiteFacts<'_> {
     fn shortened_redirect(&self, table: &str) -> String {
         let own = quoted(self.scheme());
         let table = table.replace(&quoted("{scheme}"), &own);
+        // A trusted proxy can claim another scheme, and with it change the default.
+        if self.has_trusted_proxies {
+            return table;
+        }
         let default = if table.contains(&format!("scheme = {own}")) {
             "{http_host}"
         } else {

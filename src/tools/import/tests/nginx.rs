@@ -491,9 +491,10 @@ fn exact_location_decides_about_the_redirect_that_adds_its_slash() {
 fn trusted_proxy_cannot_choose_the_scheme() {
     let case = Case::of(
         "server { set_real_ip_from 10.0.0.0/8; root /srv;
+            location /b { return 301 https://$host$request_uri; }
             location /a { proxy_set_header X-Scheme $scheme; proxy_pass http://app; } }",
     );
-    case.has("\"Weir-Scheme: http\"\n\"X-Scheme: http\"");
+    case.has("\"Weir-Scheme: http\"\n\"X-Scheme: http\"\nhost = \"{host}\"");
     assert!(!case.imported.text().contains("{scheme}"), "{}", case.all());
 }
 
