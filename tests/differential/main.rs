@@ -95,14 +95,14 @@ impl Tally {
         self.unreported.values().flatten().copied().collect()
     }
 
-    fn print(&self, configurations: u64) {
+    fn print(&self, count: u64) {
         println!(
-            "{configurations} configurations, {} requests, {} forwarded by the original, {} the same",
+            "{count} configurations, {} requests, {} forwarded by the original, {} the same",
             self.requests, self.forwarded, self.same
         );
         for (note, kinds) in &self.excused {
-            let count: usize = kinds.values().sum();
-            println!("{count:>8} reported: {note} {kinds:?}");
+            let sum: usize = kinds.values().sum();
+            println!("{sum:>8} reported: {note} {kinds:?}");
         }
         println!("{:<42}reported  unreported", "seeds with this difference");
         for kind in DifferenceKind::ALL {
