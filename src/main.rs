@@ -6,6 +6,10 @@ use weir_cli::{Cli, Task, refused, stderr};
 use weir_host::config_file;
 
 fn main() -> ExitCode {
+    // A release compiles only this crate with the feature.
+    if cfg!(target_feature = "crt-static") {
+        weir_runtime::name_service::confine();
+    }
     let cli = match Cli::parse_words(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => return refused(&error).into(),

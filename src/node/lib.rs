@@ -8,6 +8,7 @@
 
 pub mod demo;
 mod logs;
+mod surroundings;
 mod user;
 
 use std::hash::{BuildHasher, RandomState};
@@ -239,6 +240,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
         return Exit::Config;
     }
     warn_of_exposed_secrets(&config, has_no_dumps);
+    surroundings::warn(&config);
     let bind_privilege = match user::switch(&config, file, &certificates) {
         Ok(privilege) => privilege,
         Err(error) => {

@@ -1,7 +1,10 @@
-//! The packages that `config/deploy/package` makes: their content, and how the one for Debian is
-//! installed, upgraded and removed.
+//! The packages and the image that `config/deploy` makes: their content, and how the package for
+//! Debian is installed, upgraded and removed. `release.sh` checks the artefacts of a real release.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+
+use serde_json::{Value, json};
 
 use crate::support::tool;
 
@@ -43,8 +46,40 @@ fn packages_install_serve_upgrade_and_go_without_a_trace() {
 }
 
 #[test]
-fn the_changelog_begins_with_the_present_version() {
+#[ignore = "needs umoci and root"]
+fn image_unpacks_with_a_user_its_directories_and_all_licences() {
+    let folder = tempfile::tempdir().unwrap();
+    tool::needs("umoci");
+    // ldconfig stands in for weir: it is static, and takes no time to compress.
+    let script = r#"set -e
+        config/deploy/licences >"$0/licences"
+        config/deploy/image /sbin/ldconfig "$0" "$0/licences" 1.2.3
+        cd "$0" && mkdir layout && tar -xf weir-1.2.3-image-*.tar -C layout
+        umoci unpack --image layout:1.2.3 bundle
+        chroot --userspec weir bundle/rootfs /usr/bin/weir --version"#;
+    tool::run("sh", &["-c", script, folder.path().to_str().unwrap()]);
+
+    let read = |path: &str| fs::read_to_string(folder.path().join("bundle").join(path)).unwrap();
+    let runtime: Value = serde_json::from_str(&read("config.json")).unwrap();
+    assert_eq!(runtime["process"]["args"], json!(["/usr/bin/weir", "run"]));
+    assert_eq!(runtime["process"]["user"]["uid"], 65532);
+    let state = fs::metadata(folder.path().join("bundle/rootfs/var/lib/weir")).unwrap();
+    assert_eq!(state.uid(), 65532);
+    assert!(read("rootfs/etc/ssl/certs/ca-certificates.crt").contains("BEGIN CERTIFICATE"));
+    let licences = read("rootfs/usr/share/doc/weir/licences.txt");
+    for part in ["rustls 0.", "aws-lc/LICENSE", "LESSER GENERAL PUBLIC"] {
+        assert!(licences.contains(part), "{part}");
+    }
+    assert!(!licences.contains("criterion 0."), "only tests use it");
+}
+
+#[test]
+fn changelog_begins_with_the_current_or_the_next_version() {
     let log = fs::read_to_string("docs/changelog.md").unwrap();
     let newest = log.lines().find_map(|line| line.strip_prefix("## "));
-    assert_eq!(newest, Some(env!("CARGO_PKG_VERSION")));
+    let newest = newest.unwrap();
+    assert!(
+        newest == env!("CARGO_PKG_VERSION") || newest.ends_with(" (not yet released)"),
+        "{newest}"
+    );
 }

@@ -1,6 +1,7 @@
-# Three nodes that share their configuration in etcd, and two backends. The image is made as in
-# Containerfile.
+# Three nodes that share their configuration in etcd, and two backends. config/deploy/release makes
+# the image.
 #
+#   podman load --input weir-VERSION-image-x86_64.tar && podman tag weir:VERSION weir
 #   chmod 700 .                            keeps other users of this machine from the keys
 #   openssl rand -hex 32 > cluster.key
 #   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj /CN=etcd \

@@ -1,7 +1,7 @@
 # docs/tasks/kubernetes.md explains these values.
 
 image:
-  # Build config/deploy/container/Containerfile, and write where you have pushed it.
+  # The registry and name to which you have pushed the image of a release.
   repository: weir
   # Default: the version of weir that this chart is for.
   tag: ""

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::hint::black_box;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -79,8 +79,7 @@ fn write(path: &Path, token: &str) -> io::Result<()> {
 /// # Errors
 /// When the kernel has no random bytes.
 pub fn random_token() -> io::Result<String> {
-    let mut bytes = [0; 32];
-    fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    let bytes: [u8; 32] = weir_runtime::random::bytes()?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 

@@ -723,7 +723,13 @@ fn source_of(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
 }
 
 fn read_authorities(paths: &Paths) -> Result<Authorities, String> {
-    Authorities::from_pem(&read(&paths[0])?)
+    let path = &paths[0];
+    if path == Path::new(SYSTEM_AUTHORITIES[0]) && !path.exists() {
+        let error = "this system has no CA certificates, so weir can neither order certificates \
+                     nor verify backends; install ca-certificates, or set ca_file";
+        return Err(error.to_owned());
+    }
+    Authorities::from_pem(&read(path)?)
 }
 
 fn read_revocations(paths: &Paths) -> Result<Revocations, String> {

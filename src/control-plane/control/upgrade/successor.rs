@@ -142,12 +142,13 @@ fn broken(error: io::Error) -> TakeoverError {
     TakeoverError::Kept(format!("it did not hand over: {error}"))
 }
 
-/// Returns the channel that the parent has passed as standard input, which then becomes
-/// `/dev/null`.
+/// Returns the channel that the parent has passed as standard input, which then becomes an empty
+/// pipe: the root directory may have no `/dev/null`.
 fn inherited() -> io::Result<UnixStream> {
     let channel = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     channel.peer_addr()?;
-    rustix::stdio::dup2_stdin(std::fs::File::open("/dev/null")?)?;
+    let (empty, _) = io::pipe()?;
+    rustix::stdio::dup2_stdin(empty)?;
     Ok(channel)
 }
 
