@@ -65,12 +65,18 @@ dns = { resolver = "system" }
 hosts = ["example.org"]
 backends = ["app.internal:8000"]
 
+[[site.route]]
+path = "/secure"
+group = "secure"
+
 [[group]]
 name = "secure"
 backends = ["127.0.0.1:8443"]
 tls = { server_name = "example.org" }
 END
-rm -r $root/run/weir
+# The user needs a place for its token.
+rm -r $root/run
+mkdir $root/run
 start
 get https://example.org/
 await_log "generated a token"
