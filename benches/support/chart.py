@@ -2,35 +2,47 @@
 
 from html import escape
 
-WIDTH, BAR, GAP, LEFT = 760, 18, 6, 250
+WIDTH, BAR, GAP = 760, 18, 4
 COLOURS = ("#3b6ea5", "#c1803a", "#5a9367", "#8a5a9e", "#a8484b")
 
 
-def bars(title, unit, groups):
-    """Draws `groups`, [(title, [(name, value), ...]), ...], with one scale for each group."""
-    names = []
-    for _, rows in groups:
-        names += [who for who, _ in rows if who not in names]
+def number(value):
+    """Formats a value with three digits, and without an exponent."""
+    if abs(value) >= 99.95 or isinstance(value, int) or value == 0:
+        return f"{value:,.0f}"
+    return f"{value:.1f}" if abs(value) >= 9.995 else f"{value:.2f}"
+
+
+def bars(title, unit, groups, names=()):
+    """Draws `groups`, [(title, [(name, value), ...]), ...], with one scale for each group. A value may
+    be followed by the two ends of its interval. `names` fixes the order of the colours.
+    """
+    names = list(dict.fromkeys([*names, *(row[0] for _, rows in groups for row in rows)]))
+    left = 45 + 8 * max(map(len, names), default=0)
     lines, y = [], 40
     for what, rows in groups:
-        most = max((value for _, value in rows), default=0) or 1
+        most = max((max(values) for _, *values in rows), default=0) or 1
+        scale = (WIDTH - left - 90) / most
         lines.append(text(10, y + 12, what, "bold"))
         y += 20
-        for who, value in rows:
-            width = max(1, round(value / most * (WIDTH - LEFT - 110)))
+        for who, value, *interval in rows:
+            end = left + max(1, round(value * scale))
             colour = COLOURS[names.index(who) % len(COLOURS)]
             lines.append(text(30, y + 13, who))
-            lines.append(
-                f'<rect x="{LEFT}" y="{y}" width="{width}" height="{BAR}" fill="{colour}"/>'
-            )
-            lines.append(text(LEFT + width + 8, y + 13, f"{value:,.4g} {unit}".strip()))
+            lines.append(f'<rect x="{left}" y="{y}" width="{end - left}" height="{BAR}" fill="{colour}"/>')
+            if interval and interval[0] != interval[1]:
+                low, end = (left + max(1, round(bound * scale)) for bound in interval)
+                whisker = f"M{low} {y + 5}v8m0-4H{end}m0-4v8"
+                lines.append(f'<path d="{whisker}" fill="none" stroke="#222"/>')
+            lines.append(text(end + 8, y + 13, f"{number(value)} {unit}".strip()))
             y += BAR + GAP
         y += GAP
     head = (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{y + 10}" '
         f'font-family="sans-serif" font-size="13"><rect width="100%" height="100%" fill="white"/>'
     )
-    return "\n".join([head, text(10, 24, title, "bold"), *lines, "</svg>", ""])
+    heading = f'<g font-size="17">{text(10, 26, title, "bold")}</g>'
+    return "\n".join([head, heading, *lines, "</svg>", ""])
 
 
 def curves(title, unit, series):

@@ -1,3 +1,1 @@
-"""Shared by benches/compare and benches/profile: start a proxy alone, load it, count its CPU,
-evaluate it.
-"""
+"""The parts of benches/compare. Other scripts use them to start a proxy, load it and count its CPU."""

@@ -1,4 +1,6 @@
-"""The only backend: nginx on the load core, with responses of 65 bytes to 100 MB."""
+"""The backends: one nginx on the load core, with responses of 65 bytes to 100 MB."""
+
+import socket
 
 from .contestants import BACKEND_PORT, fill_template
 from .host import LOAD_CORE
@@ -6,9 +8,7 @@ from .host import LOAD_CORE
 SMALL_BODY = "weir bench backend: sixty-five bytes of answer, no more, no less."
 BODY_BYTES = {
     "/": len(SMALL_BODY),
-    "/10k": 10_000,
     "/100k": 100_000,
-    "/1m": 1_000_000,
     "/100m": 100_000_000,
 }
 
@@ -24,6 +24,14 @@ def start_backend(stage, nginx, descriptors):
     )
     command = [nginx, "-p", stage.workdir, "-e", "stderr", "-c", config]
     return stage.start_listening(command, LOAD_CORE, stage.workdir / "backend.out", BACKEND_PORT)
+
+
+def count_requests():
+    """Returns the number of requests that the backends have received."""
+    with socket.create_connection(("127.0.0.1", BACKEND_PORT), timeout=10) as connection:
+        connection.sendall(b"GET /status HTTP/1.0\r\n\r\n")
+        page = connection.makefile().read()
+    return int(page.partition("handled requests")[2].split()[2])
 
 
 def write_bodies(directory):

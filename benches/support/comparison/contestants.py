@@ -1,34 +1,21 @@
-"""The compared proxies: how each is configured and started, and what it supports.
+"""The compared proxies, and how each is configured for the scenarios that measure CPU and memory.
 
-Peers get the settings an expert would choose, and only the features that weir has enabled as well.
-Their configurations are the templates in benches/support/peers; weir's are benches/configs/*.toml,
-used unchanged.
+weir has its default settings (benches/configs). The peers do the same work, with the settings that
+an operator would choose for it (benches/support/peers).
 """
 
+import os
 import re
 import subprocess
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
-from .host import REPOSITORY, first_line_of
+from . import host
+from .host import REPOSITORY, BenchError, find_tool, first_line_of
 
 BACKEND_PORT = 9001
-# Port of the client that is also the backend.
-CLIENT_PORT = 9002
-PORTS = {
-    "l7": 8101,
-    "l4": 8102,
-    "l7-log": 8103,
-    "shard": 8104,
-    "tls": 8105,
-    "cost-traces": 8106,
-    "cost-log": 8107,
-}
-# Distance between the ports of proxies that run at the same time.
-PORT_STEP = 10
-ADMIN_PORT = 9901
-# Offset of a proxy's metrics port from its port, because several run at the same time.
-ADMIN_ABOVE = 1800
+# Proxies that run at the same time have consecutive ports.
+FIRST_PORT = 8101
 TEMPLATES = REPOSITORY / "benches/support/peers"
 WEIR_CONFIGS = REPOSITORY / "benches/configs"
 NGINX_STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
@@ -39,7 +26,6 @@ class Launch:
     argv: list
     output: Path
     access_log: Path
-    environment: dict = field(default_factory=dict)
 
 
 def fill_template(name, workdir, **values):
@@ -58,273 +44,181 @@ def certificate_in(workdir):
         command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
         command += ["-nodes", "-subj", "/CN=127.0.0.1", "-keyout", "-", "-out", "-"]
         path.write_bytes(subprocess.run(command, capture_output=True, check=True).stdout)
+        path.chmod(0o600)
     return path
 
 
-def peer_values(workdir, port, backend_port):
-    return {
-        "certificate": certificate_in(workdir),
-        "port": port,
-        "admin_port": port + ADMIN_ABOVE,
-        "backend_port": backend_port,
-        "log_path": workdir / "access.log",
-    }
-
-
-class Contestant:
-    """Defaults that apply to most proxies."""
-
-    def logs(self, kind):
-        """Whether each request must have a line in its access log."""
-        return kind == "l7-log"
-
-    def scraped_at(self, _kind):
-        """The port of the metrics to scrape during the run, if any."""
-        return None
+def template_of(scenario):
+    return "l4" if scenario.kind == "l4" else "l7"
 
 
 @dataclass(frozen=True)
-class Weir(Contestant):
+class Weir:
     name: str
     binary: str
-    environment: dict = field(default_factory=dict)
-    family = "weir"
-    is_judged = True
-
-    def takes(self, scenario):
-        return is_plain(scenario) or scenario.kind == "tls"
+    tool = "weir"
 
     def version(self):
         return first_line_of([self.binary, "--version"])
 
-    def launch(self, kind, workdir, port, backend_port=BACKEND_PORT):
+    def variants(self, _scenario):
+        return [self]
+
+    def command(self, config):
+        return [self.binary, "run", "-c", config]
+
+    def launch(self, scenario, workdir, port):
         log = workdir / "access.log"
-        text = (WEIR_CONFIGS / f"{kind}.toml").read_text()
-        text = text.replace("/tmp/weir-access.log", str(log))
-        if kind == "tls":
-            text = text.replace("/tmp/weir-bench.pem", str(certificate_in(workdir)))
-        text = text.replace(f":{ADMIN_PORT}", f":{port + ADMIN_ABOVE}")
-        text = text.replace(f":{BACKEND_PORT}", f":{backend_port}")
-        return self.launch_with(text.replace(f":{PORTS[kind]}", f":{port}"), kind, workdir)
+        text = (WEIR_CONFIGS / f"{template_of(scenario)}.toml").read_text()
+        text = text.replace(f":{FIRST_PORT}", f":{port}")
+        if scenario.kind == "quic":
+            text += "http3 = {}\n"
+        if scenario.is_encrypted:
+            text += f'tls = {{}}\n[[certificate]]\ncert_file = "{certificate_in(workdir)}"\n'
+        if scenario.logs:
+            text += f'[access_log]\npath = "{log}"\n'
+        return Launch(self.command(self.write(text, workdir)), workdir / "proxy.out", log)
 
-    def launch_with(self, text, kind, workdir):
-        config = workdir / f"{kind}.toml"
-        config.write_text(text)
-        argv = [self.binary, "run", "-c", config]
-        return Launch(
-            argv, workdir / "proxy.out", workdir / "access.log", self.environment
-        )
-
-
-@dataclass(frozen=True)
-class ShardedWeir(Weir):
-    """weir with a map of this many keys, each of which selects its own group and backend.
-
-    Every backend is the same nginx, so that only the size of the table differs.
-    """
-
-    tenants: int = 3
-
-    def takes(self, scenario):
-        return scenario.kind == "shard"
-
-    def launch(self, kind, workdir, port):
-        head = f"""workers = [0]
-
-[[listener]]
-name = "bench"
-address = "127.0.0.1:{port}"
-protocol = "http"
-forwarded = "none"
-request_id = false
-[[site]]
-shard = "by-tenant"
-"""
-        keys = ",\n".join(f'{{ key = "t{i}", group = "g{i}" }}' for i in range(self.tenants))
-        rule = f"""
-[[shard]]
-name = "by-tenant"
-key = {{ header = "x-tenant" }}
-map = [
-{keys}
-]
-"""
-        groups = "".join(
-            f'''
-[[group]]
-name = "g{i}"
-
-[[group.backend]]
-id = "b{i}"
-address = "127.0.0.1:{BACKEND_PORT}"
-'''
-            for i in range(self.tenants)
-        )
-        return self.launch_with(head + rule + groups, kind, workdir)
-
-
-LOG = """
-[access_log]
-path = "@workdir@/access.log"
-format = "json"
-"""
-# The features each cost scenario enables. The only backend is also the trace collector.
-SEEING = {
-    "cost-traces": f"""
-[admin]
-address = "127.0.0.1:{ADMIN_PORT}"
-
-[tracing]
-otlp = "http://127.0.0.1:{BACKEND_PORT}/v1/traces"
-sample = 100
-""",
-    "cost-log": LOG,
-}
+    def write(self, text, workdir):
+        """Writes a configuration, with an admin socket that no other weir has."""
+        config = workdir / "weir.toml"
+        config.write_text(f'{text}[admin]\nunix = "{workdir}/admin.sock"\n')
+        return config
 
 
 @dataclass(frozen=True)
-class CostedWeir(Weir):
-    """weir with benches/configs/l7.toml, with or without the measured feature."""
-
-    sees: bool = False
-    is_judged: bool = True
-
-    def takes(self, scenario):
-        named = [target.peer for target in scenario.targets]
-        return scenario.kind in SEEING and (self.is_judged or self.name in named)
-
-    def logs(self, kind):
-        return self.sees and "access_log" in SEEING[kind]
-
-    def scraped_at(self, kind):
-        return ADMIN_PORT if self.sees and "[admin]" in SEEING[kind] else None
-
-    def launch(self, kind, workdir, port):
-        text = (WEIR_CONFIGS / "l7.toml").read_text().replace(f":{PORTS['l7']}", f":{port}")
-        if self.sees:
-            text += SEEING[kind].replace("@workdir@", str(workdir))
-        return self.launch_with(text, kind, workdir)
-
-
-def is_plain(scenario):
-    """Whether every proxy can take part."""
-    return scenario.kind in ("l4", "l7", "l7-log")
-
-
-@dataclass(frozen=True)
-class Haproxy(Contestant):
-    """`splice` sets splice-response: splice-auto decided against splicing on this machine, even for
-    100 MB.
-    """
-
+class Haproxy:
     name: str
     binary: str
     descriptors: int
-    splice: bool = False
-    pipe_bytes: int | None = None
-    family = "haproxy"
-
-    def takes(self, scenario):
-        if self.splice:
-            return is_plain(scenario) and scenario.large_bodies
-        return is_plain(scenario) or scenario.kind == "tls"
+    splices: bool = False
+    tool = "haproxy"
 
     def version(self):
-        return first_line_of([self.binary, "-v"])
+        return first_line_of([self.binary, "-v"]).partition(" - ")[0]
 
-    def launch(self, kind, workdir, port, backend_port=BACKEND_PORT):
+    def variants(self, scenario):
+        """Splicing helps only with some sizes, so both ways run and the better one counts."""
+        if scenario.has_large_bodies and not scenario.is_encrypted:
+            return [self, Haproxy(self.name, self.binary, self.descriptors, splices=True)]
+        return [self]
+
+    def command(self, config):
+        return [self.binary, "-db", "-f", config]
+
+    def launch(self, scenario, workdir, port):
+        tls = f"ssl crt {certificate_in(workdir)}" if scenario.is_encrypted else ""
         config = fill_template(
-            f"haproxy-{kind}.cfg",
+            f"haproxy-{template_of(scenario)}.cfg",
             workdir,
-            # An idle HTTP connection has no upstream connection.
-            connections_max=(self.descriptors - 400) * 2 // (3 if kind in ("l7", "tls") else 4),
-            splice="option splice-response" if self.splice else "",
-            pipe_size=f"tune.pipesize {self.pipe_bytes}" if self.pipe_bytes else "",
-            **peer_values(workdir, port, backend_port),
+            port=port,
+            backend_port=BACKEND_PORT,
+            # An idle HTTP connection has no backend connection.
+            connections_max=(self.descriptors - 600) * 2 // (4 if scenario.kind == "l4" else 3),
+            splice="option splice-response" if self.splices else "",
+            pipe_size="tune.pipesize 524288" if self.splices else "",
+            scheme="https" if tls else "http",
+            tls=tls and f"{tls} alpn h2,http/1.1",
+            quic=f"bind quic4@127.0.0.1:{port} {tls} alpn h3" if scenario.kind == "quic" else "",
+            log="log stdout format raw local0\n    option httplog" if scenario.logs else "",
         )
         log = workdir / "access.log"  # HAProxy logs to its stdout
-        return Launch([self.binary, "-db", "-f", config], log, log)
+        return Launch(self.command(config), log, log)
 
 
 @dataclass(frozen=True)
-class Nginx(Contestant):
+class Nginx:
     name: str
     binary: str
     descriptors: int
     stream_module: Path
-    log_buffered: bool = False
-    family = "nginx"
-
-    def takes(self, scenario):
-        if self.log_buffered:
-            return scenario.kind == "l7-log"
-        return scenario.kind in ("l7", "l7-log", "tls") or (
-            scenario.kind == "l4" and self.stream_module.exists()
-        )
+    has_large_buffers: bool = False
+    tool = "nginx"
 
     def version(self):
-        return first_line_of([self.binary, "-v"])
+        return first_line_of([self.binary, "-v"]).removeprefix("nginx version: ")
 
-    def launch(self, kind, workdir, port, backend_port=BACKEND_PORT):
+    def variants(self, scenario):
+        """Large bodies also run with large buffers, and the better result counts."""
+        if scenario.has_large_bodies:
+            return [self, Nginx(self.name, self.binary, self.descriptors, self.stream_module, True)]
+        return [self]
+
+    def command(self, config):
+        return [self.binary, "-p", config.parent, "-e", "stderr", "-c", config]
+
+    def launch(self, scenario, workdir, port):
+        log = workdir / "access.log"
+        tls = quic = ""
+        if scenario.is_encrypted:
+            certificate = certificate_in(workdir)
+            tls = f"http2 on; ssl_certificate {certificate}; ssl_certificate_key {certificate};"
+        if scenario.kind == "quic":
+            quic = f"listen 127.0.0.1:{port} quic reuseport; quic_gso on;"
+        buffers = "" if scenario.kind == "l4" else "proxy_buffers 8 16k;"
+        if self.has_large_buffers:
+            buffers = "proxy_buffer_size 128k; " + buffers.replace("16k", "128k")
         config = fill_template(
-            f"nginx-{kind}.conf",
+            f"nginx-{template_of(scenario)}.conf",
             workdir,
+            port=port,
+            backend_port=BACKEND_PORT,
             descriptors=self.descriptors,
-            load_stream_module=f"load_module {self.stream_module};",
-            log_buffer=" buffer=64k flush=1s" if self.log_buffered else "",
-            **peer_values(workdir, port, backend_port),
+            # Without the file, the module may be built in.
+            module=f"load_module {self.stream_module};" if self.stream_module.exists() else "",
+            buffers=buffers,
+            ssl="ssl" if tls else "",
+            tls=tls,
+            quic=quic,
+            log=f"{log} combined buffer=64k flush=1s" if scenario.logs else "off",
         )
-        argv = [self.binary, "-p", workdir, "-e", "stderr", "-c", config]
-        return Launch(argv, workdir / "proxy.out", workdir / "access.log")
+        return Launch(self.command(config), workdir / "proxy.out", log)
 
 
-@dataclass(frozen=True)
-class Envoy(Contestant):
-    name: str
-    binary: str
-    family = "envoy"
-
-    def takes(self, scenario):
-        return is_plain(scenario)
-
-    def version(self):
-        return first_line_of([self.binary, "--version"])
-
-    def launch(self, kind, workdir, port, backend_port=BACKEND_PORT):
-        values = peer_values(workdir, port, backend_port)
-        config = fill_template(f"envoy-{kind}.yaml", workdir, **values)
-        argv = [
-            self.binary,
-            "-c",
-            config,
-            "--concurrency",
-            "1",
-            "--disable-hot-restart",
-            "--log-level",
-            "off",
-        ]
-        return Launch(argv, workdir / "proxy.out", workdir / "access.log")
+def add_proxy_arguments(parser):
+    add = parser.add_argument
+    add("--weir", metavar="PATH", default=str(REPOSITORY / "target/production/weir"))
+    add("--baseline", metavar="PATH", help="another build of weir, to compare with as well")
+    add("--haproxy", metavar="PATH", help="default: the installed one")
+    add("--nginx", metavar="PATH", help="1.25 or newer, also the backend; default: the installed one")
+    add("--nginx-stream-module", metavar="PATH", type=Path, default=NGINX_STREAM_MODULE)
+    host.add_congestion_argument(parser)
 
 
-@dataclass(frozen=True)
-class Other(Contestant):
-    """Any proxy behind a script: `SCRIPT KIND PORT BACKEND` must exec it in the foreground on
-    127.0.0.1:PORT.
+def nginx_of(arguments):
+    return arguments.nginx or find_tool("nginx", "as a peer and as the backend")
+
+
+def choose_contestants(arguments, names, descriptors):
+    """Returns the proxies with these names, in this order."""
+    makers = {
+        "weir": lambda: Weir("weir", arguments.weir),
+        "baseline": lambda: Weir("baseline", arguments.baseline or ""),
+        "haproxy": lambda: Haproxy(
+            "HAProxy", arguments.haproxy or find_tool("haproxy", "as a peer"), descriptors
+        ),
+        "nginx": lambda: Nginx(
+            "nginx", nginx_of(arguments), descriptors, arguments.nginx_stream_module.absolute()
+        ),
+    }
+    if unknown := set(names) - set(makers):
+        raise BenchError(f"no proxy {', '.join(unknown)}; there are: {', '.join(makers)}")
+    contestants = [makers[name]() for name in names]
+    for name, contestant in zip(names, contestants):
+        if not os.access(contestant.binary, os.X_OK):
+            raise BenchError(f"{name} is not at {contestant.binary!r}; build it, or use --{name} PATH")
+    return contestants
+
+
+def prepare_machine(congestion):
+    """Takes the lock, raises limits, sets the congestion control, and moves this process off the
+    proxy's core. Returns the lock and the descriptor limit.
     """
-
-    name: str
-    script: str
-
-    @property
-    def family(self):
-        return self.name
-
-    def takes(self, scenario):
-        return scenario.kind in ("l4", "l7")
-
-    def version(self):
-        return self.script
-
-    def launch(self, kind, workdir, port, backend_port=BACKEND_PORT):
-        argv = [self.script, kind, str(port), f"127.0.0.1:{backend_port}"]
-        return Launch(argv, workdir / "proxy.out", workdir / "access.log")
+    host.require_two_cores()
+    lock = host.lock_machine()
+    descriptors = host.raise_descriptor_limit()
+    host.require_free_ports([BACKEND_PORT, *range(FIRST_PORT, FIRST_PORT + 10)])
+    host.use_congestion_control(congestion)
+    os.environ["OPENSSL_CONF"] = str(Path(__file__).with_name("openssl.cnf").resolve())
+    os.sched_setaffinity(0, {host.LOAD_CORE})
+    return lock, descriptors

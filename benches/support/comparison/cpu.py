@@ -1,7 +1,7 @@
 """CPU time and memory of a proxy: every thread of every process, read from /proc.
 
-The total is the scheduler's own count in nanoseconds (schedstat); /proc/PID/stat provides the split
-into user and system time and a cross-check, because the schedstat of a thread is lost when it ends.
+The total is the scheduler's own count in nanoseconds (schedstat); /proc/PID/stat provides a
+cross-check, because the schedstat of a thread is lost when it ends.
 io_uring's worker threads belong to the process and are counted. Kernel work for others on the
 proxy's core (ksoftirqd, neighbours) is measured separately and reported as foreign.
 """
@@ -56,14 +56,14 @@ class CpuReading:
         lost_threads = ticks_us > self.scheduled_us * 1.05 + TICK_DOUBT_US
         return ticks_us if lost_threads else self.scheduled_us
 
-    def user_share(self):
-        ticks_us = self.user_us + self.system_us
-        return self.user_us / ticks_us if ticks_us else 0.0
-
 
 def read_cpu(root):
+    return read_cpu_of(process_tree(root))
+
+
+def read_cpu_of(pids):
     scheduled_ns = user_ticks = system_ticks = 0
-    for pid in process_tree(root):
+    for pid in pids:
         fields = stat_fields(f"/proc/{pid}/stat")
         user_ticks += int(fields[11])
         system_ticks += int(fields[12])
@@ -132,11 +132,3 @@ def count_threads_named(root, prefix):
             except OSError:
                 continue
     return found
-
-
-def count_time_wait():
-    for line in Path("/proc/net/sockstat").read_text().splitlines():
-        words = line.split()
-        if words[0] == "TCP:":
-            return int(words[words.index("tw") + 1])
-    return 0

@@ -1,52 +1,48 @@
-"""The clients, on the load core: wrk for requests, a small reader for downloads, a client that
-holds idle connections.
+"""The clients, on the load core: wrk for HTTP/1.1, h2load for HTTP/2, `weir bench` for HTTP/3 and for
+a fixed rate, a small reader for downloads, and a client that holds idle connections.
 
-wrk is a closed loop: with N connections there are never more than N requests in flight, and on two
-cores the client and the backend usually saturate their core before the proxy does. This does not
-affect CPU per request, but it does affect latency, so p99 is also measured at an equal fixed rate
-(see wrk.lua).
+Most are closed loops, and on two cores the client and the backend usually saturate their core before
+the proxy does. So they measure the CPU for each request; latency is measured at a fixed rate.
 """
 
 import http.client
 import json
 import math
 import os
+import re
 import signal
 import ssl
 import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 from .backend import BODY_BYTES, SMALL_BODY
-from .contestants import CLIENT_PORT
 from .host import LOAD_CORE, BenchError
 
 HERE = Path(__file__).resolve().parent
 WRK_GRACE_SECONDS = 10
 HOLD_SECONDS_MAX = 120
-# The load of neighbours on the host changes more slowly.
-TURN_SECONDS = 0.1
 SCRAPE_EVERY_SECONDS = 1.0
 
 
-def connect(port, kind):
-    if kind != "tls":
+def connect(port, scenario):
+    if not scenario.is_encrypted:
         return http.client.HTTPConnection("127.0.0.1", port, timeout=10)
     trusting = ssl._create_unverified_context()  # noqa: S323: it is our own
     return http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=trusting)
 
 
-def probe_answer(port, kind, path):
+def probe_answer(port, scenario):
     """Compares one whole response with the backend's content: a fast proxy with wrong responses
     does not count.
     """
-    connection = connect(port, kind)
+    path = scenario.path
+    connection = connect(port, scenario)
     try:
-        # The key is for scenarios that route by it; others ignore it.
-        connection.request("GET", path, headers={"x-tenant": "t0"})
+        connection.request("GET", path)
         answer = connection.getresponse()
         body = answer.read()
     except (OSError, http.client.HTTPException) as error:
@@ -66,33 +62,6 @@ def run_wrk(bench, port, scenario, seconds):
         return result_of(client, seconds + WRK_GRACE_SECONDS)
 
 
-def run_wrks_in_turns(bench, ports, scenarios, seconds):
-    """Runs one client per port; one works at a time, and each for `seconds` in total."""
-    together = seconds * len(ports)
-    with ExitStack() as running:
-        clients = [
-            running.enter_context(running_wrk(bench, port, scenario, together))
-            for port, scenario in zip(ports, scenarios)
-        ]
-        take_turns(clients, together + WRK_GRACE_SECONDS)
-        results = [result_of(client, WRK_GRACE_SECONDS) for client in clients]
-    return [result | {"seconds": result["seconds"] / len(ports)} for result in results]
-
-
-def take_turns(clients, patience):
-    """Lets one client after the other work for a moment, until all have finished."""
-    for client in clients:
-        client.send_signal(signal.SIGSTOP)
-    deadline = time.monotonic() + patience
-    while waiting := [client for client in clients if client.poll() is None]:
-        if time.monotonic() > deadline:
-            raise BenchError(f"{len(waiting)} clients did not end")
-        for client in waiting:
-            client.send_signal(signal.SIGCONT)
-            time.sleep(TURN_SECONDS)
-            client.send_signal(signal.SIGSTOP)
-
-
 @contextmanager
 def running_wrk(bench, port, scenario, seconds):
     command = [
@@ -110,14 +79,7 @@ def running_wrk(bench, port, scenario, seconds):
     if scenario.close:
         command += ["-H", "Connection: close"]
     environment = {"PACED_RATE": str(scenario.rate)} if scenario.rate else {}
-    if scenario.tenants:
-        environment["TENANTS"] = str(scenario.tenants)
-    if scenario.upload:
-        environment["UPLOAD_BYTES"] = str(scenario.upload)
-    scheme = "http"
-    if scenario.kind == "tls":
-        scheme = "https"
-        environment["OPENSSL_CONF"] = str(HERE / "openssl.cnf")
+    scheme = "https" if scenario.is_encrypted else "http"
     command.append(f"{scheme}://127.0.0.1:{port}{scenario.path}")
     client = bench.stage.start(command, LOAD_CORE, subprocess.PIPE, environment)
     try:
@@ -139,57 +101,56 @@ def parse_wrk(output, complaint):
 
 
 def run_h2load(bench, port, scenario, seconds):
-    log = bench.stage.workdir / "h2load.log"
-    log.unlink(missing_ok=True)
     command = ["h2load", "--clients", scenario.connections, "--max-concurrent-streams"]
-    command += [scenario.streams, "--duration", f"{round(seconds * 1000)}ms", "--log-file", log]
-    command.append(f"https://127.0.0.1:{port}{scenario.path}")
-    client = bench.stage.start(command, LOAD_CORE, subprocess.PIPE)
+    command += [scenario.streams, "--duration", f"{round(seconds * 1000)}ms"]
+    command += ["--groups", "X25519", f"https://127.0.0.1:{port}{scenario.path}"]
     try:
-        output, complaint = client.communicate(timeout=seconds + WRK_GRACE_SECONDS)
-    finally:
-        bench.stage.stop(client)
-    # Columns: time of the request, status, microseconds until the end of the response.
-    rows = [line.split("\t") for line in log.read_text().splitlines()]
-    if client.returncode != 0 or not rows:
-        raise BenchError(f"h2load failed: {output[-500:]} {complaint[-500:]}")
-    took = sorted(int(row[2]) for row in rows)
+        output = output_of(bench, command, seconds, grace=3)
+    except subprocess.TimeoutExpired:
+        # h2load never ends if a connection is still being opened when the time is over.
+        return {"requests": 0, "seconds": seconds, "errors": 0}
+    found = re.search(r"(\d+) succeeded, (\d+) failed", output)
+    if not found or "Application protocol: h2" not in output:
+        raise BenchError(f"h2load did not use HTTP/2: {output[-500:]}")
+    return {"requests": int(found[1]), "seconds": seconds, "errors": int(found[2])}
+
+
+def run_http3(bench, port, scenario, seconds):
+    options = ["http3", f"https://127.0.0.1:{port}{scenario.path}", "--streams", scenario.streams]
+    return run_weir_bench(bench, options + ["--close"] * scenario.close, scenario, seconds)
+
+
+def run_paced(bench, port, scenario, seconds):
+    """An open loop: latency counts from when a request was due."""
+    options = ["http", f"http://127.0.0.1:{port}{scenario.path}", "--rate", scenario.rate]
+    return run_weir_bench(bench, options, scenario, seconds)
+
+
+def run_weir_bench(bench, options, scenario, seconds):
+    command = [bench.weir, "bench", *options, "--connections", scenario.connections]
+    report = json.loads(output_of(bench, [*command, "--duration", seconds, "--json"], seconds))
+    requests, connections = report["requests"], report["connections"]
+    errors = [*requests["errors"].values(), *connections["errors"].values(), requests["unfinished"]]
     return {
-        "requests": len(rows),
-        "seconds": seconds,
-        "p50_us": took[len(took) // 2],
-        "p99_us": took[len(took) * 99 // 100],
-        "p999_us": took[len(took) * 999 // 1000],
-        "errors": 0,
-        "status_errors": sum(row[1] != "200" for row in rows),
+        "requests": requests["answered"],
+        "seconds": report["seconds"],
+        "p50_us": report["latency_us"].get("p50"),
+        "p99_us": report["latency_us"].get("p99"),
+        "errors": sum(errors) + (connections["closed_idle"] if scenario.streams == 0 else 0),
+        "status_errors": requests["answered"] - requests["statuses"].get("200", 0),
     }
 
 
-def run_both_ends(bench, port, scenario, seconds, warmup=0):
-    """`weir bench`, which also acts as the backend and answers its requests as they arrive."""
-    command = [bench.weir, "bench", "http", f"http://127.0.0.1:{port}{scenario.path}"]
-    command += ["--connections", scenario.connections]
-    command += ["--rate", scenario.rate] if scenario.rate else []
-    command += ["--duration", seconds + warmup, "--warmup", warmup]
-    command += ["--backend", f"127.0.0.1:{CLIENT_PORT}", "--json"]
+def output_of(bench, command, seconds, grace=25):
+    """Runs a client that takes about `seconds`."""
     client = bench.stage.start(command, LOAD_CORE, subprocess.PIPE)
     try:
-        output, complaint = client.communicate(timeout=seconds + WRK_GRACE_SECONDS)
+        output, complaint = client.communicate(timeout=seconds + grace)
     finally:
         bench.stage.stop(client)
     if client.returncode != 0:
-        raise BenchError(f"weir bench failed: {complaint[-500:]}")
-    told = json.loads(output)
-    requests, latency = told["requests"], told["latency_us"]
-    return {
-        "requests": requests["answered"],
-        "seconds": told["seconds"] + warmup,
-        "p50_us": latency["p50"],
-        "p99_us": latency["p99"],
-        "p999_us": latency["p99.9"],
-        "errors": sum(requests["errors"].values()) + requests["unfinished"],
-        "status_errors": requests["answered"] - requests["statuses"].get("200", 0),
-    }
+        raise BenchError(f"{command[0]} failed: {output[-500:]} {complaint[-500:]}")
+    return output
 
 
 class Scraping:
@@ -240,14 +201,22 @@ def scrape(port):
 def run_download(bench, port, scenario, seconds):
     size = BODY_BYTES[scenario.path]
     command = [sys.executable, HERE / "download.py", port, scenario.path, size, seconds]
-    client = bench.stage.start(command, LOAD_CORE, subprocess.PIPE)
-    try:
-        output, complaint = client.communicate(timeout=seconds + 60)
-    finally:
-        bench.stage.stop(client)
-    if client.returncode != 0:
-        raise BenchError(f"download failed: {complaint[-500:]}")
-    return json.loads(output)
+    return json.loads(output_of(bench, command, seconds))
+
+
+def run_handshakes(bench, port, scenario, seconds):
+    command = [sys.executable, "-B", HERE / "handshakes.py", port, scenario.connections, seconds]
+    return json.loads(output_of(bench, command, seconds))
+
+
+CLIENTS = {
+    "handshakes": run_handshakes,
+    "requests": run_wrk,
+    "streams": run_h2load,
+    "quic": run_http3,
+    "paced": run_paced,
+    "bulk": run_download,
+}
 
 
 class IdleConnections:
@@ -255,7 +224,8 @@ class IdleConnections:
 
     def __init__(self, stage, port, scenario):
         self.stage = stage
-        command = [sys.executable, HERE / "hold_idle.py", port, scenario.connections, scenario.kind]
+        protocol = "h2" if scenario.streams else scenario.kind
+        command = [sys.executable, HERE / "hold_idle.py", port, scenario.connections, protocol]
         self.client = stage.start(command, LOAD_CORE, subprocess.PIPE, stdin=subprocess.PIPE)
 
     def __enter__(self):

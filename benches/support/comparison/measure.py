@@ -1,138 +1,142 @@
-"""One cell of the table: one proxy under one scenario, for one turn.
+"""One proxy under one scenario, for one turn.
 
-A wrong response, a socket error or a lost log line is a fault of the cell, and a cell with faults
-meets no target.
+A wrong response, a socket error or a lost log line is an error, because a proxy that skips work would
+look fast.
 """
 
+import math
 import time
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
 
 from . import cpu
-from .backend import BODY_BYTES
-from .host import LOAD_CORE, PROXY_CORE
-from .load import IdleConnections
-from .scenarios import CPU, IDLE_BYTES
+from .backend import BODY_BYTES, count_requests
+from .host import LOAD_CORE, PROXY_CORE, BenchError
+from .load import IdleConnections, run_http3
 from .stage import Stage
 
+# The time for a client to connect, as a share of a turn, and the connections that it is enough for.
+LEAD_SHARE, CONNECTIONS_A_LEAD = 0.4, 250
+TAIL_SECONDS = 0.03
 SETTLE_SECONDS = 1.0
-# If others use more than this share of either core, the cell is marked as disturbed.
+IDLE_HTTP3_SECONDS = 3
+# If others use more than this share of either core, the turn is marked as disturbed.
 FOREIGN_SHARE_MAX = 0.15
 LOG_LINES_SHARE_MIN = 0.999
 
 
 @dataclass(frozen=True)
 class Bench:
-    """Settings shared by all cells of a run."""
+    """Settings shared by all turns of a run."""
 
     stage: Stage
     wrk: str
     backend_pid: int
     seconds: float
     warmup: float
-    weir: str | None = None  # its generator is both client and backend
+    weir: str | None = None  # for `weir bench`
 
 
-def measure_work(bench, proxy_pids, scenario, run):
-    """Returns a cell for each proxy; run returns the result of each proxy's client."""
-    time_wait, neighbours = cpu.count_time_wait(), Neighbours(proxy_pids, bench.backend_pid)
-    before = [cpu.read_cpu(pid) for pid in proxy_pids]
-    results = run()
-    spent = [cpu.read_cpu(pid).since(earlier) for pid, earlier in zip(proxy_pids, before)]
-    shared = neighbours.shares() | {"time_wait_before": time_wait}
-    return [
-        figures(result, used, pid, scenario) | shared
-        for result, used, pid in zip(results, spent, proxy_pids)
-    ]
+def measure_work(bench, pid, scenario, run):
+    """Returns the result of `run`, which takes a duration, and the proxy's CPU for each request.
 
+    Only the middle of the turn counts, with the requests that the backends receive meanwhile.
+    Otherwise the handshakes at the start of a short turn would be a large part of the figure.
+    """
+    neighbours = Neighbours(pid, bench.backend_pid)
+    pids = cpu.process_tree(pid)
 
-def figures(result, spent, pid, scenario):
-    done = max(result["requests"], 1)
-    return {
-        **result,
-        "rps": result["requests"] / result["seconds"],
-        CPU: spent.total_us() / done,
-        "user_us": spent.total_us() * spent.user_share() / done,
-        "system_us": spent.total_us() * (1 - spent.user_share()) / done,
-        "cpu_us_by_schedstat": spent.scheduled_us / done,
-        "cpu_us_by_ticks": (spent.user_us + spent.system_us) / done,
-        "core_share": spent.total_us() / 1e6 / result["seconds"],
-        "resident_bytes": cpu.read_memory(pid).resident,
-        "faults": faults_of(result, scenario),
+    def read():
+        return count_requests(), cpu.read_cpu_of(pids)
+
+    first = read()
+    if scenario.load == "bulk":
+        # A download takes too long to be counted when it begins.
+        result, last = run(bench.seconds), read()
+    else:
+        lead = bench.seconds * LEAD_SHARE * max(1, scenario.connections / CONNECTIONS_A_LEAD)
+        with ThreadPoolExecutor(1) as thread:
+            client = thread.submit(run, round(lead + bench.seconds + TAIL_SECONDS, 3))
+            time.sleep(lead)
+            while count_requests() < first[0] + 2 * scenario.connections and not client.done():
+                time.sleep(0.02)
+            first = read()
+            time.sleep(bench.seconds)
+            last = read()
+        result = client.result()
+    check_result(result, scenario)
+    # One of them asked for the count.
+    requests = last[0] - first[0] - 1
+    is_valid = requests > 0 and result["requests"] > 0
+    return result | {
+        "cpu_us": last[1].since(first[1]).total_us() / requests if is_valid else None,
+        "disturbed": neighbours.share() > FOREIGN_SHARE_MAX,
     }
 
 
 class Neighbours:
-    """Measures how much of each core was used by processes other than the proxies, the backend and
+    """Measures how much of each core was used by processes other than the proxy, the backend and
     the clients.
     """
 
-    def __init__(self, proxy_pids, backend_pid):
-        self.proxy_pids, self.backend_pid = proxy_pids, backend_pid
+    def __init__(self, proxy_pid, backend_pid):
+        self.proxy_pid, self.backend_pid = proxy_pid, backend_pid
         self.before = self.read()
 
     def read(self):
         proxy_core, load_core = cpu.read_core(PROXY_CORE), cpu.read_core(LOAD_CORE)
-        proxies_us = sum(cpu.read_cpu(pid).total_us() for pid in self.proxy_pids)
+        proxy_us = cpu.read_cpu(self.proxy_pid).total_us()
         load_us = cpu.read_cpu(self.backend_pid).total_us() + cpu.own_and_ended_children_us()
         return (
             time.monotonic() * 1e6,
-            proxy_core.busy_us - proxies_us,
+            proxy_core.busy_us - proxy_us,
             load_core.busy_us - load_us,
             proxy_core.stolen_us + load_core.stolen_us,
         )
 
-    def shares(self):
-        elapsed_us, proxy_core_us, load_core_us, stolen_us = (
-            after - before for after, before in zip(self.read(), self.before)
-        )
-        shares = {
-            "foreign_share_proxy_core": max(0.0, proxy_core_us / elapsed_us),
-            "foreign_share_load_core": max(0.0, load_core_us / elapsed_us),
-            "stolen_share": stolen_us / elapsed_us,
-        }
-        return {**shares, "disturbed": max(shares.values()) > FOREIGN_SHARE_MAX}
+    def share(self):
+        elapsed_us, *foreign_us = (after - before for after, before in zip(self.read(), self.before))
+        return max(foreign_us) / elapsed_us
 
 
-def faults_of(result, scenario):
-    """Returns the faults that invalidate the results."""
-    faults = []
-    if result["errors"]:
-        faults.append(f"{result['errors']} socket errors")
-    if result.get("status_errors"):
-        faults.append(f"{result['status_errors']} error answers")
-    if not result["requests"]:
-        faults.append("no request done")
-    elif "bytes" in result and result["bytes"] / result["requests"] < BODY_BYTES[scenario.path]:
-        faults.append("answers shorter than the body")
-    return faults
+def check_result(result, scenario):
+    if result["errors"] or result.get("status_errors"):
+        raise BenchError(f"{result['errors']} errors, {result.get('status_errors', 0)} error responses")
+    if result.get("bytes", math.inf) < result["requests"] * BODY_BYTES[scenario.path]:
+        raise BenchError("responses shorter than the body")
 
 
-def check_log(cell, access_log, requests):
+def check_log(access_log, requests):
     with open(access_log, "rb") as log:
         lines = sum(piece.count(b"\n") for piece in iter(lambda: log.read(1 << 20), b""))
-    cell["log_lines_per_request"] = lines / max(requests, 1)
-    if cell["log_lines_per_request"] < LOG_LINES_SHARE_MIN:
-        cell["faults"].append(
-            f"only {cell['log_lines_per_request']:.1%} of the requests were logged"
-        )
+    access_log.unlink()
+    if lines < requests * LOG_LINES_SHARE_MIN:
+        raise BenchError(f"only {lines / requests:.1%} of the requests were logged")
 
 
 def measure_idle(bench, pid, port, scenario):
-    """User memory per additional idle connection of a warm proxy."""
+    """Returns the anonymous memory of a warm proxy, without and with the idle connections."""
     time.sleep(SETTLE_SECONDS)
-    before = cpu.read_memory(pid)
+    before = cpu.read_memory(pid).anonymous
+    if scenario.kind == "quic":
+        return before, memory_with_idle_http3(bench, pid, port, scenario)
     with IdleConnections(bench.stage, port, scenario) as idle:
         time.sleep(SETTLE_SECONDS)
-        after = cpu.read_memory(pid)
-        closed = idle.count_closed()
-    held = max(idle.held, 1)
-    missing = scenario.connections - idle.held + closed
-    return {
-        "connections": idle.held,
-        IDLE_BYTES: (after.anonymous - before.anonymous) / held,
-        "resident_per_connection": (after.resident - before.resident) / held,
-        "resident_bytes": after.resident,
-        "anonymous_bytes_before": before.anonymous,
-        "faults": [f"{missing} connections refused or closed"] if missing else [],
-        "disturbed": False,
-    }
+        after = cpu.read_memory(pid).anonymous
+        missing = scenario.connections - idle.held + idle.count_closed()
+    if missing:
+        raise BenchError(f"{missing} connections refused or closed")
+    return before, after
+
+
+def memory_with_idle_http3(bench, pid, port, scenario):
+    """The client does not say when it has connected, so the reading a second before its end counts."""
+    readings = []
+    with ThreadPoolExecutor(1) as thread:
+        client = thread.submit(run_http3, bench, port, replace(scenario, streams=0), IDLE_HTTP3_SECONDS)
+        while not client.done():
+            readings.append((time.monotonic(), cpu.read_memory(pid).anonymous))
+            time.sleep(0.1)
+    if errors := client.result()["errors"]:
+        raise BenchError(f"{errors} connections refused or closed")
+    return [memory for at, memory in readings if at < readings[-1][0] - SETTLE_SECONDS][-1]

@@ -1,9 +1,8 @@
-"""The ratio of two proxies, round by round.
+"""Medians with confidence intervals, and the ratio of two proxies round by round.
 
 In every round both are measured within seconds of each other, so drift of the machine affects both,
-and their ratio is more stable than either value. The result is the median of these ratios, with a
-confidence interval: the order statistics that hold the true median with at least 95 % (binomial, no
-distribution assumed).
+and their ratio is more stable than either value. An interval consists of the order statistics that
+contain the true median with at least 95 % (binomial, no distribution assumed).
 """
 
 from math import comb
@@ -12,20 +11,18 @@ from statistics import median
 CONFIDENCE = 0.95
 
 
-def ratios(own_cells, peer_cells, measure):
-    """One ratio for each round in which both were measured; disturbed rounds only if all are."""
-    pairs = [
-        (own, peer)
-        for own, peer in zip(own_cells, peer_cells)
-        if own.get(measure) is not None and peer.get(measure)
-    ]
-    undisturbed = [p for p in pairs if not (p[0]["disturbed"] or p[1]["disturbed"])]
-    return [own[measure] / peer[measure] for own, peer in undisturbed or pairs]
+def ratios(own, peer):
+    """Returns one ratio for each round in which both have a value."""
+    return [mine / theirs for mine, theirs in zip(own, peer) if mine is not None and theirs]
 
 
 def middle(values):
-    """Returns (median, low, high); with too few rounds the interval is the whole range."""
-    ordered = sorted(values)
+    """Returns (median, low, high), or None without values. With fewer than six, the interval is
+    their whole range and less certain.
+    """
+    ordered = sorted(value for value in values if value is not None)
+    if not ordered:
+        return None
     cut = outer_ranks(len(ordered))
     return median(ordered), ordered[cut], ordered[-1 - cut]
 

@@ -4,56 +4,38 @@ The proxies run from the first round to the last and take their turns in a new o
 turns can be short, and the slower first second of a process does not count. Only memory scenarios
 start a new process for each round, because freed memory may stay allocated.
 
-A proxy that fails is marked and measured further; if it cannot even start, the others are measured.
+If a proxy fails, its row says why, and the others are still measured.
 """
 
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
-from .contestants import CLIENT_PORT, PORT_STEP, PORTS
+from .contestants import FIRST_PORT
 from .host import PROXY_CORE, BenchError
-from .load import (
-    Scraping,
-    probe_answer,
-    run_both_ends,
-    run_download,
-    run_h2load,
-    run_wrk,
-    run_wrks_in_turns,
-)
+from .load import CLIENTS, probe_answer
 from .measure import check_log, measure_idle, measure_work
+from .paired import middle
+from .report import Row
 from .stage import tail_of
 
 FAILURES = (BenchError, OSError, subprocess.SubprocessError)
-IDLE_WARMUP_CONNECTIONS = 64
-# Memory measurements have little noise.
-IDLE_ROUNDS_MAX = 3
-# With more connections a turn is longer, or it would measure how long they take to open.
-CONNECTIONS_A_TURN = 250
-# Long enough for thousands of requests, short enough that a host that takes a core away for some
-# milliseconds spoils one turn of many.
-LATENCY_TURNS = 4
-LATENCY_TURN_SECONDS = 0.2
-LATENCY_WARMUP_SECONDS = 0.05
 
 
-@dataclass(frozen=True)
+@dataclass
 class Proxy:
     """A running proxy."""
 
-    contestant: object
+    name: str
     process: subprocess.Popen
     port: int
     output: Path
     access_log: Path
-
-    @property
-    def name(self):
-        return self.contestant.name
+    # Responses so far, including those of the warm-up.
+    requests: int = 0
+    turns: list = field(default_factory=list)
 
     @property
     def pid(self):
@@ -68,143 +50,99 @@ class Proxy:
 @contextmanager
 def proxy_on_stage(bench, contestant, scenario, place=0):
     """Gives proxies that run at the same time separate directories and ports."""
-    workdir = bench.stage.workdir / f"proxy-{place}"
-    workdir.mkdir(exist_ok=True)
-    workdir.chmod(0o755)  # nginx's worker runs as another user
-    port = PORTS[scenario.kind] + place * PORT_STEP
-    backend = {"backend_port": CLIENT_PORT} if scenario.answers_itself else {}
-    launch = contestant.launch(scenario.kind, workdir, port, **backend)
+    port = FIRST_PORT + place
+    launch = contestant.launch(scenario, bench.stage.folder(f"proxy-{place}"), port)
     launch.access_log.unlink(missing_ok=True)
-    process = bench.stage.start_listening(
-        launch.argv, PROXY_CORE, launch.output, port, launch.environment
-    )
+    process = bench.stage.start_listening(launch.argv, PROXY_CORE, launch.output, port)
     try:
-        yield Proxy(contestant, process, port, launch.output, launch.access_log)
+        probe_answer(port, scenario)
+        yield Proxy(contestant.name, process, port, launch.output, launch.access_log)
     finally:
         bench.stage.stop(process)
 
 
-def measure_scenario(bench, line_up, scenario, rounds):
-    """Returns {proxy: its cells}: one per round, or more if a round has many short turns."""
-    if scenario.load == "idle":
-        alone = partial(measure_alone, bench, scenario)
-        few = min(rounds, IDLE_ROUNDS_MAX)
-        return {c.name: [attempt(alone, c) for _ in range(few)] for c in line_up}
-    cells = {contestant.name: [] for contestant in line_up}
-    with ExitStack() as running:
-        proxies = start_all(running, bench, line_up, scenario, cells)
-        warmed = {p.name: attempt(partial(warm_up, bench, scenario), p) for p in proxies}
-        for name in (name for name, result in warmed.items() if "faults" in result):
-            cells[name].append(warmed[name])
-        measure_round = measure_together if scenario.together else measure_in_turn
-        turns = rounds * (LATENCY_TURNS if scenario.load == "latency" else 1)
-        for index in range(turns if proxies else 0):
-            first = index % len(proxies)
-            ordered = proxies[first:] + proxies[:first]
-            for name, cell in measure_round(bench, scenario, ordered).items():
-                cells[name].append(cell)
-    # After they have exited, all buffers are flushed.
-    for proxy in (proxy for proxy in proxies if proxy.contestant.logs(scenario.kind)):
-        own = cells[proxy.name]
-        requests = sum(cell.get("requests", 0) for cell in [warmed[proxy.name], *own])
-        check_log(own[-1], proxy.access_log, requests)
-    return cells
-
-
-def attempt(action, whom):
-    """Returns the result of the action, or a cell that describes the error."""
+@contextmanager
+def noting(faults, name):
+    """Records an error of the block as the fault of a proxy."""
     try:
-        return action(whom)
+        yield
     except FAILURES as error:
-        return failed_cell(error)
+        faults.setdefault(name, " ".join(str(error).split())[:400])
 
 
-def failed_cell(error):
-    return {"faults": [" ".join(str(error).split())], "disturbed": False}
+def in_turns(items, rounds):
+    """Yields each item once in each round; each round begins with the next one."""
+    for index in range(rounds if items else 0):
+        first = index % len(items)
+        yield from items[first:] + items[:first]
 
 
-def start_all(running, bench, line_up, scenario, cells):
-    """Returns the proxies that start; they run as long as the stack is open."""
-    proxies = []
-    for place, contestant in enumerate(line_up):
-        try:
-            proxy = proxy_on_stage(bench, contestant, scenario, place)
-            proxies.append(running.enter_context(proxy))
-        except FAILURES as error:
-            cells[contestant.name].append(failed_cell(error))
-    return proxies
-
-
-def warm_up(bench, scenario, proxy):
-    """Warms up: start, first allocations and filling the upstream pool do not count."""
-    if not scenario.answers_itself:  # the backend is up only together with the client
-        probe_answer(proxy.port, scenario.kind, scenario.path)
-    return run_turn(bench, scenario, proxy, bench.warmup)
-
-
-def run_turn(bench, scenario, proxy, seconds, **options):
-    runs = {"bulk": run_download, "requests": run_wrk, "streams": run_h2load}
-    run = runs.get(scenario.load, run_both_ends)
-    result = run(bench, proxy.port, asked_of(proxy, scenario), seconds, **options)
+def run_turn(bench, scenario, proxy, seconds):
+    result = CLIENTS[scenario.load](bench, proxy.port, scenario, seconds)
     proxy.require_alive()
+    proxy.requests += result["requests"]
     return result
 
 
-def asked_of(proxy, scenario):
-    """Limits the number of keys to those the proxy knows."""
-    known = getattr(proxy.contestant, "tenants", None)
-    if scenario.tenants is None or known is None:
-        return scenario
-    return replace(scenario, tenants=min(scenario.tenants, known))
+def measure_load(bench, contestants, scenario, rounds):
+    """Returns the rows of a scenario with traffic."""
+    variants = [variant for contestant in contestants for variant in contestant.variants(scenario)]
+    proxies, faults = [], {}
+    with ExitStack() as running:
+        for place, variant in enumerate(variants):
+            with noting(faults, variant.name):
+                proxy = running.enter_context(proxy_on_stage(bench, variant, scenario, place))
+                run_turn(bench, scenario, proxy, bench.warmup)
+                proxies.append(proxy)
+        for proxy in in_turns(proxies, rounds):
+            if proxy.name not in faults:
+                with noting(faults, proxy.name):
+                    run = partial(run_turn, bench, scenario, proxy)
+                    proxy.turns.append(measure_work(bench, proxy.pid, scenario, run))
+    # After they have exited, all buffers are flushed.
+    for proxy in proxies:
+        with noting(faults, proxy.name):
+            if not any(turn["cpu_us"] for turn in proxy.turns):
+                raise BenchError("no request in any turn")
+            if scenario.logs:
+                check_log(proxy.access_log, proxy.requests)
+    measured = [proxy for proxy in proxies if proxy.name not in faults]
+    return rows_of(scenario, measured, faults)
 
 
-def measure_in_turn(bench, scenario, proxies):
-    return {proxy.name: attempt(partial(measure_turn, bench, scenario), proxy) for proxy in proxies}
+def rows_of(scenario, proxies, faults):
+    # Of the variants of a proxy, the one with the least CPU comes last and stays.
+    ordered = sorted(proxies, key=lambda proxy: -middle(turn["cpu_us"] for turn in proxy.turns)[0])
+    turns = {proxy.name: proxy.turns for proxy in ordered}
+
+    def row(unit, key, divisor=1):
+        values = {name: [turn[key] and turn[key] / divisor for turn in own] for name, own in turns.items()}
+        return Row(scenario.label, unit, values, faults=faults, remark=remark)
+
+    marks = [turn["disturbed"] for own in turns.values() for turn in own]
+    # A median withstands a few disturbed turns.
+    is_disturbed = 4 * sum(marks) > len(marks)
+    remark = f"other programs disturbed {sum(marks)} of {len(marks)} turns" if is_disturbed else ""
+    if scenario.load == "bulk":
+        return [row("ms of CPU", "cpu_us", 1000)]
+    rows = [row("µs of CPU per request", "cpu_us")]
+    if scenario.load == "paced":
+        rows += [row("median latency, µs", "p50_us"), row("p99 latency, µs", "p99_us")]
+    return rows
 
 
-def measure_turn(bench, scenario, proxy):
-    is_short = scenario.load == "latency"
-    if is_short:
-        seconds, options = LATENCY_TURN_SECONDS, {"warmup": LATENCY_WARMUP_SECONDS}
-    else:
-        seconds = bench.seconds * max(1, scenario.connections // CONNECTIONS_A_TURN)
-        options = {}
-    run = partial(run_turn, bench, scenario, proxy, seconds, **options)
-    [cell] = measure_work(bench, [proxy.pid], scenario, lambda: [run()])
-    # Short turns are never marked as disturbed: calm.py selects the undisturbed ones.
-    return cell | {"disturbed": False} if is_short else cell
-
-
-def measure_together(bench, scenario, proxies):
-    """Loads all proxies at the same time, or in very short turns."""
-    pids = [proxy.pid for proxy in proxies]
-    try:
-        with ExitStack() as scraping:
-            for port in filter(None, (p.contestant.scraped_at(scenario.kind) for p in proxies)):
-                scraping.enter_context(Scraping(port))
-            cells = measure_work(bench, pids, scenario, partial(load_all, bench, scenario, proxies))
-        for proxy in proxies:
-            proxy.require_alive()
-    except FAILURES as error:
-        cells = [failed_cell(error)] * len(proxies)
-    return {proxy.name: cell for proxy, cell in zip(proxies, cells)}
-
-
-def load_all(bench, scenario, proxies):
-    ports = [proxy.port for proxy in proxies]
-    asked = [asked_of(proxy, scenario) for proxy in proxies]
-    if scenario.in_turns:
-        return run_wrks_in_turns(bench, ports, asked, bench.seconds)
-    with ThreadPoolExecutor(len(proxies)) as clients:
-        return list(clients.map(partial(run_wrk, bench, seconds=bench.seconds), ports, asked))
-
-
-def measure_alone(bench, scenario, contestant):
-    """Measures the memory of a newly started process."""
-    with proxy_on_stage(bench, contestant, scenario) as proxy:
-        probe_answer(proxy.port, scenario.kind, scenario.path)
-        few = replace(scenario, connections=IDLE_WARMUP_CONNECTIONS)
-        run_wrk(bench, proxy.port, few, bench.warmup)
-        cell = measure_idle(bench, proxy.pid, proxy.port, scenario)
-        proxy.require_alive()
-        return cell
+def measure_memory(bench, contestants, scenario, rounds):
+    """Returns the rows of a scenario with idle connections."""
+    each = Row(f"{scenario.label}, {scenario.connections:,} idle connections", "KiB for each")
+    rows = [each]
+    if scenario.kind == "l7":
+        rows.insert(0, Row("HTTP, before the connections", "MiB", faults=each.faults))
+    for contestant in in_turns(contestants, rounds):
+        with noting(each.faults, contestant.name), proxy_on_stage(bench, contestant, scenario) as proxy:
+            load = "quic" if scenario.kind == "quic" else "streams" if scenario.streams else "requests"
+            run_turn(bench, replace(scenario, load=load, connections=16), proxy, bench.warmup / 2)
+            before, after = measure_idle(bench, proxy.pid, proxy.port, scenario)
+            each.add(contestant.name, (after - before) / scenario.connections / 1024)
+            if scenario.kind == "l7":
+                rows[0].add(contestant.name, before / 2**20)
+    return rows

@@ -46,6 +46,12 @@ class Stage:
         shutil.rmtree(self.workdir, ignore_errors=True)
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
+    def folder(self, name):
+        path = self.workdir / name
+        path.mkdir(exist_ok=True)
+        path.chmod(0o755)  # nginx's worker runs as another user
+        return path
+
     def start(self, argv, core, output, environment=None, **options):
         """`output` is a path for stdout and stderr, or subprocess.PIPE for stdout alone."""
         command = ["taskset", "-c", str(core), *map(str, argv)]

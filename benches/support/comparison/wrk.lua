@@ -2,8 +2,7 @@
 -- PACED_RATE=N in the environment limits all connections together to N requests a second: each
 -- response is followed by a pause until the next free slot of a common clock. Slots are whole
 -- milliseconds, so N/1000 requests are sent together. Without it wrk sends as fast as responses
--- arrive, and this script costs nothing per request. TENANTS=N gives each request one of N random
--- values of x-tenant. UPLOAD_BYTES=N gives each request a body of N bytes.
+-- arrive, and this script costs nothing per request.
 
 local rate = tonumber(os.getenv("PACED_RATE") or "")
 
@@ -24,29 +23,6 @@ if rate then
         next_slot_ms = math.max(next_slot_ms + slot_ms, now_ms)
         return math.floor(next_slot_ms - now_ms + 0.5)
     end
-end
-
-local tenants = tonumber(os.getenv("TENANTS") or "")
-
-if tenants then
-    local requests = {}
-
-    function init(arguments)
-        for tenant = 0, tenants - 1 do
-            requests[tenant] = wrk.format("GET", nil, { ["x-tenant"] = "t" .. tenant })
-        end
-    end
-
-    function request()
-        return requests[math.random(0, tenants - 1)]
-    end
-end
-
-local upload = tonumber(os.getenv("UPLOAD_BYTES") or "")
-
-if upload then
-    wrk.method = "POST"
-    wrk.body = string.rep("x", upload)
 end
 
 function done(summary, latency, requests)

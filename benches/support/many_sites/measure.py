@@ -13,25 +13,19 @@ from pathlib import Path
 from changing import request_of
 from comparison import cpu
 from comparison.host import BenchError
+from comparison.report import Row
+from comparison.rounds import in_turns, noting
 
-from .proxies import ADMIN_PORT, GROUPS, PORT, TUNNEL_PORT
+from .proxies import ADMIN_PORT, GROUPS, PORT, TUNNEL_PORT, WAYS
 
 SITES = 5_000
-SINGLE_CHANGES = 9
-TUNNELS = 100
+SINGLE_CHANGES = 3
+# nginx keeps a worker of 150 MB for each.
+TUNNELS = 20
 REQUESTS_PER_SECOND = 2_000
-LIVE_SECONDS_MAX = 120
+LIVE_SECONDS_MAX = 30
 # With more than 32, the admin interface closes connections after each response.
 CLIENTS = 30
-
-COLUMNS = (
-    "5,000 sites live",
-    "one more",
-    "100 a second: live after",
-    "p99 of traffic at rest, meanwhile",
-    "requests failed or not sent in time",
-    "100 changes with open tunnels",
-)
 
 
 def connect(host, fields=""):
@@ -67,7 +61,7 @@ def start_traffic(stage, weir, seconds):
 
 def result_of(traffic):
     """Returns the p99 in milliseconds, and the number of requests that failed."""
-    result = json.loads(traffic.communicate(timeout=LIVE_SECONDS_MAX)[0])
+    result = json.loads(traffic.communicate(timeout=4 * LIVE_SECONDS_MAX)[0])
     requests = result["requests"]
     statuses = (count for code, count in requests["statuses"].items() if code not in ("0", "200"))
     failed = sum(requests["errors"].values()) + requests["unsent"] + sum(statuses)
@@ -89,7 +83,7 @@ def add_at_rate(proxy, per_second, seconds):
 
 
 def memory_with_tunnels(proxy):
-    """Opens a WebSocket before each change; returns the MiB (PSS) and processes of the proxy."""
+    """Opens a WebSocket before each change; returns the memory of the proxy in MiB (PSS)."""
     upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n"
     # The example of RFC 6455; HAProxy requires these fields.
     key = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
@@ -103,20 +97,34 @@ def memory_with_tunnels(proxy):
             server.recv(4096)
             server.sendall(f"HTTP/1.1 101 Switching Protocols\r\n{upgrade}{accept}\r\n".encode())
             if not client.recv(4096).startswith(b"HTTP/1.1 101"):
-                raise BenchError(f"{proxy.name} opens no tunnel")
+                raise BenchError("it opens no tunnel")
             seconds_to_add(proxy, f"tunnel{number}.example")
         processes = cpu.process_tree(proxy.process.pid)
         lines = (Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in processes)
         kib = sum(int(text.partition("\nPss:")[2].split()[0]) for text in lines if text)
-        return kib / 1024, len(processes)
+        return kib / 1024
 
 
-def duration(seconds):
-    return f"{seconds:.2f} s" if seconds >= 0.1 else f"{seconds * 1000:.1f} ms"
+def compare(bench, contestants, rounds):
+    """Returns the rows of the comparison with the peers."""
+    rows, faults = {}, {"API": {}, "reload": {}}
+    seconds = max(1, round(8 * bench.seconds))
+    ways = [(contestant, *way) for contestant in contestants for way in WAYS[contestant.tool].items()]
+    for contestant, way, kind in in_turns(ways, rounds):
+        with noting(faults[way], contestant.name):
+            figures = change_sites(kind(bench.stage, contestant.binary), bench.weir, seconds)
+            for index, (label, unit, value) in enumerate(figures):
+                # Both ways load the first 5,000 from the file.
+                if index > 0 or way == "reload":
+                    row = Row(f"{label}, by {way}", unit, faults=faults[way])
+                    rows.setdefault((index, way), row).add(contestant.name, value)
+    if not rows:
+        raise BenchError(f"no proxy could be changed: {faults}")
+    return [rows[key] for key in sorted(rows)]
 
 
-def compare(proxy, weir):
-    """Returns the cells of `COLUMNS` for one proxy."""
+def change_sites(proxy, weir, seconds):
+    """Returns label, unit and value of each figure of one round."""
     proxy.start()
     try:
         wait_until_live("127.0.0.1")
@@ -124,21 +132,20 @@ def compare(proxy, weir):
         proxy.load(SITES)
         loaded = wait_until_live("last.example") - began
         single = [seconds_to_add(proxy, f"single{n}.example") for n in range(SINGLE_CHANGES)]
-        at_rest, _ = result_of(start_traffic(proxy.stage, weir, 10))
-        traffic = start_traffic(proxy.stage, weir, 10)
-        delays = add_at_rate(proxy, 100, 10)
-        meanwhile, failed = result_of(traffic)
-        mib, processes = memory_with_tunnels(proxy)
+        traffic = start_traffic(proxy.stage, weir, seconds)
+        delays = add_at_rate(proxy, 100, seconds)
+        p99, failed = result_of(traffic)
+        mib = memory_with_tunnels(proxy)
     finally:
         proxy.stop()
-    return (
-        duration(loaded),
-        duration(statistics.median(single)),
-        duration(statistics.median(delays)),
-        f"{at_rest:.1f}, {meanwhile:.1f} ms",
-        str(failed),
-        f"{mib:,.0f} MiB, {processes} process{'es' if processes > 1 else ''}",
-    )
+    return [
+        ("5,000 sites", "ms until live", loaded * 1000),
+        ("one more site", "ms until live", statistics.median(single) * 1000),
+        ("100 sites a second", "ms until live", statistics.median(delays) * 1000),
+        ("100 sites a second", "p99 of traffic, ms", p99),
+        ("100 sites a second", f"requests failed or not sent, of {REQUESTS_PER_SECOND * seconds:,}", failed),
+        (f"{TUNNELS} changes with open WebSockets", "MiB", mib),
+    ]
 
 
 def change_of(number):

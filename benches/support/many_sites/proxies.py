@@ -36,8 +36,7 @@ class Proxy:
 
     def __init__(self, stage, program):
         self.stage, self.program = stage, program
-        self.folder = stage.workdir / type(self).__name__
-        self.folder.mkdir(exist_ok=True)
+        self.folder = stage.folder(type(self).__name__)
         self.file = self.folder / self.file_name
         self.sites, self.groups = {"127.0.0.1": "live", "tunnel.example": "tunnel"}, groups(0)
 
@@ -56,15 +55,13 @@ class Proxy:
         """Adds sites that lead to the group `live`."""
         self.sites |= dict.fromkeys(hosts, "live")
         write(self.file, self.text())
-        if self.reload_signal:
-            self.process.send_signal(self.reload_signal)
+        self.process.send_signal(self.reload_signal)
 
     def stop(self):
         self.stage.stop(self.process)
 
 
 class WeirReload(Proxy):
-    tool, name = "weir", "weir, reload"
     file_name = "weir.toml"
     more = ""
 
@@ -73,7 +70,7 @@ class WeirReload(Proxy):
 
     def text(self):
         head = f"""workers = 1
-admin = {{ address = "127.0.0.1:{ADMIN_PORT}", token = "{TOKEN}" }}
+admin = {{ address = "127.0.0.1:{ADMIN_PORT}", token = "{TOKEN}", unix = false }}
 {self.more}
 [[listener]]
 name = "web"
@@ -88,8 +85,6 @@ address = "127.0.0.1:{PORT}"
 
 
 class WeirApi(WeirReload):
-    name = "weir, API"
-
     def add(self, hosts):
         asker = Asker(ADMIN_PORT)
         for host in hosts:
@@ -98,7 +93,6 @@ class WeirApi(WeirReload):
 
 
 class HaproxyReload(Proxy):
-    tool, name = "haproxy", "HAProxy, reload"
     reload_signal = signal.SIGUSR2
 
     def command(self):
@@ -112,6 +106,7 @@ class HaproxyReload(Proxy):
     stats socket {self.folder}/admin level admin
 defaults
     mode http
+    option idle-close-on-response
     timeout connect 5s
     timeout client 1h
     timeout server 1h
@@ -127,8 +122,6 @@ frontend web
 
 
 class HaproxyApi(HaproxyReload):
-    name = "HAProxy, runtime API"
-
     def add(self, hosts):
         for host in hosts:
             with socket.socket(socket.AF_UNIX) as admin:
@@ -138,8 +131,6 @@ class HaproxyApi(HaproxyReload):
 
 
 class Nginx(Proxy):
-    tool, name = "nginx", "nginx, reload"
-
     def command(self):
         return [self.program, "-p", self.folder, "-e", "stderr", "-c", self.file]
 
@@ -148,7 +139,7 @@ class Nginx(Proxy):
         head = f"""daemon off; worker_processes 1; pid pid; events {{ }}
 http {{ access_log off; server_names_hash_max_size 32768; server_names_hash_bucket_size 128;
 {" ".join(f"{kind}_temp_path {kind};" for kind in kinds)}
-keepalive_requests 1000000; proxy_http_version 1.1; proxy_read_timeout 1h;
+keepalive_requests 1000000; keepalive_min_timeout 1s; proxy_http_version 1.1; proxy_read_timeout 1h;
 proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection;
 server {{ listen 127.0.0.1:{PORT} default_server; return 404; }}
 """
@@ -163,32 +154,9 @@ server {{ listen 127.0.0.1:{PORT} default_server; return 404; }}
         return "".join([head, *sites, *backends, "}\n"])
 
 
-class Traefik(Proxy):
-    tool, name = "traefik", "Traefik, file"
-    reload_signal = None
-    file_name = "sites.toml"
-
-    def command(self):
-        return [
-            self.program,
-            f"--entrypoints.web.address=127.0.0.1:{PORT}",
-            f"--providers.file.filename={self.file}",
-            # By default it applies changes every 2 s.
-            "--providers.providersthrottleduration=1ms",
-            "--global.checknewversion=false",
-        ]
-
-    def text(self):
-        sites = (
-            f'[http.routers.r{n}]\nrule = "Host(`{host}`)"\nservice = "{to}"\n'
-            for n, (host, to) in enumerate(self.sites.items())
-        )
-        backends = (
-            f'[[http.services.{name}.loadBalancer.servers]]\nurl = "http://{address}"\n'
-            for name, addresses in self.groups.items()
-            for address in addresses
-        )
-        return "".join([*sites, *backends])
-
-
-PROXIES = (WeirApi, WeirReload, HaproxyApi, HaproxyReload, Nginx, Traefik)
+# For each tool, how it gets a site by its API, if it has one, and by a reload.
+WAYS = {
+    "weir": {"API": WeirApi, "reload": WeirReload},
+    "haproxy": {"API": HaproxyApi, "reload": HaproxyReload},
+    "nginx": {"reload": Nginx},
+}
