@@ -23,9 +23,6 @@ use crate::support::bulk::Dice;
 /// The delay after a rejected change.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The delay between two changes.
-const BETWEEN: Duration = Duration::from_millis(10);
-
 /// The record of all changes, shared by all threads.
 pub struct Record {
     /// The expected content of each epoch.
@@ -109,14 +106,14 @@ impl<'a> Author<'a> {
         }
     }
 
-    /// Writes until `stop` is set.
-    pub fn write(mut self) {
+    /// Writes until `stop` is set, with this delay between two changes.
+    pub fn write(mut self, between: Duration) {
         while !self.stop.load(Ordering::Relaxed) {
             {
                 let _open = self.record.gate.read().unwrap();
                 self.change();
             }
-            std::thread::sleep(BETWEEN);
+            std::thread::sleep(between);
         }
     }
 
@@ -264,7 +261,7 @@ impl Told {
 }
 
 /// Increments one counter until `stop` is set, at every node in turn.
-pub fn count(stage: &Stage, record: &Record, counter: usize, stop: &AtomicBool) {
+pub fn count(stage: &Stage, record: &Record, counter: usize, between: Duration, stop: &AtomicBool) {
     let target = format!("/v1/groups/{}/backends/x", COUNTERS[counter]);
     let nodes = stage.nodes.iter().cycle().skip(counter);
     for (number, node) in (2_u64..).zip(nodes) {
@@ -285,7 +282,7 @@ pub fn count(stage: &Stage, record: &Record, counter: usize, stop: &AtomicBool) 
             record.counted.store(number, Ordering::SeqCst);
         }
         drop(open);
-        std::thread::sleep(if made { 10 * BETWEEN } else { PAUSE });
+        std::thread::sleep(if made { between } else { PAUSE });
     }
 }
 

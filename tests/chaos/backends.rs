@@ -1,42 +1,57 @@
-//! Backends that never fail: each answers every request with its name, with one thread per
-//! connection. Any failure is therefore caused by weir, etcd or the network.
+//! Backends that never fail, with one thread per connection. Any failure is therefore caused by
+//! weir, etcd or the network.
+//!
+//! A response has the name of the backend, the nonce of the request and its body. A WebSocket
+//! returns each message.
 
-use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::thread;
+use std::time::Duration;
 
-use crate::support::wire::find;
+use crate::connection::{frame, read_frame};
+use crate::support::Wire;
+use crate::support::websocket::accept_for;
+
+/// Longer than weir keeps an idle connection, so that a backend never closes one under a request.
+const IDLE_MAX: Duration = Duration::from_secs(3600);
 
 /// Starts a backend that listens until the process exits.
 pub fn start(at: IpAddr, name: String) -> SocketAddr {
     let listener = TcpListener::bind((at, 0)).unwrap();
     let address = listener.local_addr().unwrap();
-    let answer = format!(
-        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{name}",
-        name.len()
-    );
     thread::spawn(move || {
         while let Ok((stream, _)) = listener.accept() {
-            let answer = answer.clone();
-            thread::spawn(move || serve(stream, answer.as_bytes()));
+            let name = name.clone();
+            thread::spawn(move || serve(Wire::new(stream), &name));
         }
     });
     address
 }
 
-fn serve(mut stream: TcpStream, answer: &[u8]) {
-    let _ = stream.set_nodelay(true);
-    let (mut bytes, mut room) = (Vec::new(), [0; 4096]);
-    while let Ok(count) = stream.read(&mut room) {
-        if count == 0 {
+fn serve(mut wire: Wire, name: &str) {
+    wire.patient_for(IDLE_MAX);
+    while let Ok(request) = wire.read_request() {
+        if let Some(key) = request.field("sec-websocket-key") {
+            wire.try_send(format!(
+                "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+                 Sec-WebSocket-Accept: {}\r\n\r\n",
+                accept_for(key)
+            ));
+            while let Ok(message) = read_frame(&mut wire) {
+                wire.try_send(frame(&[name.as_bytes(), &message].concat(), false));
+            }
             return;
         }
-        bytes.extend_from_slice(&room[..count]);
-        while let Some(end) = find(&bytes, b"\r\n\r\n") {
-            bytes.drain(..end + 4);
-            if stream.write_all(answer).is_err() {
-                return;
-            }
-        }
+        let nonce = request.field("x-nonce").unwrap_or_default();
+        let body = [name.as_bytes(), nonce.as_bytes(), &request.body].concat();
+        let length = body.len();
+        let (framing, end) = if request.body.len() % 2 == 1 {
+            let framing = format!("Transfer-Encoding: chunked\r\n\r\n{length:x}");
+            (framing, "\r\n0\r\n\r\n")
+        } else {
+            (format!("Content-Length: {length}\r\n"), "")
+        };
+        let head = format!("HTTP/1.1 200 OK\r\n{framing}\r\n");
+        wire.try_send([head.as_bytes(), &body, end.as_bytes()].concat());
     }
 }

@@ -59,6 +59,12 @@ impl Clock {
         command.env("WEIR_CLOCK", &self.path);
     }
 
+    /// Reports whether a process loads libraries, and so this one.
+    pub fn can_reach(pid: u32) -> bool {
+        let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+        maps.contains(".so")
+    }
+
     /// Sets the offset from the system clock, in seconds ahead.
     pub fn set(&self, seconds: i64) {
         let nanos = seconds * 1_000_000_000;

@@ -1,14 +1,17 @@
 //! Faults under load, and the guarantees that must hold.
 //!
-//! * No response contradicts the epoch it carries.
+//! * No response contradicts the epoch it carries, and each has the content for its request.
 //! * Epochs never go back on a node, even across restarts.
 //! * After recovery, every node serves the newest epoch and has the same hash within 2 s.
 //! * No acknowledged change is lost.
 //! * A change that is reported as served by all nodes is served by each of them, also while they
 //!   start.
-//! * A node that is not itself disturbed answers every request, whatever fails around it.
+//! * A node that is not itself disturbed answers every request, whatever fails around it, over
+//!   every transport and during upgrades.
+//! * In a long run, memory and descriptors do not grow.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -16,15 +19,26 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::author::{Author, Record, Told, count};
+use crate::connection::Transport;
+use crate::growth::Growth;
 use crate::judge::Verdict;
-use crate::load::{Seen, load};
+use crate::load::{Seen, Visitor};
 use crate::node::Node;
 use crate::schedule::{Between, ROUNDS, Round, Schedule, ToNode};
 use crate::stage::{COUNTERS, Stage};
 use crate::support::{Ending, PATIENCE, eventually_within, from_env};
 
-/// Clients per node.
-const CLIENTS: u64 = 2;
+/// The clients of each node, with their percentage of its requests. Those of plain HTTP are fast
+/// enough to see most epochs.
+const CLIENTS: [(Transport, u64); 7] = [
+    (Transport::Http, 35),
+    (Transport::Http, 35),
+    (Transport::Https, 5),
+    (Transport::Http2, 5),
+    (Transport::Http3, 4),
+    (Transport::WebSocket, 8),
+    (Transport::Tcp, 8),
+];
 
 /// Time limit for the nodes to agree once etcd and the network have recovered.
 const WHOLE_WITHIN: Duration = Duration::from_secs(2);
@@ -44,13 +58,26 @@ struct Healing {
     hashes: Vec<Duration>,
 }
 
+/// An upgrade whose new process gave up, as it may while it cannot reach etcd.
+const REJECTED_UPGRADE: &str = "Upgrade (old process stayed)";
+
+/// How often each fault occurred.
+#[derive(Default)]
+struct Tally(Mutex<BTreeMap<String, u64>>);
+
+impl Tally {
+    fn add(&self, fault: String) {
+        *self.0.lock().unwrap().entry(fault).or_default() += 1;
+    }
+}
+
 impl Stage {
     fn node(&self, number: usize) -> &Node {
         &self.nodes[number % self.nodes.len()]
     }
 
     /// Injects the faults of a round, then reverts them.
-    fn play(&self, round: &Round) {
+    fn play(&self, round: &Round, tally: &Tally) {
         let begun = Instant::now();
         let until = |at: Duration| std::thread::sleep(at.saturating_sub(begun.elapsed()));
         std::thread::scope(|scope| {
@@ -58,17 +85,19 @@ impl Stage {
                 let (what, at) = round.to_node;
                 until(at);
                 let node = self.node(round.numbers[0]);
-                self.do_to(node, what);
+                self.do_to(node, what, tally);
                 until(round.lasts);
                 self.undo_to(node, what);
             });
             let (what, at) = round.between;
             until(at);
             self.break_and_mend(what, round, || until(round.lasts));
+            tally.add(format!("{what:?}"));
         });
     }
 
-    fn do_to(&self, node: &Node, what: ToNode) {
+    fn do_to(&self, node: &Node, what: ToNode, tally: &Tally) {
+        tally.add(format!("{what:?}"));
         match what {
             ToNode::ClockAhead => node.set_clock(HOUR),
             ToNode::ClockBack => {
@@ -89,6 +118,11 @@ impl Stage {
                 node.start();
             }
             ToNode::Pause => node.pause(),
+            ToNode::Upgrade => {
+                if !node.upgrade() {
+                    tally.add(REJECTED_UPGRADE.to_owned());
+                }
+            }
         }
     }
 
@@ -96,7 +130,7 @@ impl Stage {
         match what {
             ToNode::ClockAhead | ToNode::ClockBack => node.set_clock(0),
             ToNode::End | ToNode::Kill => drop(node.start()),
-            ToNode::KillAndStart => {}
+            ToNode::KillAndStart | ToNode::Upgrade => {}
             ToNode::KillAtChange => {
                 self.cut_from_store(node, |from, to| self.network.mend(from, to));
             }
@@ -244,8 +278,11 @@ impl Stage {
         let quiet = record.gate.write().unwrap();
         healing.hashes.push(self.until_same());
         for node in &self.nodes {
-            let told = Told::by(node).expect("nothing changes");
-            record.check(node, &told);
+            // A change whose request has timed out may still arrive.
+            eventually_within(PATIENCE, "the epoch stays the same", || {
+                let told = Told::by(node);
+                told.inspect(|told| record.check(node, told)).is_some()
+            });
         }
         drop(quiet);
     }
@@ -265,14 +302,37 @@ fn are_same(pages: &[Option<Value>]) -> bool {
     first.is_some() && pages.iter().all(|page| seen(page) == first)
 }
 
-/// Returns the number of nodes, the duration, the seed, and the requests per second.
-fn wanted() -> (usize, Duration, u64, u64) {
-    (
-        from_env("WEIR_CHAOS_NODES", 3) as usize,
-        Duration::from_secs(60 * from_env("WEIR_CHAOS_MINUTES", 0)),
-        from_env("WEIR_CHAOS_SEED", 1),
-        from_env("WEIR_CHAOS_RATE", 600),
-    )
+/// The size of a run.
+struct Plan {
+    nodes: usize,
+    /// Zero for one pass through the faults.
+    span: Duration,
+    seed: u64,
+    /// Requests per second, to all nodes together.
+    rate: u64,
+    between_changes: Duration,
+}
+
+impl Plan {
+    /// A long run makes fewer changes per second, to leave most of a core to other work.
+    fn from_env() -> Plan {
+        let minutes = from_env("WEIR_CHAOS_MINUTES", 0);
+        let changes = from_env("WEIR_CHAOS_CHANGES", if minutes == 0 { 100 } else { 5 });
+        let nodes = from_env("WEIR_CHAOS_NODES", 3) as usize;
+        assert!(minutes == 0 || nodes >= 3, "a long run needs three nodes");
+        Plan {
+            nodes,
+            span: Duration::from_secs(60 * minutes),
+            seed: from_env("WEIR_CHAOS_SEED", 1),
+            rate: from_env("WEIR_CHAOS_RATE", 300),
+            between_changes: Duration::from_micros(1_000_000 / changes),
+        }
+    }
+
+    /// Returns the pause of a client that has this percentage of the requests of its node.
+    fn pause(&self, percent: u64) -> Duration {
+        Duration::from_micros(100_000_000 * self.nodes as u64 / (self.rate * percent))
+    }
 }
 
 /// Reports whether a node went back to an earlier epoch by design: one that died twice while it
@@ -288,45 +348,46 @@ fn has_skipped(stage: &Stage, told: &str) -> bool {
 #[test]
 #[ignore = "needs root"]
 fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
-    let (count_of_nodes, span, seed, rate) = wanted();
-    let stage = Stage::start(count_of_nodes);
+    let plan = Plan::from_env();
+    let stage = Stage::start(plan.nodes);
     stage.until_same();
     let epoch = stage.nodes[0].page("/v1/status").unwrap()["epoch"]["published"]
         .as_u64()
         .unwrap();
     let record = Record::new(epoch);
-    let (stop, begun) = (AtomicBool::new(false), Instant::now());
-    let pause = Duration::from_micros(1_000_000 * count_of_nodes as u64 * CLIENTS / rate);
+    let stop = AtomicBool::new(false);
+    let begun = Instant::now();
     let mut healing = Healing::default();
-    let mut rounds = BTreeMap::new();
+    let mut growth = Growth::new(plan.nodes, plan.span);
+    let tally = Tally::default();
     let seen: Vec<Seen> = std::thread::scope(|scope| {
         let end = Ending(&stop);
-        let clients: Vec<_> = (0..CLIENTS)
-            .flat_map(|client| stage.nodes.iter().map(move |node| (client, node)))
-            .zip(1..)
-            .map(|((_, node), number)| {
-                let stop = &stop;
-                scope.spawn(move || load(node, seed * 1000 + number, pause, stop))
-            })
-            .collect();
-        let author = Author::new(&stage, &record, &stop, seed);
-        scope.spawn(|| author.write());
-        for counter in 0..COUNTERS.len() {
-            let (stage, record, stop) = (&stage, &record, &stop);
-            scope.spawn(move || count(stage, record, counter, stop));
+        let (stage, record, stop) = (&stage, &record, &stop);
+        let mut clients = Vec::new();
+        for node in &stage.nodes {
+            for (transport, percent) in CLIENTS {
+                let seed = plan.seed * 1000 + clients.len() as u64;
+                let visitor = Visitor::new(node, transport, &stage.tls, seed);
+                let pause = plan.pause(percent);
+                clients.push(scope.spawn(move || visitor.load(pause, stop)));
+            }
         }
-        for (number, round) in Schedule::new(seed).enumerate() {
-            if number >= ROUNDS && begun.elapsed() >= span {
+        let between = plan.between_changes;
+        let author = Author::new(stage, record, stop, plan.seed);
+        scope.spawn(move || author.write(between));
+        for counter in 0..COUNTERS.len() {
+            scope.spawn(move || count(stage, record, counter, 10 * between, stop));
+        }
+        for (number, mut round) in Schedule::new(plan.seed).enumerate() {
+            if number >= ROUNDS && begun.elapsed() >= plan.span {
                 break;
             }
-            stage.play(&round);
-            stage.heal(&record, &mut healing);
-            *rounds.entry(format!("{:?}", round.to_node.0)).or_insert(0) += 1;
-            *rounds.entry(format!("{:?}", round.between.0)).or_insert(0) += 1;
-            eprintln!(
-                "{}",
-                healing.line(number, &round, stage.node(round.numbers[0]))
-            );
+            round.numbers[0] = growth.victim(round.numbers[0], round.to_node.0, begun.elapsed());
+            stage.play(&round, &tally);
+            stage.heal(record, &mut healing);
+            growth.read(&stage.nodes, begun.elapsed());
+            let line = healing.line(number, &round, stage.node(round.numbers[0]));
+            eprintln!("{line}");
         }
         drop(end);
         clients
@@ -339,19 +400,24 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
     verdict
         .went_back
         .retain(|told, _| !has_skipped(&stage, told));
+    let faults = tally.0.into_inner().unwrap();
     eprintln!(
-        "{count_of_nodes} nodes, {:.0} s, seed {seed}: {} responses of {} epochs, {} requests lost \
-         with a killed process; changes {:?}; {rounds:?}; {healing}",
+        "{} nodes, {:.0} s, seed {}\n{verdict}\nchanges: {:?}\n\
+         lost changes: none in {} comparisons of all nodes with the model\n\
+         faults: {faults:?}\n{healing}\n{growth}",
+        plan.nodes,
         begun.elapsed().as_secs_f64(),
-        verdict.answers,
-        verdict.epochs,
-        verdict.excused,
+        plan.seed,
         record.outcomes.lock().unwrap(),
+        healing.hashes.len(),
     );
-    assert_eq!(verdict.contradicting, [""; 0]);
+    assert_eq!(verdict.wrong, [""; 0]);
     assert!(verdict.went_back.is_empty(), "{:#?}", verdict.went_back);
     assert!(verdict.lost.is_empty(), "{:#?}", verdict.lost);
     assert!(verdict.answers > 1000 && verdict.epochs > 50, "{verdict:?}");
+    assert!(verdict.served.keys().eq(&Transport::ALL), "{verdict:?}");
+    assert!(plan.span.is_zero() || faults.get(REJECTED_UPGRADE) < faults.get("Upgrade"));
+    assert_eq!(growth.leaks(), [""; 0]);
     healing.judge();
 }
 

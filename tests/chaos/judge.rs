@@ -1,7 +1,9 @@
 //! Checks the responses that clients received against the expected content of each epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
+use crate::connection::Transport;
 use crate::load::Seen;
 use crate::model::History;
 
@@ -9,10 +11,11 @@ use crate::model::History;
 #[derive(Debug, Default)]
 pub struct Verdict {
     pub answers: u64,
+    pub served: BTreeMap<Transport, u64>,
     pub epochs: usize,
     pub excused: u64,
-    /// Responses that contradict the epoch they carry.
-    pub contradicting: Vec<String>,
+    /// Responses that contradict the epoch they carry, or have the wrong content.
+    pub wrong: Vec<String>,
     pub lost: BTreeMap<String, u64>,
     pub went_back: BTreeMap<String, u64>,
 }
@@ -28,15 +31,43 @@ impl Verdict {
                 epochs.insert(epoch);
                 if !history.allows(epoch, tenant, &backend) {
                     let told = format!("{count} x epoch {epoch}, tenant {tenant}: {backend}");
-                    verdict.contradicting.push(told);
+                    verdict.wrong.push(told);
                 }
             }
             verdict.excused += seen.excused;
-            verdict.lost.extend(seen.lost);
+            verdict.wrong.extend(seen.wrong);
+            for (transport, count) in seen.served {
+                *verdict.served.entry(transport).or_default() += count;
+            }
+            for (why, count) in seen.lost {
+                *verdict.lost.entry(why).or_default() += count;
+            }
             verdict.went_back.extend(seen.went_back);
         }
         verdict.epochs = epochs.len();
         verdict
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            out,
+            "responses: {:?}, of {} epochs",
+            self.served, self.epochs
+        )?;
+        writeln!(out, "wrong responses: {}", self.wrong.len())?;
+        writeln!(
+            out,
+            "older epochs: {}",
+            self.went_back.values().sum::<u64>()
+        )?;
+        write!(
+            out,
+            "lost requests: {}, and {} at a node that was killed, stopped or paused",
+            self.lost.values().sum::<u64>(),
+            self.excused
+        )
     }
 }
 
@@ -50,7 +81,7 @@ fn a_response_that_contradicts_its_epoch_is_found() {
         Verdict::of(vec![seen], &history)
     };
     // The first tenant belongs to the first group, which has the first three backends.
-    assert!(saw(3, 0, "backend-2").contradicting.is_empty());
+    assert!(saw(3, 0, "backend-2").wrong.is_empty());
     assert_eq!(saw(9, 0, "backend-2").answers, 2);
     for (epoch, tenant, backend) in [
         (3, 1, "backend-2"),
@@ -58,6 +89,6 @@ fn a_response_that_contradicts_its_epoch_is_found() {
         (2, 0, "backend-0"),
     ] {
         let verdict = saw(epoch, tenant, backend);
-        assert_eq!(verdict.contradicting.len(), 1, "{verdict:?}");
+        assert_eq!(verdict.wrong.len(), 1, "{verdict:?}");
     }
 }

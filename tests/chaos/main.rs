@@ -1,14 +1,14 @@
 //! A cluster as in production: weir and etcd run as processes, each in its own network namespace,
 //! on a bridge that can drop traffic between any two of them, in one direction or both.
 //!
-//! `cargo test` runs a short version. To run five nodes for half an hour:
+//! CI runs a short version, with each fault once. The soak is the same test for a given time:
 //!
 //! ```sh
-//! WEIR_CHAOS_NODES=5 WEIR_CHAOS_MINUTES=30 cargo test --test chaos -- faults --nocapture
+//! WEIR_CHAOS_MINUTES=60 cargo test --test chaos -- faults --ignored --nocapture
 //! ```
 //!
-//! `WEIR_CHAOS_SEED` selects another schedule; a seed always gives the same schedule. The tests
-//! need root, `ip`, `nft`, etcd, keepalived and a C compiler.
+//! tests/README.md lists the other variables. The tests need root, `ip`, `nft`, etcd, keepalived
+//! and a C compiler.
 
 #![allow(
     clippy::unwrap_used,
@@ -23,7 +23,9 @@ mod alike;
 mod author;
 mod backends;
 mod clock;
+mod connection;
 mod faults;
+mod growth;
 mod judge;
 mod load;
 /// Shared with tests/changes.

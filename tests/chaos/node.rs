@@ -27,6 +27,12 @@ const ANSWERS_AT_ONCE: Duration = Duration::from_millis(200);
 /// The port for client requests.
 pub const HTTP_PORT: u16 = 8080;
 
+/// The port for HTTPS, HTTP/2 and HTTP/3.
+pub const TLS_PORT: u16 = 8443;
+
+/// The port of the `tcp` listener.
+pub const TCP_PORT: u16 = 8090;
+
 /// The port for cluster messages.
 pub const GOSSIP_PORT: u16 = 7946;
 
@@ -39,8 +45,20 @@ pub struct Node {
     /// Incremented when a disturbance of the process begins and again when it ends. An odd number
     /// means that one is in progress.
     trouble: AtomicU64,
+    /// Incremented when an upgrade begins and again when its old process has exited.
+    upgrades: AtomicU64,
     /// The newest epoch in any of its responses.
     pub newest: AtomicU64,
+}
+
+/// The second process of an upgrade, which must not outlive a test that fails.
+struct Leaving(Child);
+
+impl Drop for Leaving {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 impl Node {
@@ -54,6 +72,7 @@ impl Node {
             folder,
             child: Mutex::default(),
             trouble: AtomicU64::new(1),
+            upgrades: AtomicU64::new(0),
             newest: AtomicU64::new(0),
         }
     }
@@ -77,21 +96,7 @@ impl Node {
     #[track_caller]
     pub fn start(&self) -> Duration {
         let begun = Instant::now();
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.folder.join("log"));
-        let log = log.unwrap();
-        let mut command = inside(&self.place.space, env!("CARGO_BIN_EXE_weir"));
-        self.clock.of(&mut command);
-        command
-            .args(["run", "-c"])
-            .arg(self.folder.join("weir.toml"))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log);
-        let child = command.spawn().expect("ip is installed (Debian: iproute2)");
-        *self.child.lock().unwrap() = Some(child);
+        *self.child.lock().unwrap() = Some(self.spawn(&[]));
         eventually_within(
             PATIENCE,
             &format!("{} serves; {}", self.name(), self.log()),
@@ -105,6 +110,60 @@ impl Node {
         );
         self.trouble.fetch_add(1, Ordering::SeqCst);
         begun.elapsed()
+    }
+
+    fn spawn(&self, options: &[&str]) -> Child {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.join("log"));
+        let log = log.unwrap();
+        let binary = std::env::var("WEIR_CHAOS_BINARY");
+        let binary = binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_weir"));
+        let mut command = inside(&self.place.space, binary);
+        self.clock.of(&mut command);
+        command
+            .args(["run", "-c"])
+            .arg(self.folder.join("weir.toml"))
+            .args(options)
+            .env("RUNTIME_DIRECTORY", &self.folder)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
+        command.spawn().expect("ip is installed (Debian: iproute2)")
+    }
+
+    /// Starts a process that takes over, and waits until only one is left. Returns false if that is
+    /// the old one.
+    #[track_caller]
+    pub fn upgrade(&self) -> bool {
+        self.upgrades.fetch_add(1, Ordering::SeqCst);
+        let mut leaving = Leaving(self.spawn(&["--takeover"]));
+        let mut has_taken_over = false;
+        // The old process keeps each tunnel until its client reconnects.
+        eventually_within(10 * PATIENCE, "one of the two processes exits", || {
+            let mut child = self.child.lock().unwrap();
+            let serving = child.as_mut().expect("it runs");
+            if let Some(status) = serving.try_wait().unwrap() {
+                assert!(status.success(), "the old process: {status}");
+                std::mem::swap(serving, &mut leaving.0);
+                has_taken_over = true;
+            }
+            leaving.0.try_wait().unwrap().is_some()
+        });
+        self.upgrades.fetch_add(1, Ordering::SeqCst);
+        has_taken_over
+    }
+
+    /// Returns a number that changes with every upgrade, or `None` during one.
+    pub fn alone(&self) -> Option<u64> {
+        let upgrades = self.upgrades.load(Ordering::SeqCst);
+        upgrades.is_multiple_of(2).then_some(upgrades)
+    }
+
+    /// Returns the id of the process.
+    pub fn pid(&self) -> u32 {
+        self.child.lock().unwrap().as_ref().expect("it runs").id()
     }
 
     /// Kills the process (kill -9).
@@ -158,9 +217,13 @@ impl Node {
         }
     }
 
-    /// Sets the node's wall clock this many seconds ahead and checks that the node uses it.
+    /// Sets the node's wall clock this many seconds ahead and checks that the node uses it. The
+    /// clock of a static binary cannot be set.
     #[track_caller]
     pub fn set_clock(&self, seconds: i64) {
+        if !Clock::can_reach(self.pid()) {
+            return eprintln!("the clock of a static binary stays as it is");
+        }
         self.clock.set(seconds);
         let ours = SystemTime::now()
             .duration_since(UNIX_EPOCH)

@@ -25,6 +25,8 @@ pub enum ToNode {
     KillAtChange,
     /// The process is paused (SIGSTOP) until the end of the round.
     Pause,
+    /// A new process takes over. Unlike the other faults, this must cost no request.
+    Upgrade,
 }
 
 /// A fault of an etcd member or of the network; [`Round::numbers`] selects the machines.
@@ -58,7 +60,7 @@ pub enum Between {
     OldBackup,
 }
 
-const TO_NODES: [ToNode; 7] = [
+const TO_NODES: [ToNode; 8] = [
     ToNode::ClockAhead,
     ToNode::ClockBack,
     ToNode::End,
@@ -66,6 +68,7 @@ const TO_NODES: [ToNode; 7] = [
     ToNode::KillAndStart,
     ToNode::KillAtChange,
     ToNode::Pause,
+    ToNode::Upgrade,
 ];
 
 const BETWEEN: [Between; 12] = [

@@ -4,11 +4,15 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
+use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::rustls::ClientConfig;
+
 use crate::backends;
 use crate::clock::Clocks;
+use crate::connection::HOST;
 use crate::model::{self, BACKENDS, GROUPS, World};
 use crate::network::{Network, Place};
-use crate::node::{GOSSIP_PORT, HTTP_PORT, Node};
+use crate::node::{GOSSIP_PORT, HTTP_PORT, Node, TCP_PORT, TLS_PORT};
 use crate::support::Etcd;
 
 /// The number of etcd members.
@@ -17,11 +21,16 @@ const MEMBERS: u8 = 3;
 /// Groups without traffic; writers change them to create epochs.
 pub const COUNTERS: [&str; 2] = ["count-0", "count-1"];
 
+/// The backend of tunnels. Its group never changes, so nothing may end them.
+pub const RELAY_BACKEND: usize = 0;
+
 /// The whole setup. Fields are dropped in order: processes before the network they use.
 pub struct Stage {
     pub nodes: Vec<Node>,
     etcd: Mutex<Etcd>,
     pub backends: Vec<SocketAddr>,
+    /// The settings of clients that trust the nodes.
+    pub tls: ClientConfig,
     pub network: Network,
     _folder: tempfile::TempDir,
 }
@@ -33,6 +42,10 @@ impl Stage {
         let folder = folder.unwrap();
         let key = folder.path().join("key");
         std::fs::write(&key, "5a".repeat(32)).unwrap();
+        let authority = Authority::new();
+        let issued = authority.issue(&[HOST]);
+        let certificate = folder.path().join("certificate.pem");
+        std::fs::write(&certificate, issued.certificate + &issued.key).unwrap();
         let clocks = Clocks::build(folder.path());
         let mut network = Network::new();
         let own = network.own_address();
@@ -49,7 +62,9 @@ impl Stage {
             .iter()
             .map(|place| format!("{}:{GOSSIP_PORT}", place.address));
         let seeds: Vec<String> = seeds.collect();
-        let of_all = format!("seeds = {seeds:?}\nkey_file = {key:?}\n");
+        let of_all = format!(
+            "seeds = {seeds:?}\nkey_file = {key:?}\n[[certificate]]\ncert_file = {certificate:?}\n"
+        );
         let nodes = places.into_iter().enumerate().map(|(number, place)| {
             let folder = folder.path().join(&place.name);
             let clock = clocks.clock(folder.with_extension("clock"));
@@ -61,6 +76,7 @@ impl Stage {
             nodes: nodes.collect(),
             etcd: Mutex::new(etcd),
             backends,
+            tls: authority.clients(),
             network,
             _folder: folder,
         };
@@ -92,12 +108,21 @@ fn configuration(
     let address = place.address;
     let mut out = format!(
         "workers = [{}]\n[admin]\nunix = \"DIRECTORY/admin.sock\"\n{}\n\
+         [upgrade]\nsocket = \"DIRECTORY/upgrade.sock\"\n[shutdown]\ndrain_timeout = \"10s\"\n\
          [cluster]\nnode = {:?}\nbind = \"{address}:{GOSSIP_PORT}\"\n{of_all}\
          [[listener]]\nname = \"web\"\nprotocol = \"http\"\naddress = \"0.0.0.0:{HTTP_PORT}\"\n\
-         decision_headers = true\n[[site]]\nshard = \"by-tenant\"\n",
+         decision_headers = true\n\
+         [[listener]]\nname = \"secure\"\naddress = \"0.0.0.0:{TLS_PORT}\"\n\
+         decision_headers = true\ntls = {{}}\nhttp3 = {{}}\n\
+         [[listener]]\nname = \"relay\"\nprotocol = \"tcp\"\naddress = \"0.0.0.0:{TCP_PORT}\"\n\
+         group = \"relay\"\n\
+         [[site]]\nlisteners = [\"web\", \"secure\"]\nshard = \"by-tenant\"\n\
+         [[site.route]]\npath = \"/ws\"\ngroup = \"relay\"\n\
+         [[group]]\nname = \"relay\"\nbackends = [\"{}\"]\n",
         number % workers,
         etcd.section(),
         place.name,
+        backends[RELAY_BACKEND],
     );
     let map = World::first().map().to_string();
     let map = map

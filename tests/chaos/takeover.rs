@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::load::Asker;
+use crate::connection::{Connection, Request};
+use crate::model::tenant;
 use crate::network::Place;
 use crate::node::{HTTP_PORT, Node};
 use crate::stage::Stage;
@@ -110,28 +111,31 @@ struct Story {
 /// Sends requests until `stop` is set, and continues after any error.
 fn client(address: SocketAddr, [answer, connect]: [Duration; 2], stop: &AtomicBool) -> Story {
     let mut story = Story::default();
-    let mut asker = Asker::new(address, connect, answer);
+    let request = Request {
+        tenant: tenant(0),
+        nonce: "/".into(),
+        body: Vec::new(),
+    };
+    let mut kept = None;
     let mut last = Instant::now();
-    let mut is_served = false;
     while !stop.load(Ordering::Relaxed) {
         // Only a connection that has served a request counts as broken: not a failed attempt, nor
         // one that was still in the backlog of a killed process.
-        if !asker.is_connected() {
-            is_served = false;
-            if asker.connect().is_err() {
-                std::thread::sleep(Duration::from_millis(1));
-                continue;
-            }
-        }
-        match asker.ask(0) {
-            Ok(_) => {
-                is_served = true;
+        let is_served = kept.is_some();
+        let open = || Connection::open_within(address, connect, answer).ok();
+        let Some(mut connection) = kept.take().or_else(open) else {
+            std::thread::sleep(Duration::from_millis(1));
+            continue;
+        };
+        match connection.exchange(&request) {
+            Ok(Some(response)) if response.status == 200 => {
+                kept = Some(connection);
                 story.answers += 1;
                 story.gap = story.gap.max(last.elapsed());
                 last = Instant::now();
                 std::thread::sleep(Duration::from_millis(5));
             }
-            Err(_) => story.broken += u64::from(is_served),
+            _ => story.broken += u64::from(is_served),
         }
     }
     story
