@@ -4,9 +4,9 @@
 //! With a single writer a relaxed load and a relaxed store are enough: no locked instruction and no
 //! cache line shared between writers on the request path.
 //!
-//! A build with `--cfg weir_uncounted` counts nothing: `benches/compare --only cost
-//! --weir-uncounted PATH` uses it to measure the cost of counting. Do not use such a build for
-//! anything else, because health decisions depend on these counters.
+//! A build with `--cfg weir_uncounted` counts nothing: `benches/compare --baseline PATH` then
+//! shows the cost of counting. Do not use such a build for anything else, because health decisions
+//! depend on these counters.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
