@@ -1,4 +1,5 @@
-// Performs every action of the dashboard in a real browser and checks its effect on real traffic.
+// Opens every page of the dashboard in a real browser, performs every action, and checks its effect
+// on real traffic.
 //
 //   node drive.mjs '{"admin": URL, "proxy": URL, "token": TEXT, "backends": {NAME: ADDRESS, ...}}'
 //
@@ -6,16 +7,25 @@
 // fails ends the program.
 
 import assert from "node:assert/strict";
+import { get } from "node:http";
 import { connect } from "node:net";
-import { bearer, eventually, start } from "./browser.mjs";
+import { bearer, eventually, flawsOf, start, stepsIn, tabTo, visit } from "./browser.mjs";
 
 const { admin, proxy, token, backends } = JSON.parse(process.argv[2]);
 const { browser, open, complaints } = await start();
-const page = await open(`${admin}/`);
+const page = await open(`${admin}/ui/#/groups?find=o`);
+const step = stepsIn(browser, page);
 let traffic = null;
 
+/** Markup in a path, a shard key and an address. */
+const HOSTILE = "<img/src=x/onerror=alert(1)>";
+
 function startTraffic() {
-  traffic = setInterval(() => fetch(`${proxy}/`).then((answer) => answer.text()).catch(() => {}), 20);
+  const send = (path, headers) => get(proxy, { path, headers }, (answer) => answer.resume()).on("error", () => {});
+  traffic = setInterval(() => {
+    send("/", {});
+    send(`/tenant/${HOSTILE}`, { "X-Tenant": HOSTILE });
+  }, 50);
 }
 
 /** Sends this many requests and counts the responses by backend. */
@@ -34,19 +44,17 @@ async function api(path) {
   return answer.json();
 }
 
-const row = (name) => page.locator("#backends tbody tr", { has: page.getByRole("button", { name, exact: true }) });
+const row = (name) => page.locator("#backends tbody tr", { has: page.getByRole("link", { name, exact: true }) });
 const change = page.locator("#change");
 const plan = page.locator("#change-plan");
 
-/** Opens the details of a backend and starts one of its actions. */
+const box = (name) => page.locator(`#map .box[aria-label^="${name}:"]`);
+const hash = () => new URL(page.url()).hash;
+
+/** Opens the page of a backend and starts one of its actions. */
 async function begin(name, action) {
-  await row(name).getByRole("button").click();
-  // Rows change places with the traffic, so the click may have reached another one.
-  while (!(await page.locator("#detail-title").textContent()).endsWith(` / ${name}`)) {
-    await page.locator("#detail-close").click();
-    await row(name).getByRole("button").click();
-  }
-  await page.locator("#detail").getByRole("button", { name: action }).click();
+  await visit(page, `#/groups/app/${name}`);
+  await page.locator("#actions").getByRole("button", { name: action }).click();
   await change.waitFor();
 }
 
@@ -59,19 +67,6 @@ async function applied(...said) {
   await page.locator("#change-apply").click();
   await change.waitFor({ state: "hidden" });
   assert.ok((await api("/v1/status")).epoch.published > before, "applying publishes a new epoch");
-  if (await page.locator("#detail").isVisible()) await page.locator("#detail-close").click();
-}
-
-async function step(name, what) {
-  try {
-    await what();
-  } catch (error) {
-    console.log(`not ok ${name}: ${error.stack}`);
-    await page.screenshot({ path: process.env.WEIR_SHOT ?? "/tmp/weir-dashboard-failed.png" }).catch(() => {});
-    await browser.close();
-    process.exit(1);
-  }
-  console.log(`ok ${name}`);
 }
 
 await step("a wrong token is reported and asked for again", async () => {
@@ -82,40 +77,78 @@ await step("a wrong token is reported and asked for again", async () => {
   assert.equal(await page.locator("#backends tbody tr").count(), 0);
 });
 
-await step("the token opens the page and is kept for the tab", async () => {
+await step("the token opens the page of the address and is kept for the tab", async () => {
   await page.locator("#token-text").fill(token);
   await page.locator("#token-text").press("Enter");
   await row("one").waitFor();
   await page.reload();
   await row("one").waitFor();
+  assert.equal(await page.getByLabel("Find").inputValue(), "o");
   assert.equal(await page.locator("#token").isVisible(), false);
   assert.equal(await page.evaluate(() => localStorage.length), 0);
 });
 
-await step("the figures match the traffic", async () => {
+await step("the map and the figures show the same traffic", async () => {
   startTraffic();
-  await eventually("a rate", async () => {
-    const text = await page.locator("#tiles dd").first().textContent();
-    return Number.parseFloat(text) > 5;
-  });
-  await eventually("a latency", async () => /[0-9.]+ (\u00b5s|ms|s)/.test(await page.locator("#tiles dd").nth(2).textContent()));
-  await eventually("lines", async () => /L/.test((await page.locator("#throughput path.series").first().getAttribute("d")) ?? ""));
-  await eventually("something on the heat map", () => page.evaluate(() => {
-    const canvas = document.querySelector("#heat canvas");
-    const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
-    return data.some((value) => value > 0);
+  await visit(page, "#/");
+  await page.getByText("Nothing needs attention").waitFor();
+  const read = () => page.evaluate(() => ({
+    total: Number.parseFloat(document.querySelector("#figures dd").textContent),
+    boxes: [...document.querySelectorAll("#map .box")].map((each) => [each.ariaLabel.split(":")[0], Number(each.querySelector(".rate").textContent)]),
   }));
-  assert.match(await page.locator("#heat canvas").getAttribute("aria-label"), /p50 [0-9.]+ /);
-  await eventually("requests of the site", async () => Number.parseFloat(await page.locator("#sites tbody td").nth(4).textContent()) > 0);
-  await eventually("a worker's load", async () => Number.parseFloat(await page.locator("#nodes tbody td").nth(3).textContent()) > 0);
+  await eventually("sums that agree", async () => {
+    const { total, boxes } = await read();
+    const sumOf = (kind) => boxes.filter(([name]) => name.startsWith(kind)).reduce((sum, [, rate]) => sum + rate, 0);
+    const agrees = (kind) => Math.abs(sumOf(kind) - total) <= 0.03 * total;
+    return total > 1 && ["listener", "site", "group", "backend"].every(agrees) && sumOf("shard") > 0 && sumOf("shard") < total;
+  });
+  assert.match(await page.locator("#figures").innerText(), /p99\s+[0-9.]+ (\u00b5s|ms|s)/);
+  assert.equal((await page.locator("#figures, #map").allInnerTexts()).join().match(/p99/g).length, 1);
+  assert.ok(await page.locator("#map .ribbon").count() >= 6);
+});
+
+await step("the map leads to pages, and the browser leads back", async () => {
+  await page.locator('#map a.box[aria-label^="site "]').click();
+  await page.locator("#routes tr", { hasText: "path_prefix /tenant/" }).getByRole("link", { name: "by-tenant" }).waitFor();
+  await box("route tenants").waitFor();
+  await box("group app").click();
+  await row("one").waitFor();
+  assert.equal(hash(), "#/groups/app");
+  await page.goBack();
+  await page.locator("#routes").waitFor();
+  await page.evaluate((name) => (location.hash = `#/sites/${encodeURIComponent(name)}`), HOSTILE);
+  await page.locator("#refused", { hasText: HOSTILE }).waitFor();
+});
+
+await step("keys and paths from clients are shown as text", async () => {
+  await visit(page, "#/shards");
+  await page.locator("#keys tbody tr", { hasText: HOSTILE }).getByText("100.0 %").first().waitFor();
+  await visit(page, "#/requests");
+  await page.locator("#top-paths").getByText("<img").waitFor();
+  assert.equal(await page.locator("main img").count(), 0);
+});
+
+await step("a URL is explained, and its address has no headers", async () => {
+  await visit(page, "#/explain");
+  await page.getByLabel("URL").fill("http://h/tenant/x");
+  await page.getByLabel("Headers").fill("X-Tenant: acme");
+  await page.getByLabel("URL").press("Enter");
+  await page.locator("#answer").getByText("chosen", { exact: true }).waitFor();
+  assert.match(await page.locator("#answer ol").textContent(), /Routetenants.*by-tenantkey acme \u2192 app.*Backend(one|two)/);
+  assert.equal(hash(), `#/explain?url=${encodeURIComponent("http://h/tenant/x")}`);
+  await page.reload();
+  await page.locator("#answer").getByText("the key is missing: rejected").waitFor();
 });
 
 await step("drain shows a plan, then stops new requests", async () => {
   await begin("two", "Drain\u2026");
   await applied("changed: groups/app/backends/two", "two50.0 %0 %");
   assert.deepEqual(Object.keys(await answers()), ["one"]);
-  await eventually("the state", async () => (await row("two").textContent()).includes("drain"));
-  await eventually("the event", async () => (await page.locator("#events tbody tr").first().textContent()).includes("up \u2192 drain"));
+  await visit(page, "#/");
+  await box("backend app/two").getByText("drain").waitFor();
+  await visit(page, "#/changes");
+  await page.locator("#events tbody tr", { hasText: "up \u2192 drain" }).waitFor();
+  await page.locator("#changes tbody tr", { hasText: "changed groups/app/backends/two: state" }).waitFor();
   await eventually("the word", async () => (await page.locator("#said").textContent()).includes("two is now drain"));
 });
 
@@ -141,14 +174,14 @@ await step("a plan that leaves no backend warns, and showing it changes nothing"
   await page.locator("#change-apply").waitFor();
   assert.match(await plan.textContent(), /would have no available backend/);
   await page.locator("#change-cancel").click();
-  await page.locator("#detail-close").click();
   assert.deepEqual(Object.keys(await answers()), ["one"]);
   await begin("two", "Make ready\u2026");
   await applied();
 });
 
 await step("traffic follows a changed weight", async () => {
-  await page.locator("#groups").getByRole("button", { name: /change the policy of app/ }).click();
+  await visit(page, "#/groups/app");
+  await page.getByRole("button", { name: "Change policy" }).click();
   await change.getByLabel("Policy").selectOption("least_connections");
   await change.getByRole("button", { name: "Show the plan" }).click();
   await applied("round_robin \u2192 least_connections");
@@ -165,6 +198,7 @@ await step("traffic follows a changed weight", async () => {
 });
 
 await step("a rejected change shows the fix and changes nothing", async () => {
+  await visit(page, "#/groups");
   await page.locator("#add").click();
   await change.getByLabel(/^Address/).fill("nonsense");
   await change.getByRole("button", { name: "Show the plan" }).click();
@@ -177,7 +211,7 @@ await step("a rejected change shows the fix and changes nothing", async () => {
 
 await step("an added backend gets its share", async () => {
   await page.locator("#add").click();
-  await change.getByLabel("Group").selectOption("app");
+  await change.getByLabel("Group").fill("app");
   await change.getByLabel(/^Address/).fill(backends.three);
   await change.getByLabel(/^Name/).fill("three");
   await change.getByLabel("Weight").fill("4");
@@ -204,142 +238,125 @@ await step("a removed backend disappears", async () => {
   const seen = await answers(40);
   assert.equal(seen.three, undefined);
   assert.ok(seen.one > 0 && seen.two > 0, JSON.stringify(seen));
-  await eventually("it left the table", async () => (await row("three").count()) === 0 || (await row("three").textContent()).includes("removing"));
+  await row("one").waitFor();
+  await row("three").waitFor({ state: "detached" });
 });
 
-await step("details show health sources and history", async () => {
-  await row("two").getByRole("button").click();
-  const body = page.locator("#detail-body");
-  await eventually("sources", async () => /operator/.test(await body.textContent()));
-  const text = await body.textContent();
-  assert.match(text, /drain \u2192 up/);
-  assert.match(text, /up \u2192 maint/);
-  await page.keyboard.press("Escape");
-  await page.locator("#detail").waitFor({ state: "hidden" });
-});
-
-await step("history of nodes and backends is drawn and can be read by keyboard", async () => {
-  const drawn = async (place) => {
-    await eventually("lines of the past", async () => {
-      const paths = await page.locator(`${place} path.series`).evaluateAll((all) => all.map((each) => each.getAttribute("d")));
-      return paths.filter((path) => path?.includes("L")).length >= 3;
-    });
-    const moment = page.locator(`${place} input[type=range]`);
-    assert.match(await moment.getAttribute("aria-valuetext"), /^now: /);
-    await moment.focus();
-    await page.keyboard.press("Home");
-    // Screen readers get the selected time and the values of all charts.
-    assert.match(await moment.getAttribute("aria-valuetext"), /^\d+:\d\d:\d\d: .*responses \d+.*in flight \d+/);
-    assert.equal(await page.locator(`${place} line.cursor`).first().getAttribute("visibility"), "visible");
-    assert.match(await page.locator(`${place} figure svg`).first().getAttribute("aria-label"), /, \d+:\d\d:\d\d: /);
-    await page.keyboard.press("End");
-    assert.match(await moment.getAttribute("aria-valuetext"), /^now: /);
-  };
-  await drawn("#history");
-  const told = await page.locator("#history input[type=range]").getAttribute("aria-valuetext");
-  assert.match(told, /CPU [0-9.<]+ %, memory [0-9.<]+ %/);
-  const asked = page.waitForRequest((request) => request.url().includes("/v1/monitor") && request.url().includes("seconds=3600"));
-  await page.locator("#history").getByLabel("Time range").selectOption("3600");
-  await asked;
-  await page.locator("#history").getByText("1 h ago").first().waitFor();
-  await row("two").getByRole("button").click();
-  await drawn("#detail-history");
+await step("the page of a backend shows health sources and history", async () => {
+  await row("two").getByRole("link").click();
+  await page.locator("#sources").getByText("operator").waitFor();
+  assert.match(await page.locator("#events").textContent(), /up \u2192 maint.*drain \u2192 up/);
+  await page.locator('#history path.series[d*="L"]').first().waitFor({ state: "attached" });
   // The backend does not report its CPU usage, so this chart is hidden.
-  assert.equal(await page.locator("#detail-history figure").last().isVisible(), false);
-  await page.keyboard.press("Escape");
-  await page.locator("#detail").waitFor({ state: "hidden" });
+  assert.equal(await page.locator("#history figure").last().isVisible(), false);
 });
 
-await step("tables can be sorted, searched and filtered", async () => {
-  const names = () => page.locator("#backends tbody tr td:first-child").allTextContents();
-  await page.locator("#find").fill("TWO");
-  await eventually("one row", async () => JSON.stringify(await names()) === '["two"]');
-  await page.locator("#find").fill("");
-  await page.locator("#of-state").selectOption("down");
-  await page.getByText("No matching backends.").waitFor();
-  await page.locator("#of-state").selectOption("");
-  await page.locator("#of-group").selectOption("app");
-  const head = page.locator("#backends thead th").first();
-  await head.getByRole("button").click();
-  assert.equal(await head.getAttribute("aria-sort"), "ascending");
-  assert.deepEqual((await names()).filter((name) => name !== "three"), ["one", "two"]);
-  await head.getByRole("button").click();
-  assert.equal(await head.getAttribute("aria-sort"), "descending");
-  assert.deepEqual((await names()).filter((name) => name !== "three"), ["two", "one"]);
+await step("charts begin with the history of the node, have axes, and can be read by keyboard", async () => {
+  await visit(page, "#/");
+  const chart = page.locator("#history figure").first();
+  await chart.locator(".axis text").first().waitFor();
+  assert.match(await chart.locator("path.series").first().getAttribute("d"), /L/);
+  assert.match((await chart.locator(".axis text").allTextContents()).join(" "), /^0 [0-9. ]+ \d\d:\d\d/);
+  assert.ok(await chart.locator(".changes line").count() > 0);
+  assert.ok(await page.locator('#history .heat path[d^="M"]').count() > 0);
+  await chart.getByRole("slider").press("Home");
+  assert.equal(await chart.getByRole("slider").getAttribute("aria-valuenow"), "0");
+  await page.keyboard.press("ArrowRight");
+  assert.match(await chart.getByRole("slider").getAttribute("aria-valuetext"), /^\d\d:\d\d:\d\d: all [0-9.]+, 4xx/);
+  assert.match(await page.locator("#history .key").last().textContent(), /p99 [0-9.]+ /);
+  const asked = page.waitForRequest(/traffic\/history\?seconds=3600/);
+  await page.getByLabel("Range").selectOption("3600");
+  await asked;
+  assert.equal(hash(), "#/?range=3600");
+});
+
+await step("a trial is started, needs attention, and is reverted", async () => {
+  await begin("two", "Change weight\u2026");
+  await change.getByLabel("Weight").fill("2");
+  await change.getByRole("button", { name: "Show the plan" }).click();
+  await page.locator("#change-try").click();
+  await page.locator("#trial").getByText("Running").waitFor();
+  await page.locator("#alarm").click();
+  const { attention } = await api("/v1/status");
+  assert.deepEqual(attention.map((item) => item.kind), ["trial_running"]);
+  await page.locator("#attention li", { hasText: attention[0].advice }).getByRole("link").click();
+  await page.getByRole("button", { name: "Revert now" }).click();
+  await page.locator("#trial").getByText("Reverted at").waitFor();
+  assert.equal((await api("/v1/groups/app/backends/two")).value.weight, 3);
 });
 
 await step("the busiest client is shown, and a request in progress is found and closed", async () => {
+  await visit(page, "#/requests");
   await page.locator("#top-clients").getByText("127.0.0.1").waitFor();
   const { hostname, port } = new URL(proxy);
   const client = connect(port, hostname).on("error", () => {}).resume();
   // The backend waits for a body that never comes.
   client.write("PUT /stuck HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n");
-  await page.locator("#request-filter").getByLabel("Path").fill("/stuck");
-  await page.keyboard.press("Tab");
-  await page.locator("#requests-count").getByText("1 in progress: 1 upload").waitFor();
+  await page.getByLabel("Path").fill("/stuck");
+  await page.locator("#requests").getByText("1 in progress: 1 upload").waitFor();
   await page.locator("#requests tbody tr", { hasText: "PUT h/stuck" }).getByRole("button").click();
   await page.locator("#closing").getByRole("button", { name: "Close connections" }).click();
-  await page.locator("#closed").getByText("Closed 1 connection.").waitFor();
+  await page.locator("#requests").getByText("Closed 1 connection.").waitFor();
   await eventually("the connection is closed", () => client.destroyed);
 });
 
 await step("a drain works by keyboard alone with a visible focus", async () => {
   await page.reload();
-  await row("two").waitFor();
+  await page.locator("#pages a").first().waitFor();
   await page.keyboard.press("Tab");
-  assert.equal(await page.evaluate(() => document.activeElement.className), "skip");
+  assert.equal(await page.evaluate(() => document.activeElement.id), "skip");
+  await page.keyboard.press("1");
+  await box("backend app/two").waitFor();
+  await tabTo(page, box("backend app/two"));
+  assert.equal(await page.evaluate(() => getComputedStyle(document.activeElement).outlineStyle), "solid");
+  assert.match(await box("backend app/one").getAttribute("class"), /dim/);
   await page.keyboard.press("Enter");
-  const on = async (name) => eventually(`focus on ${name}`, async () => {
-    const text = await page.evaluate(() => document.activeElement.textContent);
-    if (text === name) return true;
-    await page.keyboard.press("Tab");
-    return false;
-  });
-  await on("two");
-  const outline = await page.evaluate(() => getComputedStyle(document.activeElement).outlineStyle);
-  assert.equal(outline, "solid");
-  await page.keyboard.press("Enter");
-  await page.locator("#detail").waitFor();
-  await on("Drain\u2026");
+  const drain = page.getByRole("button", { name: "Drain\u2026" });
+  await drain.waitFor();
+  await tabTo(page, drain);
   await page.keyboard.press("Enter");
   await page.locator("#change-apply").waitFor();
-  await on("Apply");
+  await tabTo(page, page.locator("#change-apply"));
   await page.keyboard.press("Enter");
   await change.waitFor({ state: "hidden" });
-  await page.keyboard.press("Escape");
-  await page.locator("#detail").waitFor({ state: "hidden" });
   assert.deepEqual(Object.keys(await answers()), ["one"]);
 });
 
-await step("every control has a name and only controls are clickable", async () => {
-  const nameless = await page.evaluate(() => [...document.querySelectorAll("button, input, select, canvas, svg[role]")]
-    .filter((each) => each.checkVisibility() || each.closest("dialog"))
-    .filter((each) => !(each.getAttribute("aria-label") || each.textContent.trim() || each.labels?.length))
-    .map((each) => each.outerHTML));
-  // Buttons of rows that are not drawn yet have no text, but they are hidden.
-  assert.deepEqual(nameless, []);
+await step("every page has a key and an address, names its controls, and fits a phone", async () => {
+  const check = async () => {
+    await page.locator("#page:not(.loading) h1").waitFor({ state: "attached" });
+    for (const width of [320, 1280]) {
+      await page.setViewportSize({ width, height: 900 });
+      await eventually(`no flaws of ${hash()} at ${width} pixels`, async () => (await flawsOf(page)).length === 0);
+    }
+  };
+  for (const [index, name] of ["", "sites", "groups", "shards", "requests", "changes", "nodes", "explain"].entries()) {
+    await page.keyboard.press(String(index + 1));
+    await page.locator(`#pages a[aria-current][href="#/${name}"]`).waitFor();
+    assert.equal(hash(), `#/${name}`);
+    await check();
+  }
+  for (const address of [`#/sites/${(await api("/v1/traffic/sites")).rows[0].name}`, "#/groups/app", "#/groups/app/one"]) {
+    await visit(page, address);
+    await check();
+  }
+  const ground = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await ground();
+  await page.emulateMedia({ colorScheme: "dark" });
+  assert.notEqual(await ground(), light);
 });
 
 await step("a paused page does not change", async () => {
   await page.locator("#pause").click();
   assert.equal(await page.locator("#pause").getAttribute("aria-pressed"), "true");
+  // A refresh that was in progress may still ask for the rest of its page, but none may begin.
   let asked = 0;
-  await page.waitForTimeout(300);
-  page.on("request", () => (asked += 1));
-  await page.waitForTimeout(2500);
+  await page.evaluate(() => fetch("/live"));
+  page.on("request", (request) => (asked += Number(request.url().includes("/v1/status"))));
+  await page.waitForTimeout(1500);
   assert.equal(asked, 0);
   await page.locator("#pause").click();
   await eventually("it goes on", () => asked > 0);
-});
-
-await step("the page works dark, light and 320 pixels wide", async () => {
-  const ground = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
-  await page.emulateMedia({ colorScheme: "light" });
-  const light = await ground();
-  await page.emulateMedia({ colorScheme: "dark" });
-  assert.notEqual(await ground(), light);
-  await page.setViewportSize({ width: 320, height: 640 });
-  await eventually("no sideways scrolling", () => page.evaluate(() => document.documentElement.scrollWidth <= 320));
 });
 
 clearInterval(traffic);

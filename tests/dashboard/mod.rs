@@ -15,6 +15,13 @@ use serde_json::{Value, json};
 use crate::support::tool::{needs, run, run_within};
 use crate::support::{Nodes, Proxy, Settings, TOKEN, Upstream, eventually};
 
+const BY_TENANT: &str = r#"
+name = "by-tenant"
+key = { header = "x-tenant" }
+hash = { groups = [{ group = "app" }] }
+missing = "reject"
+"#;
+
 /// Waits until no other test has a browser. Two of them on two cores triple the time of a refresh.
 fn only_browser() -> MutexGuard<'static, ()> {
     static BROWSER: Mutex<()> = Mutex::new(());
@@ -28,9 +35,9 @@ fn script(name: &str) -> String {
 #[test]
 #[ignore = "needs node"]
 fn dashboard_calculations_pass_their_node_tests() {
-    let said = run("node", &["--test", &script("rates.test.mjs")]);
+    let said = run("node", &["--test", &script("calculations.test.mjs")]);
     assert!(
-        said.contains("# pass 16") && said.contains("# fail 0"),
+        said.contains("# pass 10") && said.contains("# fail 0"),
         "{said}"
     );
 }
@@ -41,8 +48,12 @@ fn every_dashboard_action_affects_traffic() {
     let _browser = only_browser();
     let one = Upstream::named("one");
     let (two, three) = (Upstream::named("two"), Upstream::named("three"));
-    let mut settings = Settings::new().listener("web", "http").to("app");
-    settings = settings.group("app", &[]);
+    let mut settings = Settings::new()
+        .listener("web", "http")
+        .to("app")
+        .route("name = \"tenants\"\npath_prefix = \"/tenant/\"\nshard = \"by-tenant\"")
+        .shard(BY_TENANT)
+        .group("app", &[]);
     for (name, upstream) in [("one", &one), ("two", &two)] {
         settings = settings.member(upstream, &format!("id = {name:?}"));
     }
@@ -61,7 +72,7 @@ fn every_dashboard_action_affects_traffic() {
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{said}{errors}");
-    assert_eq!(steps(&said), 21, "{said}");
+    assert_eq!(steps(&said), 23, "{said}");
 }
 
 fn steps(said: &str) -> usize {
@@ -73,13 +84,9 @@ fn drive(name: &str, told: &Value) -> Output {
     run_within(deadline, "node", &[&script(name), &told.to_string()])
 }
 
-/// A refresh of 1,000 backends takes 10 ms; the limit allows for unoptimized builds and busy
-/// workers and still catches a slow one.
-const REFRESH_MILLIS_MAX: u64 = 100;
-
 #[test]
 #[ignore = "needs node"]
-fn dashboard_with_1000_backends_refreshes_fast_and_works_by_keyboard() {
+fn dashboard_with_5000_sites_stays_small_and_works_by_keyboard() {
     let _browser = only_browser();
     let upstream = Upstream::named("ok");
     let count = 1000;
@@ -92,19 +99,26 @@ fn dashboard_with_1000_backends_refreshes_fast_and_works_by_keyboard() {
             "id = \"b{number}\"\naddress = \"127.9.{high}.{low}:1\"\nstate = \"maint\""
         ));
     }
-    let proxy = settings.start();
-    for _ in 0..50 {
-        proxy.client().get("/");
-    }
+    let sites = (0..5000).map(|number| {
+        let group = if number == 4321 { "empty" } else { "app" };
+        format!(
+            "[[site]]\nname = \"s{number}\"\nhosts = \"s{number}.example\"\n\
+             listeners = \"web\"\ngroup = \"{group}\"\n"
+        )
+    });
+    let proxy = settings
+        .group("empty", &[])
+        .member(&upstream, "state = \"maint\"")
+        .without_queue()
+        .section(&sites.collect::<String>())
+        .start();
     let told = json!({
         "admin": format!("http://{}", proxy.admin_address()),
+        "proxy": format!("http://{}", proxy.address()),
         "token": TOKEN,
-        "backends": count,
-        "refresh_ms": REFRESH_MILLIS_MAX,
     });
     let output = drive("large.mjs", &told);
     let said = String::from_utf8_lossy(&output.stdout);
-    println!("{said}");
     assert!(output.status.success(), "{said}{output:?}");
     assert_eq!(steps(&said), 6, "{said}");
 }

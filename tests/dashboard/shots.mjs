@@ -1,26 +1,21 @@
-// Takes the screenshots of the guide from a running node.
+// Takes screenshots of a running node, such as those of the manual, and prints what is cut off.
 //
-//   node shots.mjs '{"admin": URL, "token": TEXT, "to": FILE, "scheme": "light" | "dark",
-//     "width": N, "height": N, "seconds": N, "whole": BOOL, "drain": NAME}'
+//   node shots.mjs '{"admin": URL, "token": TEXT, "shots": [{"to": FILE, "address": "#/groups",
+//     "scheme": "light" | "dark", "width": N, "height": N, "whole": BOOL, "seconds": N}, ...]}'
 //
-// "seconds" is the time for charts to fill. "whole" captures the full page instead of the viewport,
-// and "drain" opens the plan to drain that backend.
+// "whole" captures the full page instead of the viewport, and "seconds" is the time for rates to settle.
 
-import { bearer, start } from "./browser.mjs";
+import { bearer, flawsOf, start, visit } from "./browser.mjs";
 
-const { admin, token, to, scheme, width, height, seconds, whole, drain } = JSON.parse(process.argv[2]);
-const { browser, open } = await start({
-  colorScheme: scheme,
-  viewport: { width, height },
-  extraHTTPHeaders: bearer(token),
-});
-const page = await open(`${admin}/`);
-await page.locator("#backends tbody tr").first().waitFor();
-await page.waitForTimeout(1000 * seconds);
-if (drain) {
-  await page.getByRole("button", { name: drain, exact: true }).click();
-  await page.locator("#detail").getByRole("button", { name: "Drain\u2026" }).click();
-  await page.locator("#change-apply").waitFor();
+const { admin, token, shots } = JSON.parse(process.argv[2]);
+const { browser, open, complaints } = await start({ extraHTTPHeaders: bearer(token) });
+const page = await open(`${admin}/ui/`);
+for (const { to, address = "#/", scheme = "light", width = 1440, height = 900, whole = false, seconds = 0.3 } of shots) {
+  await page.emulateMedia({ colorScheme: scheme });
+  await page.setViewportSize({ width, height });
+  await visit(page, address);
+  await page.waitForTimeout(1000 * seconds);
+  await page.screenshot({ path: to, fullPage: whole });
+  for (const flaw of [...await flawsOf(page), ...complaints.splice(0)]) console.log(`${to}: ${flaw}`);
 }
-await page.screenshot({ path: to, fullPage: whole === true });
 await browser.close();

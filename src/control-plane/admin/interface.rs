@@ -28,8 +28,8 @@ use weir_telemetry::exposition::BackendDetail;
 use super::access::Access;
 use super::sessions::Sessions;
 use super::{
-    ApiContext, ClientAddress, connection_limit, health_router, listeners, profile, recent, router,
-    token,
+    ApiContext, ClientAddress, change_log, connection_limit, health_router, listeners, profile,
+    recent, router, token, traffic,
 };
 
 /// Opens the sockets, reusing those in `handed` that have the same address. No request is answered
@@ -236,6 +236,8 @@ impl AdminInterface for Interface {
         let UnservedListeners { sources, tcp, unix } = waiting;
         self.profiling = Some(tokio::spawn(async move {
             tokio::join!(
+                change_log::follow(Arc::clone(&sources)),
+                traffic::follow(Arc::clone(&sources)),
                 recent::follow(Arc::clone(&sources)),
                 profile::follow(sources)
             );

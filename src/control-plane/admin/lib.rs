@@ -18,6 +18,7 @@
 
 mod access;
 mod attention;
+mod change_log;
 mod connection_limit;
 mod dashboard;
 mod inquiries;
@@ -31,6 +32,7 @@ mod sessions;
 mod status;
 mod streaming_body;
 mod token;
+mod traffic;
 mod v1;
 
 use std::borrow::Cow;
@@ -63,6 +65,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The state that the pages are made from.
 struct ApiContext {
     node: ControlState,
+    changes: change_log::ChangeLog,
+    traffic: traffic::TrafficMeter,
     /// Whether metrics are per backend, group or listener.
     detail: BackendDetail,
     /// Limits how many pages of metrics are rendered at one time.
@@ -81,6 +85,8 @@ impl ApiContext {
     fn new(node: ControlState, detail: BackendDetail) -> ApiContext {
         ApiContext {
             node,
+            changes: change_log::ChangeLog::default(),
+            traffic: traffic::TrafficMeter::default(),
             detail,
             pages: Arc::default(),
             shares: status::Shares::default(),

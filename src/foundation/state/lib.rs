@@ -3,7 +3,7 @@
 //! The API, `weir ctl`, `weir top` and the description of the API use the same types, so a renamed
 //! field breaks the build of whatever shows it. The types are plain data without behaviour, apart
 //! from small sums over their own fields. Counters are totals, never rates: clients subtract two
-//! responses, so any number of them can poll at any interval.
+//! responses, so any number of them can poll at any interval. `rates` is the exception.
 
 mod attention;
 mod backend;
@@ -15,6 +15,7 @@ mod node;
 mod objects;
 mod plan;
 mod problem;
+mod rates;
 mod shard_load;
 mod traffic;
 mod trial;
@@ -54,6 +55,11 @@ pub use plan::{
     RoutePlan, ShardPlan, Share, Sides, Target, Unserved,
 };
 pub use problem::{ApiProblem, FieldError, MissingNode};
+pub use rates::{
+    ListenerTraffic, MapBox, MapKind, MapLink, RecentChange, RecentChanges, RouteTarget,
+    RowDetails, Traffic, TrafficHealth, TrafficHistory, TrafficList, TrafficMap, TrafficRow,
+    TrafficSample,
+};
 pub use shard_load::{
     LoadFigure, LoadScope, ProposedMove, RebalanceProposal, RebalancedGroup, ShardGroupLoad,
     ShardKeyLoad, ShardLoad, ShardTop,
@@ -97,11 +103,15 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         "LogLevel" => CurrentLogLevel,
         "PlannedChange" => Plan,
         "RebalanceProposal" => RebalanceProposal,
+        "RecentChanges" => RecentChanges,
         "RefusedMessages" => RefusedMessages,
         "Reload" => Reload,
         "RequestList" => RequestList,
         "ShardTop" => ShardTop,
         "Status" => Status,
+        "Traffic" => Traffic,
+        "TrafficHistory" => TrafficHistory,
+        "TrafficList" => TrafficList,
         "Trial" => Trial,
     }
 }

@@ -2,6 +2,8 @@
 // sent in a header. It is not a cookie, because browsers send cookies to every port of a host, and
 // so to other users' servers.
 
+import { query } from "./address.js";
+
 const PATIENCE_MS = 40_000;
 const SESSION = "weir-session";
 
@@ -57,9 +59,22 @@ export async function ask(method, path, body, headers = {}) {
   return json;
 }
 
-/** Fetches all live figures, with the latencies of the backends in `slots` and the sites that contain `find`. */
-export const status = (slots, find) =>
-  ask("GET", `/v1/status?backends&sites=${encodeURIComponent(find)}${slots.length ? `&latency=${slots.join(",")}` : ""}`);
+/** Fetches the totals and the map: of all traffic, or of the `site` or `group` in `focus`. */
+export const traffic = (focus = {}) => ask("GET", `/v1/traffic?${query(focus)}`);
+
+/** Fetches the rows with this name from a list of /v1/traffic; throws if there are none. */
+export async function one(list, name) {
+  const found = await ask("GET", `/v1/traffic/${list}?${query({ name })}`);
+  if (found.rows.length === 0) throw new Refused(404, { detail: `it is not among the ${list} of this node` });
+  return found;
+}
+
+/** Fetches several responses of /v1/traffic, and again if they are from different measurements. */
+export async function together(...fetches) {
+  const all = () => Promise.all(fetches.map((each) => each()));
+  const first = await all();
+  return new Set(first.map((each) => (each.total ?? each).at_ms)).size > 1 ? all() : first;
+}
 
 /** Fetches the health details of one backend. */
 export async function backend(group, name) {
@@ -67,17 +82,24 @@ export async function backend(group, name) {
   return (await ask("GET", path)).items;
 }
 
-/** Fetches the history of the node or backend for which `isIt` returns true. */
-async function past(kind, { node = "", group = "", backend = "" }, seconds, isIt) {
-  const asked = new URLSearchParams({ node, group, backend, seconds: String(Math.min(3600, seconds)) });
-  const page = await ask("GET", `/v1/monitor?${asked}`);
-  const part = page[kind].find(isIt);
-  return part && { at: page.at, interval: page.interval, now: part, history: part.history };
+// Histories are returned as {at, interval, samples}, with times in seconds since 1970.
+
+async function monitored(kind, { node = "", group = "", backend = "" }, seconds, isIt) {
+  // An empty name selects nothing, so that the response has only one history.
+  const page = await ask("GET", `/v1/monitor?${new URLSearchParams({ node, group, backend, seconds })}`);
+  const { at = [], samples } = page[kind].find(isIt)?.history ?? {};
+  return { at: page.at, interval: page.interval, samples: at.map((second, index) => ({ ...samples[index], at: second })) };
 }
 
-export const pastOfNode = (node) => (seconds) => past("nodes", { node }, seconds, () => true);
-export const pastOfBackend = ({ group, name, address }) => (seconds) =>
-  past("backends", { group, backend: name }, seconds, (part) => part.address === address);
+export const pastOfNode = (node, seconds) => monitored("nodes", { node }, seconds, () => true);
+
+export const pastOfBackend = (group, backend, address, seconds) =>
+  monitored("backends", { group, backend }, seconds, (part) => part.address === address);
+
+export async function pastOfTraffic(seconds) {
+  const { at_ms: now, interval, samples } = await ask("GET", `/v1/traffic/history?seconds=${seconds}`);
+  return { at: now / 1000, interval, samples: samples.map((sample) => ({ ...sample, at: sample.at_ms / 1000 })) };
+}
 
 /** Returns what the operations would change. */
 export const plan = (operations) => ask("POST", "/v1/plan", { operations });

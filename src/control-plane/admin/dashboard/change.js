@@ -1,36 +1,42 @@
 // Configuration changes: input, plan, and apply after confirmation.
 
+import { address } from "./address.js";
 import { apply, plan } from "./api.js";
-import { bar, button, byId, choice, el, line, put, say, setBar } from "./dom.js";
+import { button, byId, choice, el, line, patch, say } from "./dom.js";
 import { percent } from "./format.js";
+import { bar } from "./parts.js";
+import { table } from "./table.js";
 
 /** Maximum number of shares shown in a plan; the others are summarized. */
 const SHARES_MAX = 12;
 
 const dialog = () => byId("change");
-const path = (row) => `groups/${row.group}/backends/${row.name}`;
-const patch = (row, value) => [{ op: "patch", path: path(row), value }];
+const path = (row) => `groups/${row.group}/backends/${row.id}`;
+const merge = (row, value) => [{ op: "patch", path: path(row), value }];
+
+/** Returns whether a site or group is the version on trial of another, and so cannot be changed by itself. */
+export const isOnTrial = (name) => name.endsWith("@trial");
 
 /** Returns the buttons for a backend, which depend on its configured state. */
-export function actions(row, policies) {
-  if (!row.configured) return [];
+export function actions(row) {
   const states = [
     ["ready", "Make ready", null],
     ["drain", "Drain", "drain"],
     ["maint", "Maintenance", "maint"],
   ];
-  const each = states.filter(([state]) => state !== row.wish).map(([, title, state]) => button(`${title}\u2026`, () =>
-    open({ title: `${title}: ${row.name}`, operations: () => patch(row, { state }) })));
+  const each = states.filter(([state]) => state !== row.state).map(([, title, state]) => button(`${title}\u2026`, () =>
+    open({ title: `${title}: ${row.id}`, operations: () => merge(row, { state }) })));
   return [
     ...each,
     button("Change weight\u2026", () => open({
-      title: `Weight of ${row.name}`,
+      title: `Weight of ${row.id}`,
       fields: [line("Weight", "weight", { type: "number", min: 0, max: 65535, step: 1, required: true, value: row.weight })],
-      operations: (values) => patch(row, { weight: Number(values.get("weight")) }),
+      operations: (values) => merge(row, { weight: Number(values.get("weight")) }),
     })),
     button("Remove\u2026", () => open({
-      title: `Remove ${row.name}`,
+      title: `Remove ${row.id}`,
       operations: () => [{ op: "delete", path: path(row) }],
+      next: address(["groups", row.group]),
     })),
   ];
 }
@@ -44,39 +50,39 @@ export function changePolicy(group, policies) {
   });
 }
 
-/** Opens the dialog to add a backend. */
-export function addBackend(groups, chosen) {
+/** Opens the dialog to add a backend; `groups` are suggested. */
+export function addBackend(groups) {
   open({
     title: "Add a backend",
     fields: [
-      choice("Group", "group", groups, chosen),
+      line("Group", "group", { required: true, list: "change-groups", value: groups.length === 1 && groups[0] }),
+      el("datalist", { id: "change-groups" }, groups.map((value) => el("option", { value }))),
       line("Address", "address", { required: true, placeholder: "10.0.0.3:80" }),
       line("Name (default: the address)", "name", { pattern: "[!-.0-~]+", title: "printable ASCII characters except space and /" }),
       line("Weight", "weight", { type: "number", min: 0, max: 65535, step: 1, required: true, value: 1 }),
     ],
     operations: (values) => {
-      const address = values.get("address").trim();
-      const row = { group: values.get("group"), name: values.get("name").trim() || address };
-      const value = { address, weight: Number(values.get("weight")) };
+      const value = { address: values.get("address").trim(), weight: Number(values.get("weight")) };
+      const row = { group: values.get("group").trim(), id: values.get("name").trim() || value.address };
       return [{ op: "put", path: path(row), value }];
     },
   });
 }
 
-/** Opens the dialog: first the fields, if there are any, then the plan. */
-function open({ title, fields = [], operations }) {
+/** Opens the dialog: first the fields, if there are any, then the plan. `next` is the page after the change. */
+function open({ title, fields = [], operations, next }) {
   const [form, place, doIt, cancel] = ["change-form", "change-plan", "change-apply", "change-cancel"].map(byId);
   const tryIt = byId("change-try");
   const offer = (isOffered) => {
     doIt.hidden = !isOffered;
     byId("change-trial").hidden = !isOffered;
   };
-  put(byId("change-title"), title);
+  patch(byId("change-title"), title);
   form.replaceChildren(...fields);
   if (fields.length > 0) form.append(el("div", { class: "bar end" }, el("button", { type: "submit" }, "Show the plan")));
   place.replaceChildren();
   offer(false);
-  put(cancel, "Cancel");
+  patch(cancel, "Cancel");
   let planned = null;
   const show = async (wanted) => {
     offer(false);
@@ -105,8 +111,8 @@ function open({ title, fields = [], operations }) {
     try {
       const done = await apply(planned.wanted, planned.epoch, trial);
       dialog().close();
-      // The trial is shown at the top of the page.
-      if (done.trial) scrollTo(0, 0);
+      if (done.trial) location.hash = address(["changes"]);
+      else if (next) location.hash = next;
       say(`${title}: ${done.trial ? "on trial" : "applied"}. All workers use epoch ${done.epoch}.`);
     } catch (error) {
       const again = error.status === 412
@@ -126,7 +132,7 @@ function open({ title, fields = [], operations }) {
 }
 
 /** Shows why the node rejected a request. */
-function refusal(error) {
+export function refusal(error) {
   const mistakes = (error.errors ?? []).map((each) =>
     el("li", {}, [each.object, each.field, each.problem].filter(Boolean).join(" "), each.fix ? ` \u2013 ${each.fix}` : ""));
   return el("div", { class: "notice", role: "alert" }, el("p", {}, error.message), mistakes.length > 1 ? el("ul", {}, ...mistakes) : null);
@@ -163,14 +169,13 @@ function ofGroup(group) {
 function shares(parts) {
   const moves = (part) => Math.abs(part.after - part.before);
   const ordered = parts.slice().sort((a, b) => moves(b) - moves(a));
-  const rows = ordered.slice(0, SHARES_MAX).map((part) => {
-    const picture = bar();
-    setBar(picture, part.after);
-    return el("tr", {}, el("td", {}, part.name ?? "none"), el("td", { class: "number" }, percent(part.before)),
-      el("td", { class: "number" }, percent(part.after)), el("td", {}, picture));
-  });
+  const rows = ordered.slice(0, SHARES_MAX);
   const rest = ordered.length - rows.length;
-  const head = ["", "share before", "share after", ""].map((text, index) => el("th", { scope: "col", class: index % 3 ? "number" : null }, text));
-  return el("div", {}, el("table", {}, el("thead", {}, el("tr", {}, ...head)), el("tbody", {}, ...rows)),
+  return el("div", {}, table([
+    { title: "Name", kind: "name", show: (part) => part.name ?? "none" },
+    { title: "Share before", kind: "number", show: (part) => percent(part.before) },
+    { title: "Share after", kind: "number", show: (part) => percent(part.after) },
+    { title: "", kind: "rare", show: (part) => bar(part.after) },
+  ], rows),
     rest > 0 ? el("p", { class: "quiet" }, `and ${rest} more, each changing by ${percent(moves(ordered[SHARES_MAX]))} or less`) : null);
 }

@@ -10,6 +10,12 @@ export function count(value) {
   return size >= 100 || Number.isInteger(value) ? String(Math.round(value)) : digits(value);
 }
 
+/** Formats a number of things in full: 4,992. */
+export const whole = (value) => value.toLocaleString("en");
+
+/** Removes the zeros after the point from a formatted number, for the labels of an axis. */
+export const rounded = (text) => text.replace(/(\.\d*?)0+\b/, "$1").replace(/\.(?!\d)/, "");
+
 /** Formats bytes with a binary prefix. */
 export function bytes(value) {
   let size = value;
@@ -28,6 +34,9 @@ export function time(micros) {
   return `${digits(micros / 1e6)} s`;
 }
 
+/** Formats a number of milliseconds as a duration. */
+export const millis = (value) => time(value == null ? null : 1000 * value);
+
 /** Formats a share from 0 to 1 in percent. */
 export function percent(share) {
   if (share == null || !Number.isFinite(share)) return "\u2013";
@@ -37,8 +46,8 @@ export function percent(share) {
 }
 
 /** Formats a number of milliseconds in its one or two largest units: 59 s, 12 min, 3 h 5 min. */
-export function span(millis) {
-  const seconds = Math.max(0, Math.round(millis / 1000));
+export function span(milliseconds) {
+  const seconds = Math.max(0, Math.round(milliseconds / 1000));
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
   if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`;
@@ -47,7 +56,7 @@ export function span(millis) {
 
 /** Formats the local time of day. */
 export function clock(unixMillis) {
-  return new Date(unixMillis).toLocaleTimeString([], { hour12: false });
+  return new Date(unixMillis).toLocaleTimeString("en-GB");
 }
 
 function digits(value) {

@@ -1,118 +1,85 @@
-// Charts of the last hour of a node or a backend. A slider, usable by mouse, touch and keyboard,
-// selects one point in time and shows its values.
+// Charts of the last hour. They begin with what the node has recorded, and share one marked time,
+// which the pointer and the arrow keys move.
 
-import { Lines } from "./chart.js";
-import { choice, el, put, set } from "./dom.js";
-import { clock, count, percent, time } from "./format.js";
+import { remember } from "./address.js";
+import { Chart } from "./chart.js";
+import { choice, el } from "./dom.js";
+import { card } from "./parts.js";
 import { Past } from "./past.js";
 
 const SPANS = [["300", "5 minutes"], ["900", "15 minutes"], ["3600", "1 hour"]];
-const AGO = { 300: "5 min ago", 900: "15 min ago", 3600: "1 h ago" };
 
-const micros = (sample) => (sample.latency_ms === undefined ? null : 1000 * sample.latency_ms);
-const cpu = { label: "CPU", value: (sample) => sample.cpu ?? null };
-const memory = { label: "memory", kind: "second", value: (sample) => sample.memory ?? null };
-const load = { title: "CPU and memory in use", series: [cpu, memory], format: percent, least: 0.1 };
-const latency = { title: "Latency, mean", series: [{ label: "mean", value: micros }], format: time, log: true };
-const answers = { title: "Responses per second", series: [{ label: "responses", value: (sample) => sample.answers_per_second }], format: count };
+/** The charts of a node that has just started cover this many seconds. */
+const SPAN_MIN = 60;
 
-/** The charts of a node. */
-export const OF_NODE = [load, latency, answers, {
-  title: "Active", format: count,
-  series: [
-    { label: "connections", value: (sample) => sample.connections },
-    { label: "in flight", kind: "second", value: (sample) => sample.in_flight },
-  ],
-}];
-
-/** The charts of a backend; CPU and memory are shown only if it reports them. */
-export const OF_BACKEND = [latency, answers, {
-  title: "Active", format: count,
-  series: [
-    { label: "in flight", value: (sample) => sample.in_flight },
-    { label: "reported", kind: "second", value: (sample) => sample.active ?? null },
-  ],
-}, { ...load, optional: true }];
+const STEPS = { ArrowLeft: -1, ArrowRight: 1, PageDown: -12, PageUp: 12, Home: -Infinity, End: Infinity };
 
 export class History {
-  /** `more` are controls placed before the time range. */
-  constructor(charts, name, more = []) {
-    const span = choice("Time range", "span", SPANS, "300");
+  /** `ask(seconds)` fetches samples. `beside` follows the title. Optional charts need data to be shown. */
+  constructor(charts, ask, { range, beside = [] }) {
+    const span = choice("Range", "range", SPANS, range);
     this.span = span.querySelector("select");
-    this.span.addEventListener("change", () => this.look());
-    this.moment = el("input", { type: "range", min: 0, max: 0, value: 0, "aria-label": `Point in time for ${name}`,
-      oninput: () => this.choose() });
-    this.said = el("span", { class: "quiet" });
-    this.charts = charts.map((chart) => {
-      const figure = el("figure");
-      return { ...chart, figure, lines: new Lines(figure, chart.title, chart.series, chart) };
-    });
-    this.node = el("div", { class: "history" },
-      el("div", { class: "bar" }, ...more, span, el("label", { class: "moment" }, "Time", this.moment), this.said),
-      el("div", { class: "charts" }, ...this.charts.map((chart) => chart.figure)));
-    this.past = null;
-    this.marked = null;
+    this.span.onchange = () => {
+      remember({ range: this.span.value });
+      this.past.look(Number(this.span.value));
+      this.follow();
+    };
+    this.charts = charts.map((options) => Object.assign(new Chart(options), { isOptional: options.optional === true }));
+    for (const chart of this.charts) {
+      chart.plot.onpointermove = (event) => this.markNear(this.from + chart.shareAt(event.clientX) * (this.past.at - this.from));
+      chart.plot.onpointerleave = chart.plot.onblur = () => this.markNear(null);
+      chart.plot.onkeydown = (event) => this.step(event);
+    }
+    const body = el("div", { class: "card-body charts" }, this.charts.map((chart) => chart.node));
+    this.node = card("history", "History", [beside, el("div", { class: "bar last" }, span)], body);
+    this.marks = [];
+    this.of(ask);
+    new ResizeObserver(() => requestAnimationFrame(() => this.draw())).observe(body);
   }
 
-  /** Switches the charts to the data that `ask(seconds)` returns. */
+  /** Switches the charts to other samples. */
   of(ask) {
     this.past = new Past(ask, Number(this.span.value));
+    this.known = [];
     this.marked = null;
-    this.draw();
-  }
-
-  look() {
-    this.past?.look(Number(this.span.value));
-    this.marked = null;
-    this.draw();
-    this.follow();
   }
 
   /** Fetches and draws new samples when they are due. */
   async follow() {
     const { past } = this;
-    try {
-      if (await past?.follow(performance.now()) && past === this.past) this.draw();
-    } catch {
-      // The page header reports an unreachable node; known samples stay on the charts.
-    }
+    // The header reports an unreachable node; known samples stay on the charts.
+    const isNew = await past.follow(performance.now()).catch(() => false);
+    if (isNew && past === this.past) this.draw();
   }
 
-  choose() {
-    const index = Number(this.moment.value);
-    // At its right end the slider follows new samples.
-    this.marked = index === Number(this.moment.max) ? null : this.known[index].at;
+  /** Marks the sample that is closest to a time, or none. */
+  markNear(at) {
+    const distance = (point) => Math.abs(point.at - at);
+    const nearest = at === null ? null : this.known.toSorted((a, b) => distance(a) - distance(b))[0] ?? null;
+    if (nearest === this.marked) return;
+    this.marked = nearest;
     this.draw();
+  }
+
+  step(event) {
+    if (!Object.hasOwn(STEPS, event.key) || this.known.length === 0) return;
+    event.preventDefault();
+    const last = this.known.length - 1;
+    const place = this.marked ? this.known.indexOf(this.marked) : last;
+    this.markNear(this.known[Math.min(last, Math.max(0, place + STEPS[event.key]))].at);
   }
 
   draw() {
     const { past } = this;
-    const points = past?.points() ?? [];
-    this.known = points.filter((point) => point !== null);
-    const last = this.known.length - 1;
-    // Once the selected sample has expired, the oldest one is selected.
-    const found = this.marked === null ? -1 : this.known.findIndex((point) => point.at >= this.marked);
-    const place = found < 0 ? last : found;
-    set(this.moment, "max", String(Math.max(0, last)));
-    this.moment.value = String(Math.max(0, place));
-    this.moment.disabled = last < 1;
-    const isNow = place === last;
-    const when = isNow ? "now" : clock(1000 * this.known[place].at);
-    put(this.said, last < 0 ? "no data yet" : when);
-    const span = past?.span ?? Number(this.span.value);
-    const view = {
-      width: span,
-      ago: AGO[span],
-      when,
-      mark: isNow ? null : points.indexOf(this.known[place]),
-      x: (index) => points[index].at - (past.at - span),
-    };
+    if (past.at === 0) return;
+    const points = past.points();
+    this.known = points.filter(Boolean);
+    if (!this.known.includes(this.marked)) this.marked = null;
+    this.from = Math.min(past.at - SPAN_MIN, this.known[0]?.at ?? Infinity);
     for (const chart of this.charts) {
-      const isTold = (point) => chart.series.some((each) => each.value(point) !== null);
-      chart.figure.hidden = chart.optional === true && !this.known.some(isTold);
-      chart.lines.draw(points, view);
+      chart.node.hidden = chart.isOptional && !this.known.some((point) => chart.series.some((each) => each.value(point) != null));
     }
-    const shown = this.charts.filter((chart) => !chart.figure.hidden);
-    set(this.moment, "aria-valuetext", `${when}: ${shown.map((chart) => chart.lines.words()).join("; ")}`);
+    const view = { from: this.from, to: past.at, interval: past.interval, marked: this.marked, marks: this.marks };
+    for (const chart of this.charts) chart.draw(points, view);
   }
 }

@@ -1,5 +1,5 @@
-// The history of one node or one backend from /v1/monitor: fetched in full once, then
-// incrementally. Samples are ordered by time, with a gap where some are missing.
+// A history: fetched in full once, then incrementally. Samples are ordered by time, with a gap where
+// some are missing.
 
 /** Samples more than this many intervals apart have a gap between them. */
 const GAP = 3;
@@ -8,20 +8,20 @@ const GAP = 3;
 const AGAIN = 4;
 
 export class Past {
-  /** `ask(seconds)` returns {at, interval, now, history: {at, samples}}, or undefined. */
+  /** `ask(seconds)` returns {at, interval, samples}; each sample has its time in `at`. */
   constructor(ask, span) {
     this.ask = ask;
     this.span = span;
     this.at = 0;
     this.interval = 5;
-    this.now = null;
     this.samples = [];
     this.due = 0;
   }
 
   /** Changes the time range; a longer one is fetched in full. */
   look(span) {
-    if (span > this.span) [this.samples, this.due] = [[], 0];
+    if (span > this.span) this.samples = [];
+    this.due = 0;
     this.span = span;
   }
 
@@ -33,13 +33,12 @@ export class Past {
     const wanted = this.span;
     const known = this.samples.length > 0;
     const answer = await this.ask(known ? Math.min(wanted, AGAIN * this.interval + this.behind(now)) : wanted);
-    if (!answer || wanted < this.span) return false;
+    if (wanted < this.span) return false;
     this.asked = now;
     this.interval = answer.interval;
     this.due = now + 1000 * answer.interval;
     this.at = answer.at;
-    this.now = answer.now;
-    this.samples = joined(this.samples, answer.history, answer.at - this.span);
+    this.samples = joined(this.samples, answer.samples, answer.at - this.span);
     return true;
   }
 
@@ -61,8 +60,8 @@ export class Past {
 }
 
 /** Merges the samples of a response, from `first` on, without duplicates. */
-export function joined(samples, { at, samples: more }, first) {
+export function joined(samples, more, first) {
   const known = new Set(samples.map((each) => each.at));
-  const fresh = at.map((second, index) => ({ ...more[index], at: second })).filter((each) => !known.has(each.at));
+  const fresh = more.filter((each) => !known.has(each.at));
   return [...samples, ...fresh].filter((each) => each.at >= first).sort((a, b) => a.at - b.at);
 }

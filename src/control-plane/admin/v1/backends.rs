@@ -32,6 +32,7 @@ const LATENCIES_MAX: usize = 200;
 struct HealthParameters {
     backends: Option<String>,
     group: Option<String>,
+    groups: Option<bool>,
     down: Option<String>,
     latency: Option<String>,
     sites: Option<String>,
@@ -42,6 +43,8 @@ struct HealthParameters {
 pub(super) struct BackendParams {
     /// Whether a page that shows more than backends contains them.
     pub(super) is_listed: bool,
+    /// Whether that page contains the groups.
+    pub(super) has_groups: bool,
     pub(super) filter: BackendFilter,
     /// The sites that this page contains, too.
     pub(super) sites: Option<SiteFilter>,
@@ -65,6 +68,7 @@ impl<S: Send + Sync> FromRequestParts<S> for BackendParams {
         };
         Ok(BackendParams {
             is_listed,
+            has_groups: params.groups.unwrap_or(true),
             filter: BackendFilter {
                 group: params.group,
                 id: None,

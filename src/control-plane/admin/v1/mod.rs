@@ -30,6 +30,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 pub(crate) mod top;
+mod traffic;
 mod transaction;
 mod trial;
 mod waiting;
@@ -68,6 +69,10 @@ endpoints! {
     post "/v1/connections/close" => requests::close,
     get "/v1/refusals" => requests::refusals,
     get "/v1/top" => top::show,
+    get "/v1/traffic" => traffic::show,
+    get "/v1/traffic/history" => traffic::history,
+    get "/v1/traffic/{list}" => traffic::list,
+    get "/v1/changes" => pages::changes,
     get "/v1/rate_limits" => rate_limits::list,
     put "/v1/rate_limits" => rate_limits::set,
     delete "/v1/rate_limits" => rate_limits::clear,

@@ -26,7 +26,15 @@ pub(super) async fn status(
     params: BackendParams,
 ) -> Response {
     let backends = params.is_listed.then_some(&params.filter);
-    json(&status::status(&sources, backends, params.sites.as_ref()).await)
+    let mut status = status::status(&sources, backends, params.sites.as_ref()).await;
+    if !params.has_groups {
+        status.groups.clear();
+    }
+    json(&status)
+}
+
+pub(super) async fn changes(State(sources): State<Arc<ApiContext>>) -> Response {
+    json(&sources.changes.recent())
 }
 
 #[derive(Deserialize)]

@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
-    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, changed_keys,
-    require_effect, validate, validate_trial,
+    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, require_effect, validate,
+    validate_trial,
 };
 use weir_planner::compare::{
     self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
@@ -32,6 +32,7 @@ use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::handover::handover_window;
 use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
+use crate::change_log::object_change;
 use crate::problem::{invalid, problem, refused};
 
 /// Maximum number of keys that can be requested.
@@ -214,22 +215,10 @@ fn tried(
 }
 
 fn changes<'d>(before: &'d Document, after: &'d Document) -> Vec<ObjectChange> {
-    let changes = after.changed_paths(before).map(|path| {
-        let (change, keys) = match (before.value(path), after.value(path)) {
-            (_, None) => ("removed", Vec::new()),
-            (None, _) => ("added", Vec::new()),
-            (Some(old), Some(new)) => match changed_keys(old, new).collect::<Vec<_>>() {
-                keys if keys.is_empty() => ("moved", keys),
-                keys => ("changed", keys),
-            },
-        };
-        ObjectChange {
-            path: path.to_string(),
-            change: change.into(),
-            keys: keys.into_iter().map(ToString::to_string).collect(),
-        }
-    });
-    changes.collect()
+    let paths = after.changed_paths(before);
+    paths
+        .map(|path| object_change(path, before, after))
+        .collect()
 }
 
 fn route(change: &RouteChange) -> RoutePlan {

@@ -1,0 +1,483 @@
+//! The requests and the health of every vertex, from two readings of the counters.
+
+use std::collections::HashMap;
+use std::ops::AddAssign;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use weir_balance::table::{Group, Listener};
+use weir_control::health::{HealthBrief, HealthHandle};
+use weir_planner::registry::BackendEntry;
+use weir_runtime::yield_cpu::yielding;
+use weir_state::{
+    ListenerTraffic, MapKind, Traffic, TrafficHealth, TrafficList, TrafficMap, TrafficSample,
+};
+use weir_telemetry::stats::StatusCounts;
+
+use super::graph::{LOCAL, TrafficGraph, Vertex, VertexObject};
+use super::lists::{self, ListKind, ListQuery};
+use super::map::{self, MapFocus};
+use super::totals::ListenerReading;
+use crate::status::group_state;
+
+/// The share of failures above which something is degraded, as in the alert `WeirErrors`.
+const DEGRADED_SHARE: f64 = 0.02;
+
+/// Fewer failures do not make something degraded, whatever their share is.
+const FAILURES_MIN: f64 = 3.0;
+
+/// A number of requests, and how many of them got a status of 500 or above.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct RequestTally {
+    pub(super) requests: f64,
+    pub(super) failures: f64,
+}
+
+impl RequestTally {
+    fn of(counts: &StatusCounts) -> RequestTally {
+        RequestTally {
+            requests: counts.total() as f64,
+            failures: counts.failed() as f64,
+        }
+    }
+
+    pub(super) fn health(self) -> TrafficHealth {
+        if self.failures > 0.0 && 2.0 * self.failures >= self.requests {
+            TrafficHealth::Failing
+        } else if self.failures >= FAILURES_MIN && self.failures > DEGRADED_SHARE * self.requests {
+            TrafficHealth::Degraded
+        } else {
+            TrafficHealth::Good
+        }
+    }
+}
+
+impl AddAssign for RequestTally {
+    fn add_assign(&mut self, other: RequestTally) {
+        self.requests += other.requests;
+        self.failures += other.failures;
+    }
+}
+
+/// Requests that took the same path.
+pub(super) struct RequestFlow {
+    /// Vertices, in the order in which they were passed.
+    pub(super) path: Vec<usize>,
+    pub(super) tally: RequestTally,
+}
+
+/// What a backend counts about its attempts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AttemptCounts {
+    connects: u64,
+    connect_failures: u64,
+    retries: u64,
+    responses: u64,
+    micros: u64,
+}
+
+impl AttemptCounts {
+    fn of(entry: &BackendEntry) -> AttemptCounts {
+        let mut counts = AttemptCounts::default();
+        for worker in entry.stats.iter() {
+            counts.connects += worker.connects.read();
+            counts.connect_failures += worker.connect_failures.read();
+            counts.retries += worker.retries.read();
+            counts.responses += worker.requests.total();
+            counts.micros += worker.latency.sum_micros();
+        }
+        counts
+    }
+
+    fn since(self, before: AttemptCounts) -> AttemptCounts {
+        AttemptCounts {
+            connects: self.connects.saturating_sub(before.connects),
+            connect_failures: self
+                .connect_failures
+                .saturating_sub(before.connect_failures),
+            retries: self.retries.saturating_sub(before.retries),
+            responses: self.responses.saturating_sub(before.responses),
+            micros: self.micros.saturating_sub(before.micros),
+        }
+    }
+}
+
+/// The counters of all vertices at one time.
+pub(super) struct CounterReading {
+    listeners: ListenerReading,
+    /// Requests by their route and their last backend, if they had one.
+    served: HashMap<(usize, Option<usize>), RequestTally>,
+    attempts: HashMap<usize, AttemptCounts>,
+}
+
+impl CounterReading {
+    pub(super) fn of(graph: &TrafficGraph, at: Instant) -> CounterReading {
+        let listeners = ListenerReading::of(graph.view().listeners(), at);
+        let mut served: HashMap<_, RequestTally> = HashMap::new();
+        let mut add = |ends, counts: &StatusCounts| {
+            if counts.total() > 0 {
+                *served.entry(ends).or_default() += RequestTally::of(counts);
+            }
+        };
+        let mut attempts = HashMap::new();
+        for (position, vertex) in yielding(graph.vertices().iter().enumerate()) {
+            let VertexObject::Backend(_, Some(entry)) = &vertex.object else {
+                continue;
+            };
+            if entry.had_traffic() {
+                attempts.insert(position, AttemptCounts::of(entry));
+            }
+            for worker in entry.stats.iter() {
+                let visit = |route, counts| add((graph.origin(route), Some(position)), counts);
+                worker.answered.visit(visit);
+            }
+        }
+        for (position, account) in yielding(graph.accounts()) {
+            for counts in account.unplaced.iter() {
+                add((*position, None), counts);
+            }
+        }
+        CounterReading {
+            listeners,
+            served,
+            attempts,
+        }
+    }
+
+    pub(super) fn at(&self) -> Instant {
+        self.listeners.at()
+    }
+}
+
+/// What was measured at a vertex.
+#[derive(Clone)]
+pub(super) struct VertexLoad {
+    pub(super) tally: RequestTally,
+    pub(super) health: TrafficHealth,
+    pub(super) note: Option<String>,
+    /// The number of its backends that can get requests; a backend counts itself.
+    pub(super) up: usize,
+    pub(super) in_flight: u32,
+    /// Attempts at a backend that failed.
+    pub(super) errors: f64,
+    pub(super) attempts: AttemptCounts,
+    pub(super) brief: Option<Box<HealthBrief>>,
+}
+
+impl Default for VertexLoad {
+    fn default() -> VertexLoad {
+        VertexLoad {
+            tally: RequestTally::default(),
+            health: TrafficHealth::Good,
+            note: None,
+            up: 0,
+            in_flight: 0,
+            errors: 0.0,
+            attempts: AttemptCounts::default(),
+            brief: None,
+        }
+    }
+}
+
+impl VertexLoad {
+    /// Returns the mean time until the head of a response.
+    pub(super) fn mean_ms(&self) -> Option<f64> {
+        let micros = self.attempts.micros.checked_div(self.attempts.responses)?;
+        Some(micros as f64 / 1e3)
+    }
+
+    /// Sets the health, unless it is at least as bad already.
+    fn lower(&mut self, health: TrafficHealth, note: impl Into<String>) {
+        if health < self.health {
+            self.health = health;
+            self.note = Some(note.into());
+        }
+    }
+
+    fn judge_failures(&mut self, tally: RequestTally, noun: &str) {
+        if tally.failures > 0.0 {
+            let percent = 100.0 * tally.failures / tally.requests.max(tally.failures);
+            self.lower(tally.health(), format!("{percent:.0} % {noun}"));
+        }
+    }
+
+    fn judge_backend(&mut self, entry: &BackendEntry, brief: HealthBrief) {
+        let retries = self.attempts.retries as f64;
+        // TCP connections have no status.
+        self.errors = (self.tally.failures + retries).max(self.attempts.connect_failures as f64);
+        self.in_flight = entry.load.in_flight();
+        match brief.status {
+            "drain" | "maint" => self.lower(TrafficHealth::Paused, brief.status),
+            "down" => self.lower(TrafficHealth::Failing, "down"),
+            _ => self.judge_serving(entry, &brief),
+        }
+        self.brief = Some(Box::new(brief));
+    }
+
+    fn judge_serving(&mut self, entry: &BackendEntry, brief: &HealthBrief) {
+        if entry.standing.word().is_ejected() {
+            return self.lower(TrafficHealth::Failing, "ejected");
+        }
+        self.up = 1;
+        if brief.avoided.is_some() {
+            return self.lower(TrafficHealth::Degraded, "avoided");
+        }
+        let attempts = RequestTally {
+            requests: self.tally.requests + self.attempts.retries as f64,
+            failures: self.errors,
+        };
+        self.judge_failures(attempts, "errors");
+    }
+
+    fn judge_group(&mut self, group: &Group, backends: &[&VertexLoad], health: &HealthHandle) {
+        let mut is_any_down = false;
+        for backend in backends {
+            self.up += backend.up;
+            self.in_flight += backend.in_flight;
+            self.attempts.responses += backend.attempts.responses;
+            self.attempts.micros += backend.attempts.micros;
+            is_any_down |= backend.up == 0 && backend.health == TrafficHealth::Failing;
+        }
+        let state = group_state(group, health);
+        if state.panics {
+            self.lower(TrafficHealth::Failing, "panic mode");
+        } else if self.up == 0 {
+            self.lower(TrafficHealth::Failing, "none up");
+        } else if state.overload.is_some() {
+            self.lower(TrafficHealth::Degraded, "overloaded");
+        } else if is_any_down {
+            let note = format!("{} of {} up", self.up, backends.len());
+            self.lower(TrafficHealth::Degraded, note);
+        }
+        self.judge_failures(self.tally, "5xx");
+    }
+}
+
+/// The traffic of the last seconds. All figures on a page of the dashboard come from one of these.
+pub(crate) struct TrafficMeasurement {
+    graph: Arc<TrafficGraph>,
+    seconds: f64,
+    total: TrafficSample,
+    listeners: Vec<ListenerTraffic>,
+    flows: Vec<RequestFlow>,
+    /// By the position of the vertex.
+    loads: Vec<VertexLoad>,
+}
+
+impl TrafficMeasurement {
+    pub(super) fn new(
+        graph: Arc<TrafficGraph>,
+        before: &CounterReading,
+        now: &CounterReading,
+        health: &HealthHandle,
+        at_ms: u64,
+    ) -> TrafficMeasurement {
+        let seconds = (now.at() - before.at()).as_secs_f64();
+        let vertices = graph.vertices();
+        let mut loads = vec![VertexLoad::default(); vertices.len()];
+        for (position, counts) in &now.attempts {
+            let was = before.attempts.get(position).copied().unwrap_or_default();
+            loads[*position].attempts = counts.since(was);
+        }
+        let mut flows = request_flows(vertices, before, now);
+        let mut listeners = Vec::new();
+        let mut tallies = Vec::new();
+        for (position, vertex) in vertices.iter().enumerate() {
+            let VertexObject::Listener(addresses) = &vertex.object else {
+                continue;
+            };
+            let slots: Vec<_> = addresses.iter().map(|listener| listener.slot).collect();
+            let traffic = now.listeners.since(&before.listeners, at_ms, Some(&slots));
+            let mut tally = RequestTally {
+                requests: (traffic.requests * seconds).round(),
+                failures: (traffic.failures * seconds).round(),
+            };
+            if addresses[0].relay_to.is_some() {
+                tally.requests = (traffic.accepted * seconds).round();
+                flows.extend(relay_flows(vertices, &loads, position, tally.requests));
+            }
+            tallies.push((position, tally));
+            listeners.push(listener_traffic(addresses, tally.health(), traffic));
+        }
+        for flow in &flows {
+            for position in &flow.path {
+                loads[*position].tally += flow.tally;
+            }
+        }
+        for (position, tally) in tallies {
+            loads[position].tally = tally;
+        }
+        judge(vertices, &mut loads, health);
+        TrafficMeasurement {
+            seconds,
+            total: now.listeners.since(&before.listeners, at_ms, None),
+            listeners,
+            flows,
+            loads,
+            graph,
+        }
+    }
+
+    pub(super) fn graph(&self) -> &Arc<TrafficGraph> {
+        &self.graph
+    }
+
+    /// Returns the totals and the map; none if the object in focus does not exist.
+    pub(crate) fn traffic(&self, focus: &MapFocus) -> Option<Traffic> {
+        let vertices = self.graph.vertices();
+        let loads = vertices.iter().zip(&self.loads);
+        let backends = loads.filter(|(vertex, _)| vertex.kind == MapKind::Backend);
+        Some(Traffic {
+            seconds: (self.seconds * 10.0).round() / 10.0,
+            total: self.total.clone(),
+            listeners: self.listeners.clone(),
+            backends: backends.clone().count(),
+            backends_up: backends.map(|(_, load)| load.up).sum(),
+            map: self.map(focus)?,
+        })
+    }
+
+    fn map(&self, focus: &MapFocus) -> Option<TrafficMap> {
+        let focus = match focus {
+            MapFocus::All => None,
+            MapFocus::Group(name) => Some(self.graph.position(MapKind::Group, name)?),
+            MapFocus::Site(name) => Some(self.graph.position(MapKind::Site, name)?),
+        };
+        let vertices = self.graph.vertices();
+        let map = map::draw(vertices, &self.loads, &self.flows, focus, self.seconds);
+        Some(map)
+    }
+
+    pub(crate) fn list(&self, kind: ListKind, query: &ListQuery) -> TrafficList {
+        TrafficList {
+            at_ms: self.total.at_ms,
+            ..lists::page(&self.graph, &self.loads, kind, query, self.seconds)
+        }
+    }
+}
+
+fn listener_traffic(
+    addresses: &[Arc<Listener>],
+    health: TrafficHealth,
+    traffic: TrafficSample,
+) -> ListenerTraffic {
+    let first = &addresses[0];
+    let protocol = match (first.relay_to, &first.tls) {
+        (Some(_), _) => "tcp",
+        (None, Some(_)) => "https",
+        (None, None) => "http",
+    };
+    ListenerTraffic {
+        name: first.config.name.to_string(),
+        addresses: addresses.iter().map(|at| at.address.to_string()).collect(),
+        protocol: protocol.into(),
+        health,
+        traffic,
+    }
+}
+
+fn request_flows(
+    vertices: &[Vertex],
+    before: &CounterReading,
+    now: &CounterReading,
+) -> Vec<RequestFlow> {
+    let mut flows = Vec::new();
+    for (ends, is) in yielding(now.served.iter()) {
+        let was = before.served.get(ends).copied().unwrap_or_default();
+        let requests = is.requests - was.requests;
+        // A worker may count a failure between the reads of the two counters.
+        let failures = (is.failures - was.failures).min(requests);
+        if requests <= 0.0 {
+            continue;
+        }
+        let (origin, backend) = *ends;
+        let vertex = &vertices[origin];
+        let targets = vertex.targets.iter().copied();
+        let mut targets =
+            targets.filter(|target| vertex.kind == MapKind::Route && *target != LOCAL);
+        let target = targets.next();
+        let mut add = |rest: &[Option<usize>], tally: RequestTally| {
+            if tally.requests > 0.0 {
+                let path = [vertex.parent, Some(origin)].into_iter();
+                let path = path.chain(rest.iter().copied()).flatten().collect();
+                flows.push(RequestFlow { path, tally });
+            }
+        };
+        if let Some(backend) = backend {
+            let rule = target.filter(|target| vertices[*target].kind == MapKind::Shard);
+            let rest = [rule, vertices[backend].parent, Some(backend)];
+            add(&rest, RequestTally { requests, failures });
+        } else {
+            // Without a backend, a failure is one of the group. Weir has responded to the others.
+            let failed = RequestTally {
+                requests: failures,
+                failures,
+            };
+            add(&[target.or(Some(LOCAL))], failed);
+            let local = RequestTally {
+                requests: requests - failures,
+                failures: 0.0,
+            };
+            add(&[Some(LOCAL)], local);
+        }
+    }
+    flows
+}
+
+/// Divides the connections of a TCP listener among its backends, by the connections that these got.
+fn relay_flows(
+    vertices: &[Vertex],
+    loads: &[VertexLoad],
+    listener: usize,
+    connections: f64,
+) -> Vec<RequestFlow> {
+    let flow = |path, requests| RequestFlow {
+        path,
+        tally: RequestTally {
+            requests,
+            failures: 0.0,
+        },
+    };
+    let mut flows = Vec::new();
+    let mut open = vec![vec![listener]];
+    while let Some(path) = open.pop() {
+        for target in &vertices[path[path.len() - 1]].targets {
+            let longer = || [&path[..], &[*target]].concat();
+            let connects = loads[*target].attempts.connects;
+            if vertices[*target].kind != MapKind::Backend {
+                open.push(longer());
+            } else if connects > 0 {
+                flows.push(flow(longer(), connects as f64));
+            }
+        }
+    }
+    let all: f64 = flows.iter().map(|flow| flow.tally.requests).sum();
+    for flow in &mut flows {
+        flow.tally.requests *= (connections / all).min(1.0);
+    }
+    if connections > all {
+        let path = [&[listener], &vertices[listener].targets[..]].concat();
+        flows.push(flow(path, connections - all));
+    }
+    flows
+}
+
+fn judge(vertices: &[Vertex], loads: &mut [VertexLoad], health: &HealthHandle) {
+    let mut briefs = health.briefs();
+    // Backends follow their group, which depends on them.
+    for (position, vertex) in yielding(vertices.iter().enumerate().rev()) {
+        let mut load = std::mem::take(&mut loads[position]);
+        match &vertex.object {
+            VertexObject::Backend(_, Some(entry)) => {
+                load.judge_backend(entry, briefs.remove(&entry.slot).unwrap_or_default());
+            }
+            VertexObject::Backend(_, None) => load.lower(TrafficHealth::Failing, "no address"),
+            VertexObject::Group(group) => {
+                let backends: Vec<_> = vertex.targets.iter().map(|at| &loads[*at]).collect();
+                load.judge_group(group, &backends, health);
+            }
+            _ => load.judge_failures(load.tally, "5xx"),
+        }
+        loads[position] = load;
+    }
+}

@@ -1,0 +1,232 @@
+//! The traffic of one node in the last seconds, and its recent changes.
+//!
+//! Unlike other responses, these contain rates: all figures are per second unless their names say
+//! otherwise. Only the node can rank thousands of sites by rate without sending all of them.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{ObjectChange, Word, is_default};
+
+/// The response of `/v1/traffic`.
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct Traffic {
+    /// Length of the time that the rates cover: 10 to 12 seconds, or less after a change of the
+    /// configuration and when nobody has asked for a while.
+    pub seconds: f64,
+    pub total: TrafficSample,
+    pub listeners: Vec<ListenerTraffic>,
+    /// The number of backends.
+    pub backends: usize,
+    /// The number of backends that can get requests.
+    pub backends_up: usize,
+    pub map: TrafficMap,
+}
+
+/// The traffic of listeners during some seconds.
+#[derive(Clone, Debug, Default, JsonSchema, PartialEq, Serialize)]
+pub struct TrafficSample {
+    /// The end of these seconds, in milliseconds since 1970.
+    pub at_ms: u64,
+    pub requests: f64,
+    /// Responses with a status from 400 to 499.
+    pub client_errors: f64,
+    /// Responses with a status of 500 or above.
+    pub failures: f64,
+    /// Exchanges and connections that ended with an error, by kind.
+    pub errors: BTreeMap<Word, f64>,
+    /// New connections.
+    pub accepted: f64,
+    /// The number of open connections at the end.
+    pub connections: u64,
+    pub bytes_received: f64,
+    pub bytes_sent: f64,
+    pub p50_ms: Option<f64>,
+    pub p99_ms: Option<f64>,
+    /// Pairs of a row and its number of requests. Row `n` begins at 2^(n/4) microseconds.
+    pub latencies: Vec<[u64; 2]>,
+}
+
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct ListenerTraffic {
+    pub name: String,
+    pub addresses: Vec<String>,
+    /// `http`, `https` or `tcp`.
+    pub protocol: Word,
+    pub health: TrafficHealth,
+    #[serde(flatten)]
+    pub traffic: TrafficSample,
+}
+
+/// How well something serves its requests, the worst first.
+#[derive(Clone, Copy, Debug, Eq, JsonSchema, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TrafficHealth {
+    /// It is down, or at least half of its requests fail.
+    Failing,
+    /// More than 2 % of its requests fail, it is avoided or overloaded, or a backend of it is down.
+    Degraded,
+    /// It is draining or in maintenance.
+    Paused,
+    Good,
+}
+
+/// The paths of requests and TCP connections. Its size is limited: each column has the objects in
+/// trouble, the busiest ones, and one box for all others.
+#[derive(Clone, Debug, Default, JsonSchema, PartialEq, Serialize)]
+pub struct TrafficMap {
+    pub boxes: Vec<MapBox>,
+    pub links: Vec<MapLink>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Hash, JsonSchema, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MapKind {
+    Listener,
+    Site,
+    /// Requests whose site is unknown, because a backend counts only its first 65 routes apart.
+    Unattributed,
+    Route,
+    Shard,
+    Group,
+    /// Responses of weir itself, such as redirects and rejections.
+    Local,
+    Backend,
+}
+
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct MapBox {
+    pub kind: MapKind,
+    /// None if the box stands for all others of its kind. A backend is named `GROUP/ID`.
+    pub name: Option<String>,
+    /// The number of objects in the box.
+    pub count: usize,
+    pub health: TrafficHealth,
+    /// The reason for its health in a few words.
+    pub note: Option<String>,
+    pub requests: f64,
+    pub failures: f64,
+}
+
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct MapLink {
+    /// A position in `boxes`.
+    pub from: usize,
+    /// A position in `boxes`.
+    pub to: usize,
+    pub requests: f64,
+    pub failures: f64,
+    /// True if only the sums at both ends are known: sites do not count by listener.
+    #[serde(skip_serializing_if = "is_default")]
+    pub estimated: bool,
+}
+
+/// The response of `/v1/traffic/LIST`: one page of sites, routes, groups or backends.
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct TrafficList {
+    /// Responses with the same time are from the same measurement.
+    pub at_ms: u64,
+    /// The number of rows on all pages.
+    pub found: usize,
+    /// The position of the first row of this page.
+    pub offset: usize,
+    pub rows: Vec<TrafficRow>,
+}
+
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct TrafficRow {
+    pub name: String,
+    pub health: TrafficHealth,
+    /// The reason for its health in a few words.
+    pub note: Option<String>,
+    /// Requests and TCP connections. A retried request counts for its last backend.
+    pub requests: f64,
+    /// Responses with a status of 500 or above.
+    pub failures: f64,
+    #[serde(flatten)]
+    pub details: RowDetails,
+}
+
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+#[serde(untagged)]
+pub enum RowDetails {
+    Site {
+        /// The first of its hosts.
+        hosts: Vec<String>,
+        listeners: Vec<String>,
+        /// The first of its groups and shard rules.
+        routes_to: Vec<RouteTarget>,
+    },
+    Route {
+        /// Its position among the configured routes; none for the requests that match no route.
+        position: Option<usize>,
+        routes_to: Vec<RouteTarget>,
+    },
+    Group {
+        policy: Word,
+        backends: usize,
+        backends_up: usize,
+        /// The number of requests in the queue.
+        waiting: u32,
+        in_flight: u32,
+        mean_ms: Option<f64>,
+    },
+    Backend {
+        group: String,
+        id: String,
+        address: String,
+        /// The configured state: `ready`, `drain` or `maint`.
+        state: Word,
+        /// False if it was discovered through DNS or a file.
+        configured: bool,
+        weight: u16,
+        backup: bool,
+        reason: String,
+        /// Time of the last change of its status, in milliseconds since 1970.
+        since_ms: u64,
+        /// Attempts that failed, including those that were retried elsewhere.
+        errors: f64,
+        in_flight: u32,
+        mean_ms: Option<f64>,
+    },
+}
+
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct RouteTarget {
+    pub kind: MapKind,
+    pub name: String,
+}
+
+/// The response of `/v1/traffic/history`.
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct TrafficHistory {
+    /// Current time, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Seconds between two samples.
+    pub interval: u64,
+    /// The oldest first.
+    pub samples: Vec<TrafficSample>,
+}
+
+/// The response of `/v1/changes`.
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct RecentChanges {
+    /// The newest first.
+    pub items: Vec<RecentChange>,
+}
+
+/// The changes of the configuration within one second.
+#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+pub struct RecentChange {
+    /// Time in milliseconds since 1970.
+    pub at_ms: u64,
+    pub epoch: u64,
+    /// The first of the objects that changed.
+    pub objects: Vec<ObjectChange>,
+    /// The number of further objects.
+    pub left_out: usize,
+    /// `started` or `ended`, if a trial did.
+    pub trial: Option<Word>,
+}
