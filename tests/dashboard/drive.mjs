@@ -134,7 +134,7 @@ await step("a URL is explained, and its address has no headers", async () => {
   await page.getByLabel("Headers").fill("X-Tenant: acme");
   await page.getByLabel("URL").press("Enter");
   await page.locator("#answer").getByText("chosen", { exact: true }).waitFor();
-  assert.match(await page.locator("#answer ol").textContent(), /Routetenants.*by-tenantkey acme \u2192 app.*Backend(one|two)/);
+  assert.match(await page.locator("#answer ol").textContent(), /Routetenants.*by-tenantkey acme \u2192 cell.*Backendc1/);
   assert.equal(hash(), `#/explain?url=${encodeURIComponent("http://h/tenant/x")}`);
   await page.reload();
   await page.locator("#answer").getByText("the key is missing: rejected").waitFor();
@@ -148,7 +148,7 @@ await step("drain shows a plan, then stops new requests", async () => {
   await box("backend app/two").getByText("drain").waitFor();
   await visit(page, "#/changes");
   await page.locator("#events tbody tr", { hasText: "up \u2192 drain" }).waitFor();
-  await page.locator("#changes tbody tr", { hasText: "changed groups/app/backends/two: state" }).waitFor();
+  await page.locator("#changes tbody tr", { hasText: /changed groups\/app\/backends\/two: .*state/ }).waitFor();
   await eventually("the word", async () => (await page.locator("#said").textContent()).includes("two is now drain"));
 });
 
@@ -252,6 +252,7 @@ await step("the page of a backend shows health sources and history", async () =>
 });
 
 await step("charts begin with the history of the node, have axes, and can be read by keyboard", async () => {
+  await eventually("two samples", async () => (await api("/v1/traffic/history")).samples.length >= 2);
   await visit(page, "#/");
   const chart = page.locator("#history figure").first();
   await chart.locator(".axis text").first().waitFor();
@@ -263,7 +264,7 @@ await step("charts begin with the history of the node, have axes, and can be rea
   assert.equal(await chart.getByRole("slider").getAttribute("aria-valuenow"), "0");
   await page.keyboard.press("ArrowRight");
   assert.match(await chart.getByRole("slider").getAttribute("aria-valuetext"), /^\d\d:\d\d:\d\d: all [0-9.]+, 4xx/);
-  assert.match(await page.locator("#history .key").last().textContent(), /p99 [0-9.]+ /);
+  assert.match(await page.locator("#history .key").last().textContent(), /^\d\d:\d\d:\d\dp50 .+p99 ./);
   const asked = page.waitForRequest(/traffic\/history\?seconds=3600/);
   await page.getByLabel("Range").selectOption("3600");
   await asked;

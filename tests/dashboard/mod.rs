@@ -18,7 +18,7 @@ use crate::support::{Nodes, Proxy, Settings, TOKEN, Upstream, eventually};
 const BY_TENANT: &str = r#"
 name = "by-tenant"
 key = { header = "x-tenant" }
-hash = { groups = [{ group = "app" }] }
+hash = { groups = [{ group = "cell" }] }
 missing = "reject"
 "#;
 
@@ -53,6 +53,8 @@ fn every_dashboard_action_affects_traffic() {
         .to("app")
         .route("name = \"tenants\"\npath_prefix = \"/tenant/\"\nshard = \"by-tenant\"")
         .shard(BY_TENANT)
+        .group("cell", &[])
+        .member(&three, "id = \"c1\"")
         .group("app", &[]);
     for (name, upstream) in [("one", &one), ("two", &two)] {
         settings = settings.member(upstream, &format!("id = {name:?}"));

@@ -1,18 +1,18 @@
 // One backend: its figures, the sources of its health, its history, and what can be done with it.
 
 import { address, addressOf } from "./address.js";
-import { backend, one, pastOfBackend } from "./api.js";
+import { backend, one, pastOfBackend, traffic } from "./api.js";
 import { actions, isOnTrial } from "./change.js";
 import { el, patch } from "./dom.js";
 import { bytes, clock, count, millis, percent, span, time } from "./format.js";
 import { statusOf } from "./groups.js";
 import { History } from "./history.js";
-import { card, facts, figure, heading, healthOf, marked, quiet } from "./parts.js";
+import { card, facts, figure, heading, healthOf, marked, quiet, scopeOf } from "./parts.js";
 import { table } from "./table.js";
 
 /** The charts that backends and nodes have in common. */
-export const RESPONSES = { title: "Responses per second", format: count, series: [{ label: "responses", value: (sample) => sample.answers_per_second }] };
-export const LATENCY = { title: "Latency", format: time, log: true, series: [{ label: "mean", value: (sample) => sample.latency_ms && 1000 * sample.latency_ms }] };
+export const RESPONSES = { title: "Backend responses per second", format: count, series: [{ label: "responses", value: (sample) => sample.answers_per_second }] };
+export const LATENCY = { title: "Backend latency", format: time, log: true, series: [{ label: "mean", value: (sample) => sample.latency_ms && 1000 * sample.latency_ms }] };
 export const LOAD = { title: "CPU and memory in use", format: percent, least: 0.1, series: [
   { label: "CPU", value: (sample) => sample.cpu },
   { label: "memory", kind: "second", value: (sample) => sample.memory },
@@ -58,10 +58,10 @@ export class Backend {
 
   load() {
     // A backend whose name does not resolve has no details.
-    return Promise.all([one("backends", `${this.group}/${this.title}`), backend(this.group, this.title).catch(() => [])]);
+    return Promise.all([traffic({ group: this.group }), one("backends", `${this.group}/${this.title}`), backend(this.group, this.title).catch(() => [])]);
   }
 
-  show([{ rows }, details]) {
+  show([now, { rows }, details]) {
     // A name may resolve to several addresses.
     const row = rows.find((each) => each.address === this.address) ?? rows[0];
     const known = details.find((each) => each.address === row.address);
@@ -69,18 +69,18 @@ export class Backend {
     const fixed = isOnTrial(row.group) ? "This is the version on trial" : !row.configured && "Discovered through DNS or a file; change it there";
     patch(this.actions, fixed ? quiet(fixed) : actions(row));
     patch(this.figures,
-      figure("Requests", `${count(row.requests)} /s`, { note: "This node" }),
+      figure("Requests", `${count(row.requests)} /s`, { note: scopeOf(now) }),
       figure("Errors", `${count(row.errors)} /s`, { health: row.errors > 0 && "failing", note: "including those retried" }),
       figure("Latency, mean", millis(row.mean_ms), { note: "until the response begins" }),
-      figure("In flight", count(row.in_flight), { note: `${count(known?.connections ?? 0)} connections` }));
+      figure("In flight", count(row.in_flight), { note: `connections: ${count(known?.connections ?? 0)}` }));
     patch(this.facts, facts([
       ["Health", [statusOf(row), row.health !== "good" && row.reason && `: ${row.reason}`]],
-      ["Status", known && `${known.status} for ${span(Date.now() - row.since_ms)}`],
+      ["Unchanged for", row.since_ms > 0 && span(Date.now() - row.since_ms)],
       ["Address", row.address],
       ["Weight", `${row.weight}${row.backup ? ", backup" : ""}`],
       ...(known ? factsOf(known) : []),
     ]));
-    patch(this.sources, table(SOURCES, known?.sources ?? [], { empty: "No source has reported." }));
+    patch(this.sources, table(SOURCES, known?.sources.filter((each) => each.says !== "unknown") ?? [], { empty: "No source has reported." }));
     patch(this.events, table(TRANSITIONS, known?.history ?? [], { empty: "Its status has not changed." }));
     this.history.follow();
   }
@@ -98,7 +98,7 @@ function factsOf(known) {
     ["Heartbeat", heartbeat && `${span(Date.now() - heartbeat.at_ms)} ago, ${heartbeat.active} active of ${heartbeat.capacity}`],
     ["Group", known.group_panics && "in panic mode: too few backends are healthy, so ejected ones are used as well"],
     ["Responses", `${count(sum(responses.map(([, each]) => each)))} since the start, ${count(failed)} of them 5xx; ${count(of("retries"))} retried elsewhere`],
-    ["Percentiles", known.response_ms && `since the start: half within ${millis(known.response_ms.p50)}, 99 % within ${millis(known.response_ms.p99)}`],
+    ["Percentiles", known.response_ms && `since the start: half within ${millis(known.response_ms.p50)}, 99\u00a0% within ${millis(known.response_ms.p99)}`],
     ["Errors", Object.entries(known.faults ?? {}).map(([kind, each]) => `${count(each)} ${kind.replaceAll("_", " ")}`).join(", ")],
     ["Connections", `${count(of("connects"))} opened, ${count(of("connect_failures"))} failed, ${bytes(of("bytes_sent") + of("bytes_received"))} in both directions`],
   ];

@@ -27,9 +27,9 @@ const SIDES = [
   { title: "Latency", kind: "number", show: (row) => time(row.requests ? row.latency_micros : null) },
 ];
 
-function changeOf({ objects, left_out: more, trial }) {
+function changeOf({ objects, left_out: more, trial, onTrial }) {
   return [
-    trial && el("div", {}, el("span", { class: "badge notable" }, `trial ${trial}`)),
+    trial && el("div", {}, el("span", { class: "badge notable" }, `trial ${trial}`), " ", onTrial),
     objects.map(({ change, path, keys }) => el("div", {}, quiet(`${change} `), path, keys.length > 0 && [quiet(": "), el("code", {}, keys.join(", "))])),
     more > 0 && el("div", {}, quiet(`and ${whole(more)} more`)),
   ];
@@ -70,7 +70,8 @@ export class Changes {
     patch(this.epoch, marked(late > 0 ? "degraded" : "good", `Epoch ${epoch.published} ${late > 0 ? `is not yet on ${late} of the workers` : "is on every worker"}`),
       node.reloads_refused > 0 && quiet(` \u00b7 rejected reloads: ${node.reloads_refused}`));
     this.showTrial(trial, now);
-    patch(this.changes, table(CHANGES, items, { empty: "The configuration has not changed." }));
+    const changes = items.map((item) => ({ ...item, onTrial: item.at_ms >= trial?.since_ms && trial.changes.join(", ") }));
+    patch(this.changes, table(CHANGES, changes, { empty: "The configuration has not changed." }));
     patch(this.events, table(EVENTS, events, { empty: "No backend has changed its status." }));
   }
 

@@ -43,6 +43,11 @@ export class Chart {
     const y = (value) => Number((bottom - scale.share(value) * (bottom - MARGIN.top)).toFixed(1));
     const { step, ticks } = times(from, to, (right - MARGIN.left) / LABEL_WIDTH);
     const upright = (kind, at) => svg("line", { class: kind, x1: x(at), x2: x(at), y1: MARGIN.top, y2: bottom });
+    // A cell reaches halfway to its neighbours, because samples can be late.
+    const cell = (index, row) => {
+      const edge = (side) => Math.min(right, x((points[index].at + (points[index + side]?.at ?? points[index].at + side * interval)) / 2));
+      return `M${edge(-1)} ${y(2 ** (row / 4))}H${edge(1)}V${y(2 ** ((row + 1) / 4))}H${edge(-1)}Z`;
+    };
     const lines = this.series.map((each, index) => {
       const runs = runsOf(points, each.value).map((run) => run.map(([at, value]) => [x(at), y(value)]));
       const area = (run) => `M${run[0][0]} ${bottom}L${run.join("L")}L${run.at(-1)[0]} ${bottom}Z`;
@@ -58,8 +63,7 @@ export class Chart {
       svg("g", { class: "axis" }, ticks.filter((at) => x(at) < right - 22).map((at) => [
         svg("line", { x1: x(at), x2: x(at), y1: bottom, y2: bottom + 4 }),
         svg("text", { x: x(at), y: HEIGHT - 4, "text-anchor": "middle" }, clock(1000 * at).slice(0, step < 60 ? 8 : 5))])),
-      svg("g", { class: "heat" }, this.heat && shades(known, this.heat, (point, row) =>
-        `M${x(point.at - interval / 2)} ${y(2 ** (row / 4))}H${Math.min(right, x(point.at + interval / 2))}V${y(2 ** ((row + 1) / 4))}H${x(point.at - interval / 2)}Z`)),
+      svg("g", { class: "heat" }, this.heat && shades(points, this.heat, cell)),
       svg("g", { class: "changes" }, marks.filter(({ at }) => at >= from && at <= to).map(({ at, label }) =>
         svg("g", {}, svg("title", {}, label), upright(null, at), svg("path", { d: `M${x(at) - 4} ${MARGIN.top - 8}h8l-4 7z` })))),
       lines, marked && upright("cursor", marked.at));
@@ -88,9 +92,10 @@ function runsOf(points, valueOf) {
 /** Returns a path for each shade: the darker a cell, the more requests of its time it has. */
 function shades(points, rowsOf, cell) {
   const paths = Array(SHADES).fill("");
-  for (const point of points) {
-    const peak = Math.max(...rowsOf(point).map(([, requests]) => requests));
-    for (const [row, requests] of rowsOf(point)) paths[Math.ceil(SHADES * Math.sqrt(requests / peak)) - 1] += cell(point, row);
+  for (const [index, point] of points.entries()) {
+    const rows = point ? rowsOf(point) : [];
+    const peak = Math.max(...rows.map(([, requests]) => requests));
+    for (const [row, requests] of rows) paths[Math.ceil(SHADES * Math.sqrt(requests / peak)) - 1] += cell(index, row);
   }
   return paths.map((d, shade) => svg("path", { d, opacity: (0.04 + 0.07 * shade).toFixed(2) }));
 }

@@ -56,7 +56,7 @@ export class Explain {
     };
     this.epoch = quiet();
     this.answer = el("div", { "aria-live": "polite" }, el("p", { class: "empty" }, "Enter a URL to see its site, route, group and backend, and the reasons."));
-    this.node = el("div", { class: "page" }, heading(this.title), el("div", { class: "pair uneven" }, this.form, card("answer", "Its way", this.epoch, this.answer)));
+    this.node = el("div", { class: "page" }, heading(this.title), el("div", { class: "pair uneven" }, this.form, card("answer", "Result", this.epoch, this.answer)));
   }
 
   load() {}

@@ -3,16 +3,18 @@
 /** The column of each kind of box. */
 export const COLUMN_OF = { listener: 0, site: 1, unattributed: 1, route: 2, shard: 3, group: 4, local: 4, backend: 5 };
 
-const BOX_HEIGHT = 30;
+const BOX_HEIGHT = 26;
 /** Height of a box with a second line. */
-const NOTE_HEIGHT = 44;
-const BOX_WIDTH_MAX = 196;
-const GAP_MIN = 6;
+const NOTE_HEIGHT = 42;
+const BOX_WIDTH_MAX = 180;
+const GAP_MIN = 5;
 const GAP_MAX = 22;
 /** Gap between two ribbons that cross a column side by side. */
 const LANE_GAP = 2;
 /** Space above and below the ribbons at a box. */
-const PADDING = 6;
+const PADDING = 4;
+/** Height by which the boxes of the fullest column can grow with their ribbons. */
+const GROWTH = 100;
 /** A ribbon with any traffic is at least this thick. */
 const THICKNESS_MIN = 1.5;
 
@@ -106,9 +108,9 @@ function size(columns, ribbons) {
     }
     return Math.max(0, ...columns.map((column) => heightOf(column, GAP_MIN)));
   };
-  // The height depends on the number of boxes, so that the page does not move with the rates.
+  // The height depends only on the boxes, so that the page does not move with the rates.
   const rows = Math.max(0, ...columns.map((column) => column.filter((item) => item.box).length));
-  const height = Math.max(Math.min(420, 60 + 60 * rows), 37 * rows + 70, scaleTo(0));
+  const height = Math.max(Math.min(420, 60 + 60 * rows), scaleTo(0) + GROWTH);
   const flow = Math.max(0, ...columns.map((column) => sum(column.flatMap((item) => item.after.map((end) => end.ribbon.link.requests)))));
   let scale = flow > 0 ? (0.55 * height) / flow : 0;
   for (let round = 0; round < 80 && scaleTo(scale) > height; round += 1) scale *= 0.94;

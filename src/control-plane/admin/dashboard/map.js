@@ -45,7 +45,7 @@ export class TrafficMap {
 
   show(map, scope) {
     this.map = map;
-    patch(this.scope, `Requests per second. ${scope}`);
+    patch(this.scope, `Requests or TCP connections per second. ${scope}`);
     this.draw();
   }
 

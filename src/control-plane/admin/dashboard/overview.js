@@ -6,7 +6,7 @@ import { el, patch } from "./dom.js";
 import { bytes, count, millis, percent, time, whole } from "./format.js";
 import { History } from "./history.js";
 import { TrafficMap } from "./map.js";
-import { card, failedShare, failures, figure, link, marked, quiet, scopeOf } from "./parts.js";
+import { card, failedShare, failures, figure, link, marked, quiet, scopeOf, windowOf } from "./parts.js";
 import { table } from "./table.js";
 
 const micros = (value) => (value === null ? null : 1000 * value);
@@ -62,7 +62,7 @@ export class Overview {
       figure("Requests", `${count(total.requests)} /s`, { note: scopeOf(now) }),
       figure("5xx responses", percent(failedShare(total)), {
         health: total.failures > 0 && "failing",
-        note: `4xx: ${percent(total.requests > 0 ? total.client_errors / total.requests : null)}`,
+        note: `${windowOf(now)}; 4xx: ${percent(total.requests > 0 ? total.client_errors / total.requests : null)}`,
       }),
       figure("Latency, p99", millis(total.p99_ms), { note: `median: ${millis(total.p50_ms)}` }),
       figure("Backends up", `${whole(up)} of ${whole(backends)}`, { note: up < backends ? `${whole(backends - up)} down or paused` : "" }),

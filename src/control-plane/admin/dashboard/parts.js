@@ -47,7 +47,7 @@ export function facts(pairs) {
 export const marked = (health, ...text) => el("span", { class: `marked ${health}` }, text);
 
 /** Returns the health that goes with the status of a backend. */
-export const healthOf = (status) => ({ up: "good", down: "failing" })[status] ?? "paused";
+export const healthOf = (status) => ({ up: "good", ready: "good", down: "failing" })[status] ?? "paused";
 
 /** Creates a link to the page of an object, or only the text if it has none. */
 export function link(kind, name, text = name) {
@@ -74,7 +74,9 @@ export const failedShare = ({ requests, failures }) => (requests > 0 ? Math.min(
 export const failures = (row) => el("span", { class: row.failures > 0 ? "bad" : "quiet" }, percent(failedShare(row)));
 
 /** Returns the text that says which time the rates of a response cover. */
-export const scopeOf = (traffic) => `This node, last ${Math.max(1, Math.round(traffic.seconds))} s`;
+export const windowOf = (traffic) => `last ${Math.max(1, Math.round(traffic.seconds))} s`;
+
+export const scopeOf = (traffic) => `This node, ${windowOf(traffic)}`;
 
 /** Puts commas between elements. */
 export const listed = (items) => items.map((item, index) => [index > 0 && ", ", item]);

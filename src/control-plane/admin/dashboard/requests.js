@@ -33,8 +33,8 @@ export class Requests {
       const conditions = this.filters.values();
       this.confirm(`Close all connections with ${Object.entries(conditions).map((pair) => pair.join(" ")).join(", ")}?`, conditions);
     }, { "aria-haspopup": "dialog", disabled: true });
-    this.filters = filters("Requests", refresh, search("Client", "client", "address or network"), search("Listener", "listener", "name"),
-      search("Backend", "backend", "id or group/id"), search("Path", "path", "/beginning"), choice("Phase", "phase", PHASES, params.phase), this.closeAll);
+    this.filters = filters("Requests", refresh, search("Client", "client", "IP or CIDR"), search("Listener", "listener", "name"),
+      search("Backend", "backend", "group/id"), search("Path", "path", "/prefix"), choice("Phase", "phase", PHASES, params.phase), this.closeAll);
     this.ranking = filters("Ranking", refresh, choice("By", "by", ["requests", "errors", "bytes", ["time", "total time"], ["mean", "mean time"]], params.by),
       choice("Minutes", "minutes", ["1", "5"], params.minutes));
     this.counts = quiet();
@@ -73,7 +73,7 @@ export class Requests {
 
   requestColumns() {
     const age = (row) => {
-      const text = row.age_ms < 600_000 ? time(1000 * row.age_ms) : span(row.age_ms);
+      const text = row.age_ms < 1000 ? `${row.age_ms} ms` : row.age_ms < 600_000 ? time(1000 * row.age_ms) : span(row.age_ms);
       return row.age_ms >= HANGING_MS && WAITING.includes(row.phase) ? marked("failing", text) : text;
     };
     const place = ({ group, backend }) => group !== null && (backend === null ? link("group", group) : link("backend", `${group}/${backend}`));
@@ -105,7 +105,7 @@ export class Requests {
       top.by === "bytes" ? { title: "Bytes", kind: "number", show: (row) => bytes(row.counted.bytes) }
         : { title: "Requests", kind: "number", show: (row) => count(row.counted.requests) },
       { title: "Errors", help: "4xx, 5xx and aborted requests", kind: "number", show: (row) => count(row.counted.errors) },
-      { title: "Mean", kind: "number rare", show: (row) => time(row.counted.micros / row.counted.requests) },
+      { title: "Duration", help: "mean time of the whole request, with its wait in the queue", kind: "number rare", show: (row) => time(row.counted.micros / row.counted.requests) },
       ...(close ? [this.closeColumn(close)] : []),
     ];
   }

@@ -18,7 +18,7 @@ const COLUMNS: [(MapKind, usize); 8] = [
     (MapKind::Shard, 4),
     (MapKind::Group, 9),
     (MapKind::Local, 1),
-    (MapKind::Backend, 13),
+    (MapKind::Backend, 17),
 ];
 
 /// Rounds in which the links from listeners to sites are fitted to the sums at their ends.
@@ -172,7 +172,12 @@ impl PlacedBoxes {
             own.sort_by_key(|entry| !troubled.contains(&entry.0));
             others.extend(own.drain(boxes_max - 1..));
         }
-        own.sort_by_key(|entry| &vertices[entry.0].sort_key);
+        own.sort_by_key(|(position, _)| {
+            // Routes stay in the order in which they are tried.
+            let vertex = &vertices[*position];
+            let name = (vertex.kind != MapKind::Route).then_some(&vertex.sort_key);
+            (name, *position)
+        });
         for (position, tally) in own {
             self.places.insert(position, self.boxes.len());
             self.boxes.push(MapBox {

@@ -46,6 +46,9 @@ const FRESH_FOR: Duration = Duration::from_millis(800);
 /// The window of the first measurement, for which its request waits.
 const FIRST_WINDOW: Duration = Duration::from_millis(500);
 
+/// Measurements are freed when nobody has asked for this long.
+const UNUSED_FOR: Duration = Duration::from_secs(20);
+
 #[derive(Default)]
 pub(crate) struct TrafficMeter {
     /// The oldest first.
@@ -139,7 +142,7 @@ pub(crate) async fn follow(sources: Arc<ApiContext>) {
         let sample = now.since(&before, unix_millis(), None);
         before = now;
         if let Ok(mut watch) = meter.watch.try_lock() {
-            watch.take_if(|watch| watch.measured_at.elapsed() > WINDOW);
+            watch.take_if(|watch| watch.measured_at.elapsed() > UNUSED_FOR);
         }
         let mut samples = meter.samples();
         if samples.len() == SAMPLES_MAX {
