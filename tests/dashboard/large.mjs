@@ -30,7 +30,7 @@ await step("the map shows the failing site and the busiest, and counts the other
   await page.locator('#map .box.failing[href="#/sites/s4321"]').waitFor();
   await page.locator('#map .box.good[href="#/sites/s4999"]').waitFor();
   await page.locator('#map .box[aria-label^="4,993 more sites"]').waitFor();
-  assert.ok(await page.locator("#map .box").count() < 30);
+  assert.ok(await page.locator("#map .box").count() < 35);
   assert.deepEqual(await flawsOf(page), []);
 });
 

@@ -480,4 +480,17 @@ fn judge(vertices: &[Vertex], loads: &mut [VertexLoad], health: &HealthHandle) {
         }
         loads[position] = load;
     }
+    // A site must not look healthy only because nobody has asked it since its group went down.
+    for (position, route) in vertices.iter().enumerate() {
+        let is_down = |at: &usize| vertices[*at].kind == MapKind::Group && loads[*at].up == 0;
+        let Some(site) = route.parent.filter(|_| route.targets.iter().any(is_down)) else {
+            continue;
+        };
+        let health = match vertices[site].targets.len() {
+            1 => TrafficHealth::Failing,
+            _ => TrafficHealth::Degraded,
+        };
+        loads[position].lower(TrafficHealth::Failing, "group is down");
+        loads[site].lower(health, "group is down");
+    }
 }
