@@ -38,7 +38,7 @@ pub(crate) struct ListQuery {
     of: Option<String>,
     health: Option<HealthFilter>,
     #[serde(default)]
-    sort: RowOrder,
+    sort: ListOrder,
     #[serde(default)]
     reverse: bool,
     #[serde(default)]
@@ -58,7 +58,7 @@ enum HealthFilter {
 /// Figures are sorted in falling order, names in rising order.
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum RowOrder {
+enum ListOrder {
     Errors,
     Failures,
     #[default]
@@ -69,13 +69,13 @@ enum RowOrder {
     Requests,
 }
 
-impl RowOrder {
+impl ListOrder {
     fn compare(self, kind: MapKind, a: &VertexLoad, b: &VertexLoad) -> Ordering {
         let falling = |figure: fn(&VertexLoad) -> f64| figure(b).total_cmp(&figure(a));
         match self {
-            RowOrder::Errors => falling(|load| load.errors),
-            RowOrder::Failures => falling(|load| load.tally.failures),
-            RowOrder::Health => match kind {
+            ListOrder::Errors => falling(|load| load.errors),
+            ListOrder::Failures => falling(|load| load.tally.failures),
+            ListOrder::Health => match kind {
                 // Routes are tried in their order.
                 MapKind::Route => Ordering::Equal,
                 MapKind::Site => a
@@ -84,10 +84,10 @@ impl RowOrder {
                     .then(falling(|load| load.tally.requests)),
                 _ => a.health.cmp(&b.health),
             },
-            RowOrder::InFlight => b.in_flight.cmp(&a.in_flight),
-            RowOrder::Mean => falling(|load| load.mean_ms().unwrap_or(0.0)),
-            RowOrder::Name => Ordering::Equal,
-            RowOrder::Requests => falling(|load| load.tally.requests),
+            ListOrder::InFlight => b.in_flight.cmp(&a.in_flight),
+            ListOrder::Mean => falling(|load| load.mean_ms().unwrap_or(0.0)),
+            ListOrder::Name => Ordering::Equal,
+            ListOrder::Requests => falling(|load| load.tally.requests),
         }
     }
 }
