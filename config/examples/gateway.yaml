@@ -1,4 +1,4 @@
-# A Gateway, a route and two pods that answer with the request they got. docs/tasks/kubernetes.md shows how to try it.
+# A Gateway, a route and two pods that respond with the request they got. docs/tasks/kubernetes.md shows how to try it.
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata:

@@ -4,7 +4,7 @@
 groups:
   - name: weir-recorded
     rules:
-      # 1 where every worker answers as much as the others; 2 where one of two does everything.
+      # 1 where every worker serves as much as the others; 2 where one of two does everything.
       - record: weir:worker_imbalance:ratio5m
         expr: >-
           max by (instance) (rate(weir_worker_requests_total[5m]))
@@ -144,7 +144,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "the database of etcd has {{ $value | humanize1024 }}B, more than 80% of its quota"
-          action: "At 100% it refuses all changes. Start its members with --auto-compaction-retention=1h, then run etcdctl defrag for each."
+          action: "At 100% it rejects all changes. Start its members with --auto-compaction-retention=1h, then run etcdctl defrag for each."
       - alert: WeirStoreLag
         expr: weir_store_member_lag > 1000
         for: 5m
@@ -178,13 +178,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} rejected a configuration"
-          action: "The log lists every mistake; the previous configuration remains in effect."
+          action: "The log lists every error; the previous configuration remains in effect."
       - alert: WeirTrialReverted
         expr: increase(weir_trials_total{result=~"reverted|unsure_reverted"}[15m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "a change on trial was reverted on {{ $labels.instance }}"
-          action: "All clients have the former configuration; `weir ctl trial show` has the reason."
+          action: "All clients have the previous configuration; `weir ctl trial show` has the reason."
       - alert: WeirFileIgnored
         expr: weir_config_file_ignored == 1
         for: 1h

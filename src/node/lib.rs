@@ -317,7 +317,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
 fn warn_of_exposed_secrets(config: &Config, has_no_dumps: bool) {
     if !has_no_dumps {
         tracing::warn!(
-            "the program in /proc/sys/kernel/core_pattern gets core dumps with private keys: set \
+            "the handler in /proc/sys/kernel/core_pattern gets core dumps with private keys: set \
              the size limit of core dumps to 1 (LimitCORE=1, ulimit -c 1); 0 does not prevent them"
         );
     }

@@ -65,7 +65,7 @@ fn handover_prefers_new_group_and_falls_back_to_former_group() {
     assert_eq!(world.owner("z"), "old");
     let shown = world.proxy.ctl().run("shard handover s");
     assert!(
-        shown.contains("the former owner is second choice"),
+        shown.contains("the previous owner is second choice"),
         "{shown}"
     );
     assert!(shown.contains("x: old -> new"), "{shown}");
@@ -185,7 +185,7 @@ fn one_entry_of_a_map_is_handed_over_and_removed_by_its_key() {
     let refused = ctl.refused("shard map remove s z");
     assert!(refused.contains("no entry for \"z\""), "{refused}");
     let aborted = ctl.run("shard abort s --wait");
-    assert_eq!(aborted, "shards/s has its former placement, epoch 4\n");
+    assert_eq!(aborted, "shards/s has its previous placement, epoch 4\n");
     assert!(ctl.run("shard map show s z").ends_with("group = \"old\"\n"));
     // A key may have any characters.
     let api = world.proxy.api();

@@ -226,7 +226,7 @@ fn backend_port_in_use_is_an_error() {
     let output = tool::run_any(WEIR, &["bench", "http", &url, "--backend", address]);
     assert_eq!(output.status.code(), Some(4));
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("another process answers there"), "{said}");
+    assert!(said.contains("another process responds there"), "{said}");
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn failures_of_a_group_are_one_warning_with_backend_and_reason() {
     let refused = "WARN backend app/b1: connection refused (connect_failed)";
     eventually("both failures are in the log", || {
         let log = proxy.stderr();
-        log.contains(refused) && log.contains("backend old/b2: response refused: bare-lf")
+        log.contains(refused) && log.contains("backend old/b2: response rejected: bare-lf")
     });
     // Further ones wait for their minute.
     proxy.client().get("/");
@@ -69,7 +69,7 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
         assert_eq!(line[key], value, "{line}");
     }
     let warning = format!(
-        "WARN listener web: client refused: length-and-chunked (client_bad_request), for example \
+        "WARN listener web: client rejected: length-and-chunked (client_bad_request), for example \
          {me} (POST shop/\\\"old\\\"?<3 bytes>)"
     );
     eventually(&warning, || proxy.stderr().contains(&warning));

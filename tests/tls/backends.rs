@@ -151,7 +151,7 @@ fn response_without_close_notify_is_accepted_on_request_and_ejects_nobody() {
                 assert_eq!(text, Err(Broken::Truncated(5)))
             }
         }
-        let why = "response refused: no-close-notify; legacy_responses = true in its group";
+        let why = "response rejected: no-close-notify; legacy_responses = true in its group";
         eventually(why, || accepts || proxy.stderr().contains(why));
     }
     let relay = Settings::tcp_to(&[&upstream]).group_with("tls", "{ insecure_skip_verify = true }");

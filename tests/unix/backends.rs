@@ -157,7 +157,7 @@ fn no_path_leads_to_a_socket_of_weir_itself() {
     assert!(
         proxy
             .stderr()
-            .contains("refused a client at the admin socket")
+            .contains("rejected a client at the admin socket")
     );
 }
 

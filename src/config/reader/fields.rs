@@ -319,7 +319,7 @@ pub(crate) fn parse<T>(
             } else if let Some(file) = reader.content_of(value.place) {
                 format!("{file} ({} bytes)", text.len())
             } else {
-                format!("a text of {} bytes", text.len())
+                format!("a string of {} bytes", text.len())
             };
             reader.error(value.place, format!("{quoted} {what}"), fix);
             None

@@ -409,7 +409,7 @@ fn note_syntax(errors: &[Error], file: &File, reader: &mut Reader<'_>) {
             fix_of_duplicate(before, text.trim())
         } else {
             hint.unwrap_or_else(|| {
-                "correct this line: key = value, with texts in double quotes".to_owned()
+                "correct this line: key = value, with strings in double quotes".to_owned()
             })
         };
         reader.error(place, format!("not TOML: {message}"), fix);

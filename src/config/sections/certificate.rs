@@ -14,13 +14,13 @@ use crate::reader::value::Value;
 section! {
     /// A certificate for the listeners with TLS. Repeat the section for each one. Clients get the
     /// certificate that has the name they ask for; a name may have an ECDSA and an RSA certificate.
-    /// Write `names` to order a certificate from an authority, or `cert_file` for one that you
+    /// Write `names` to order a certificate from a CA, or `cert_file` for one that you
     /// have.
     pub struct CertificateConfig {
-        /// Unique. The default is the first of `names`, or "certificate-" and its number.
+        /// A unique name. The default is the first of `names`, or "certificate-" and its number.
         name: Option<Arc<str>>, as certificate_name, like "site";
         /// Order a certificate for these host names, and renew it when a third of its lifetime is
-        /// left. The authority verifies each name: it connects to port 80, where an http listener
+        /// left. The CA verifies each name: it connects to port 80, where an http listener
         /// without TLS responds, or to port 443. The nodes of a cluster need a [store] in etcd. The
         /// certificate is used for these names only, and for none that a valid one of yours has.
         names: Vec<Arc<str>>, as ordered_name, distinct 100, like [
@@ -38,7 +38,7 @@ section! {
         /// The private key of `certificate`, as PEM. It is encrypted in etcd, but not in a store
         /// that is a file.
         private_key: Option<Secret>, like "${file:/etc/weir/site.key}";
-        /// With `names`: the ACME directory of the authority that issued the certificate. weir
+        /// With `names`: the ACME directory of the CA that issued the certificate. weir
         /// writes this key, and orders a new certificate if [acme] has another directory.
         directory: Option<Arc<str>>, like "https://acme-v02.api.letsencrypt.org/directory";
         /// With `names`: the order in progress, or the last failure. weir writes it.
@@ -111,7 +111,7 @@ pub(super) fn certificate_name(text: &str) -> Result<Arc<str>, Refusal> {
 fn ordered_name(text: &str) -> Result<Arc<str>, Refusal> {
     if text.starts_with("*.") {
         refuse(
-            "is a wildcard, which weir cannot order: authorities verify it in DNS",
+            "is a wildcard, which weir cannot order: CAs verify it in DNS",
             "write each host name, or use cert_file with a certificate from another ACME client",
         )
     } else {

@@ -69,7 +69,7 @@ section! {
         /// another user, as by its systemd unit.
         user: Option<Arc<str>>, as process::user, like "weir", needs restart;
         /// CPUs that serve traffic. "auto" pins one worker to each CPU this process may run on, a
-        /// number sets the number of workers, and a list such as [2, 3] names the CPUs.
+        /// number sets the number of workers, and a list such as [2, 3] specifies the CPUs.
         workers: Workers = Workers::Auto, needs restart;
         /// A CPU without a worker, for the control thread and its helpers: changes, health checks,
         /// the API, the access log and passwords. workers = "auto" and a number of workers leave it
@@ -109,11 +109,11 @@ section! {
         acme: AcmeConfig;
         certificates["certificate"]: ObjectList<CertificateConfig>;
         listeners["listener"]: Vec<Arc<ListenerConfig>>;
-        /// Settings for all sites that do not say otherwise: every key of [[site]] except name,
-        /// hosts, listeners and the destination. Responses that weir sends before it knows the site
-        /// use its error pages, too. Its routes, [[site_defaults.route]], are tried before those of
-        /// each site, and have the same keys: one with return is a maintenance page for everything,
-        /// or a robots.txt.
+        /// Settings that apply to every site that does not set them itself: every key of [[site]]
+        /// except name, hosts, listeners and the destination. Responses that weir sends before it
+        /// knows the site use its error pages, too. Its routes, [[site_defaults.route]], are tried
+        /// before those of each site, and have the same keys: one with return is a maintenance page
+        /// for everything, or a robots.txt.
         ///
         /// A site adds to the restrictions here instead of replacing them. This applies to deny,
         /// rate_limit, the header rules of request and response, and each key of tls. A client must

@@ -23,14 +23,15 @@ section! {
     pub struct RateLimit (inline) {
         /// Number of requests in the time `per`; on a tcp listener, of connections.
         requests: u32, in 1..=1_000_000, like 100;
+        /// The period in which a client may send that number of requests.
         per: Duration = SECOND, in SECOND..=DAY;
-        /// Number of requests that may come at once after a pause.
+        /// Number of requests that may come at once after a pause. Default: the value of requests.
         burst: u32 = requests, in 1..=1_000_000;
         /// Limit by this key instead of the client's address. It is written like the key of a shard
         /// rule, but without json, form, random and sni. Requests without the key are limited by
         /// address, an IPv6 address by its first 64 bits.
         key: Option<ShardKey>, like { header = "x-api-key" };
-        /// Addresses or networks of clients that this limit neither counts nor refuses.
+        /// Addresses or networks of clients that this limit neither counts nor rejects.
         exempt: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
         /// Limits with the same zone count together, in whichever listener, site or route they are.
         /// They need the same requests, per, burst and key. Without a zone a limit counts alone,

@@ -21,9 +21,9 @@ choices! {
 choices! {
     /// Whether clients must have a certificate.
     pub enum ClientAuthMode {
-        /// A client without a valid certificate is refused.
+        /// A client without a valid certificate is rejected.
         Required = "required",
-        /// A client may have no certificate, but one with an invalid certificate is refused.
+        /// A client may have no certificate, but one with an invalid certificate is rejected.
         Optional = "optional",
         /// Every client is admitted. An invalid certificate counts as none: routes and backends do
         /// not see it.
@@ -47,13 +47,14 @@ section! {
     /// with its next request, which gets 421 if the client is no longer accepted. The tcp
     /// connections and WebSockets of such a client are reset at once.
     pub struct ClientAuth {
+        /// Whether a client needs a valid certificate.
         mode: ClientAuthMode = ClientAuthMode::Required;
-        /// PEM file with the authorities that issue the certificates of clients.
+        /// PEM file with the CAs that issue the certificates of clients.
         ca_file: Option<PathBuf>, like "/etc/weir/clients.pem";
-        /// Instead of ca_file: the authorities themselves, as PEM.
+        /// Instead of ca_file: the CA certificates themselves, as PEM.
         ca: Option<Arc<str>>, as pem_authorities, like "${file:/etc/weir/clients.pem}";
-        /// PEM file with the revocation lists of all these authorities. When a list has expired,
-        /// the clients of its authority are refused; weir warns before that.
+        /// PEM file with the revocation lists of all these CAs. When a list has expired,
+        /// the clients of its CA are rejected; weir warns before that.
         crl_file: Option<PathBuf>, like "/etc/weir/clients.crl";
         /// Send the certificate to the backend in the header Client-Cert (RFC 9440). Such a header
         /// from the client is always removed.

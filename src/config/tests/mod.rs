@@ -329,7 +329,7 @@ const LISTENER_MISTAKES: [(&str, &str); 11] = [
     ),
     (
         "[[listener]]\nname = \"b\"\naddress = \"[::1]:80\"\nprotocol = \"tcp\"\n",
-        "6:1: listener[b].group: is missing; fix: add group = \"app\", or name the listener in a \
+        "6:1: listener[b].group: is missing; fix: add group = \"app\", or list the listener in a \
          [[site]]",
     ),
 ];

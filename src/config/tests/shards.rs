@@ -483,24 +483,24 @@ fn circles_and_long_chains_of_rules_are_refused() {
     assert_eq!(errors(&chain(4096)).len(), 1);
     one_error(
         &chained("", &["r0"]),
-        "weir.toml:7:1: shard[r0]: leads back to itself: r0 -> r0; fix: let one of these rules \
-         lead to a group",
+        "weir.toml:7:1: shard[r0]: routes back to itself: r0 -> r0; fix: let one of these rules \
+         route to a group",
     );
     // The rule at the beginning is not in the circle. The other circle is not used at all.
     let found = errors(&chained("", &["r2", "a", "r1", "r4", "r3"]));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(
-        found[0].contains("shard[r3]: leads back to itself: r3 -> r4 -> r3"),
+        found[0].contains("shard[r3]: routes back to itself: r3 -> r4 -> r3"),
         "{found:?}"
     );
     let found = errors(&chained("", &["r1", "r2", "r1", "r3"]));
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(
-        found[0].contains("shard[r1]: leads back to itself: r1 -> r2 -> r1"),
+        found[0].contains("shard[r1]: routes back to itself: r1 -> r2 -> r1"),
         "{found:?}"
     );
     assert!(
-        found[1].contains("shard[r3]: leads back to itself: r3 -> r3"),
+        found[1].contains("shard[r3]: routes back to itself: r3 -> r3"),
         "{found:?}"
     );
 }
@@ -569,7 +569,7 @@ fn joined_keys_are_checked() {
         (
             format!("{KEY}modulo = [{{ shard = \"s\" }}]\nrequire = \"gpu\""),
             "10:11: shard[s].require: cannot be combined with another shard rule; fix: move it to \
-             the rules that name the groups",
+             the rules that list the groups",
         ),
     ] {
         let found = errors(&file(&rule));

@@ -51,7 +51,7 @@ pub(crate) fn check_ordered<'c>(
         // What weir has ordered by itself must not prevent a change.
         let is_ordered = !certificate.names.is_empty() && !certificate.automatic;
         if is_ordered && !answers {
-            let what = "has names, but no listener can answer the authority's challenges";
+            let what = "has names, but no listener can respond to the CA's challenges";
             let fix = "add an http listener without tls on port 80";
             reader.error(keys.place, what, fix);
         }

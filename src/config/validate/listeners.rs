@@ -90,7 +90,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             check_rates(&listener.rate_limits, keys, reader);
             let has_destination = keys.get("group").or_else(|| keys.get("shard")).is_some();
             if !has_destination && !has_sites {
-                let fix = "add group = \"app\", or name the listener in a [[site]]";
+                let fix = "add group = \"app\", or list the listener in a [[site]]";
                 reader.missing(keys.place, "group", fix);
             }
         }

@@ -129,8 +129,8 @@ impl Chains {
                     let Some(circle) = self.circle(rule, &mut seen) else {
                         continue;
                     };
-                    let what = "leads back to itself".to_owned();
-                    (circle, what, "let one of these rules lead to a group")
+                    let what = "routes back to itself".to_owned();
+                    (circle, what, "let one of these rules route to a group")
                 }
                 _ => continue,
             };

@@ -37,7 +37,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             if let Some(other) = chosen.insert(host, name).filter(|other| *other != &**name) {
                 let what =
                     format!("another site with the host {host} has the certificate {other:?}");
-                reader.error(written.place, what, "name the same certificate in both");
+                reader.error(written.place, what, "specify the same certificate in both");
             }
         }
     }

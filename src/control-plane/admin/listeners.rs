@@ -51,7 +51,7 @@ impl OperatorSocket {
 
     fn reason_to_reject(&self, stream: &UnixStream) -> Option<&'static str> {
         if comes_from_here(stream) {
-            Some("the path of a backend leads to it")
+            Some("the path of a backend points to it")
         } else if self.is_only_for_root && !stream.peer_cred().is_ok_and(|peer| peer.uid() == 0) {
             Some("it is not root; an [admin] section also admits the user that weir runs as")
         } else {
@@ -71,7 +71,7 @@ impl Listener for OperatorSocket {
                 return accepted;
             };
             if self.logged.insert(reason) {
-                tracing::warn!("refused a client at the admin socket: {reason}");
+                tracing::warn!("rejected a client at the admin socket: {reason}");
             }
         }
     }

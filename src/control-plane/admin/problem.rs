@@ -83,7 +83,7 @@ pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response 
         .collect();
     let detail = match mistakes {
         [only] => only.to_string(),
-        _ => format!("{} mistakes; nothing was changed", mistakes.len()),
+        _ => format!("{} errors; nothing was changed", mistakes.len()),
     };
     problem_with(status, &detail, &[("errors", json!(errors))])
 }

@@ -161,7 +161,7 @@ pub(super) async fn page(
         drop(place);
     });
     if let Err(error) = making {
-        tracing::warn!(%error, "cannot start a thread for a metrics page");
+        tracing::warn!(%error, "cannot start a thread for the metrics endpoint");
     }
     match coming.recv().await {
         Some((whole, true)) => answer(StatusCode::OK, content_type, whole),

@@ -123,7 +123,7 @@ impl Services {
             (_, 0) => String::new(),
             (_, count) => format!("; {count} more since the last warning"),
         };
-        tracing::warn!("forward_auth at {service}: {why}; a request was refused{more}");
+        tracing::warn!("forward_auth at {service}: {why}; a request was rejected{more}");
         AuthResult::Failed
     }
 

@@ -292,7 +292,7 @@ fn not_for_trial(path: &ObjectPath) -> Option<ObjectError> {
         | ObjectPath::Site(_) => return None,
         ObjectPath::Certificate(_) => ("the TLS handshake comes before a client is known", without),
         ObjectPath::Listener(_) => ("a listener is the same for all of its clients", without),
-        ObjectPath::Settings => ("they hold for the whole node", without),
+        ObjectPath::Settings => ("they apply to the whole node", without),
         ObjectPath::Shard(_) => (
             "one key must not have two groups",
             "change the rule with handover = \"10m\" instead of a trial",

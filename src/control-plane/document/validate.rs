@@ -309,7 +309,7 @@ fn mistakes(errors: ConfigErrors) -> Vec<ObjectError> {
         mistakes.push(ObjectError {
             object: None,
             field: String::new(),
-            problem: format!("there are {more} more mistakes"),
+            problem: format!("there are {more} more errors"),
             fix: "correct these first".to_owned(),
             missing: None,
         });

@@ -222,7 +222,7 @@ impl Resources {
         }
         if all.iter().map(|pem| pem.len()).sum::<usize>() > AUTHORITIES_BYTES_MAX {
             let kib = AUTHORITIES_BYTES_MAX >> 10;
-            let message = format!("the authorities take more than {kib} KiB");
+            let message = format!("the CA certificates take more than {kib} KiB");
             return Err(Objection::new(INVALID, message));
         }
         Ok(all)

@@ -118,7 +118,7 @@ impl FailureLogs {
             tracing::warn!("requests fail in more ways than are logged; see weir ctl status");
         }
         if self.refused.has_more(now) {
-            tracing::warn!("listeners refuse clients for more reasons than are logged");
+            tracing::warn!("listeners reject clients for more reasons than are logged");
         }
     }
 }
@@ -142,9 +142,9 @@ fn warning(failed: &FailedRequests, age: Duration, table: &TrackedTable) -> Opti
         }
     };
     let what = match failed.fault {
-        Fault::ClientBadRequest => "client refused: ",
+        Fault::ClientBadRequest => "client rejected: ",
         Fault::TlsFailed => "TLS failed: ",
-        Fault::UpstreamBadResponse => "response refused: ",
+        Fault::UpstreamBadResponse => "response rejected: ",
         _ => "",
     };
     let fault = failed.fault.name();

@@ -119,7 +119,9 @@ pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stat
     match state {
         BreakerState::Closed => tracing::info!("group {name}: circuit breaker closed"),
         BreakerState::HalfOpen => tracing::info!(trials, "group {name}: circuit breaker half-open"),
-        BreakerState::Open => tracing::warn!("group {name}: circuit breaker open, answering 503"),
+        BreakerState::Open => {
+            tracing::warn!("group {name}: circuit breaker open, responding with 503")
+        }
     }
 }
 

@@ -239,7 +239,7 @@ pub struct Heartbeat {
     pub incarnation: u64,
     pub sequence: u64,
     pub healthy: bool,
-    /// True if its load figures are not believed.
+    /// True if its load figures are ignored.
     pub discounted: bool,
     #[serde(flatten)]
     pub load: LoadFigures,

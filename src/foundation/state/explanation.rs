@@ -14,9 +14,9 @@ pub struct Explanation {
     pub site: Option<String>,
     /// None if no route matches, and the group of the site applies.
     pub route: Option<String>,
-    /// The listener, site or route whose access rules refuse the client.
+    /// The listener, site or route whose access rules reject the client.
     pub denied_by: Option<String>,
-    /// The listener, site and route that admit only some clients, if the request names none.
+    /// The listener, site and route that admit only some clients, if the request specifies none.
     pub depends_on_client: Vec<String>,
     /// The rate limits of the request, with their zones and exemptions.
     pub rate_limits: Vec<String>,

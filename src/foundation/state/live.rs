@@ -208,7 +208,7 @@ pub struct RankedName {
     pub uncounted_max: RequestSums,
 }
 
-/// The last messages that were refused as invalid or too large.
+/// The last messages that were rejected as invalid or too large.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct RefusedMessages {
     /// The newest first.
@@ -217,7 +217,7 @@ pub struct RefusedMessages {
     pub silent_workers: Vec<usize>,
 }
 
-/// A request that a listener has refused, or a response that a group has.
+/// A request that a listener has rejected, or a response that a group has.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct RefusedMessage {
     pub at_ms: u64,
@@ -246,7 +246,7 @@ impl RefusedMessage {
     }
 }
 
-/// How much of their rate limits clients have used.
+/// The use that clients have made of their rate limits.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct ClientRates {
     pub items: Vec<ClientRateState>,
@@ -272,7 +272,7 @@ pub struct ClientRateState {
     pub remaining: u64,
     /// Time until it may send a request; 0 if it may now.
     pub wait_ms: u64,
-    /// The number of its requests that this limit has refused in the last five minutes.
+    /// The number of its requests that this limit has rejected in the last five minutes.
     pub refused: u64,
 }
 

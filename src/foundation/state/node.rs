@@ -132,7 +132,7 @@ pub struct Store {
     pub age_seconds: f64,
     /// Why this node does not serve the newest revision.
     pub unserved: Option<String>,
-    /// Why the store refuses changes.
+    /// Why the store rejects changes.
     pub full: Option<String>,
     /// Why this node cannot write its copy of the store.
     pub copy_fault: Option<String>,

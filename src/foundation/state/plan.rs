@@ -16,7 +16,7 @@ pub struct Plan {
     /// Listeners that are opened, and those that are closed.
     pub opens: Vec<String>,
     pub closes: Vec<String>,
-    /// Routes that lead elsewhere.
+    /// Routes whose destination changes.
     pub routes: Vec<RoutePlan>,
     /// Shard rules that place keys differently.
     pub shards: Vec<ShardPlan>,
@@ -144,7 +144,7 @@ pub struct GroupPlan {
 pub struct Unserved {
     pub group: String,
     pub require: Vec<String>,
-    /// The routes and shard rules that lead there.
+    /// The routes and shard rules that route to it.
     pub reached_by: Vec<String>,
     /// False if that is so without the change, too.
     pub new: bool,
@@ -155,7 +155,7 @@ pub struct Unserved {
 pub struct Handover {
     pub epoch: u64,
     pub shard: String,
-    /// True while former owners are the second choice.
+    /// True while previous owners are the second choice.
     pub open: bool,
     #[serde(flatten)]
     pub window: HandoverWindow,
@@ -165,7 +165,7 @@ pub struct Handover {
     pub keys_moved: Option<f64>,
     /// Requests for moved keys at this node.
     pub requests_moved: u64,
-    /// Those of them that the former owner got, because the new one could not take them.
+    /// Those of them that the previous owner got, because the new one could not take them.
     pub requests_to_former: u64,
     pub groups: Vec<Share>,
     pub moves: Vec<MovedKeys>,

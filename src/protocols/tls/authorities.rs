@@ -67,7 +67,7 @@ impl Authorities {
         let mut store = RootCertStore::empty();
         let (count, _) = store.add_parsable_certificates(read_certificates(text)?);
         match count {
-            0 => Err("no certificate of an authority found".to_owned()),
+            0 => Err("no CA certificate found".to_owned()),
             _ => Ok(Authorities {
                 store: Arc::new(store),
                 digest: Sha256::digest(text).into(),

@@ -83,7 +83,7 @@ impl PeerMistake {
                 "its TLS certificate is for another name; see tls.server_name of its group"
             }
             PeerMistake::CertificateOfAuthority => {
-                "its TLS certificate has the rights of an authority; make a self-signed one with \
+                "its TLS certificate is a CA certificate; make a self-signed one with \
                  openssl req -x509 -addext basicConstraints=critical,CA:FALSE"
             }
             PeerMistake::CertificateUntrusted => {

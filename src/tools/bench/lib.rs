@@ -270,7 +270,7 @@ fn listen_alone(address: SocketAddr) -> io::Result<Vec<ListenSocket>> {
     while TcpStream::connect_timeout(&address, PROBE_PATIENCE).is_ok() {
         if begin.elapsed() > LEAVING_MAX {
             let problem =
-                format!("--backend {address}: another process answers there; stop it first");
+                format!("--backend {address}: another process responds there; stop it first");
             return Err(io::Error::new(io::ErrorKind::AddrInUse, problem));
         }
         std::thread::sleep(LEAVING_STEP);

@@ -199,7 +199,7 @@ impl Report {
         );
         let _ = writeln!(
             out,
-            "requests     {} sent, {} answered ({:.0}/s), {} unfinished, {} not sent in time",
+            "requests     {} sent, {} completed ({:.0}/s), {} unfinished, {} not sent in time",
             counts.sent,
             counts.answered,
             self.answered_per_second(),

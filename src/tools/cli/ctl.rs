@@ -130,7 +130,7 @@ pub enum CtlCommand {
     /// Manage the backends of a group
     #[command(subcommand)]
     Backend(BackendCommand),
-    /// Manage certificates: your own, and those that weir orders from an ACME authority
+    /// Manage certificates: your own, and those that weir orders from a CA by ACME
     #[command(subcommand)]
     Certificate(CertificateCommand),
     /// Print a shell completion script
@@ -230,7 +230,7 @@ pub enum CertificateCommand {
     },
     /// List certificates with their names and expiry, and those that cannot be used
     List,
-    /// Order a certificate from the ACME authority, Let's Encrypt by default, and keep it renewed
+    /// Order a certificate from the CA, Let's Encrypt by default, and keep it renewed
     Order {
         /// Host names; the first one becomes the name of the certificate
         #[arg(value_name = "HOST", required = true)]
@@ -540,7 +540,7 @@ pub enum SettingsCommand {
 /// The commands for shard rules.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ShardCommand {
-    /// Abort a handover: return the keys to their former groups
+    /// Abort a handover: return the keys to their previous groups
     Abort(Name),
     /// Add a shard rule
     Add {
@@ -583,13 +583,13 @@ pub enum ShardCommand {
 pub enum MapCommand {
     /// Remove a key
     Remove(MapKey),
-    /// Lead a key to another group; all other keys stay
+    /// Route a key to another group; all other keys stay
     Set {
         #[command(flatten)]
         entry: MapKey,
         /// The group that gets the requests with this key
         group: String,
-        /// For this time, such as 10m, the former group is the second choice
+        /// For this time, such as 10m, the previous group is the second choice
         #[arg(long, value_name = "TIME")]
         handover: Option<String>,
     },

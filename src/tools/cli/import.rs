@@ -8,7 +8,7 @@ use super::Url;
 
 const AFTER: &str = "\
 The report lists each directive that is not needed, different or missing, with its line. Where an
-access rule cannot be carried over, its requests are refused.
+access rule cannot be carried over, its requests are rejected.
 
 Examples:
   weir import /etc/nginx/nginx.conf -o /etc/weir/weir.toml --split

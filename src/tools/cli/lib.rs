@@ -67,7 +67,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// The configuration file, unless the command line names another.
+/// The configuration file, unless the command line specifies another.
 const CONFIG_PATH: &str = "/etc/weir/weir.toml";
 
 const MORE: &str = "\
@@ -236,7 +236,7 @@ pub struct Export {
 #[derive(Args, Clone, Debug)]
 #[group(multiple = false)]
 pub struct ExportSource {
-    /// Export this configuration file and the store it names
+    /// Export this configuration file and the store that it specifies
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Export this store, which has no per-process settings

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use weir_config::{LogLevel, duration};
 use weir_state::{RankBy, RequestPhase};
 
-/// The commands about the present traffic of the node that receives the request.
+/// The commands about the current traffic of the node that receives the request.
 #[derive(Clone, Debug, Subcommand)]
 pub enum LiveCommand {
     /// Close connections of clients (HAProxy: shutdown session)
@@ -137,7 +137,7 @@ pub struct RequestSelection {
 pub enum RateLimitCommand {
     /// Forget the requests of a client, and a rate that was set for it
     Clear(LimitedClientName),
-    /// List the clients that were refused in the last five minutes, or have a rate of their own
+    /// List the clients that were rejected in the last five minutes, or have a rate of their own
     List,
     /// Give a client a rate of its own for some time, on the node that receives the request
     Set {
@@ -156,7 +156,7 @@ pub enum RateLimitCommand {
         #[arg(long = "for", value_name = "TIME", default_value = "1h")]
         lasts: String,
     },
-    /// Show what a client has left of each limit, and which has refused it
+    /// Show what a client has left of each limit, and which has rejected it
     Show(LimitedClientName),
 }
 

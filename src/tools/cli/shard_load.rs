@@ -26,7 +26,7 @@ pub struct ShardRebalanceArgs {
     /// Make the moves. They are planned again, so they may differ from an earlier proposal
     #[arg(long)]
     pub apply: bool,
-    /// For this time, such as 10m, the former group of a key is its second choice
+    /// For this time, such as 10m, the previous group of a key is its second choice
     #[arg(long, value_name = "TIME", requires = "apply")]
     pub handover: Option<String>,
 }

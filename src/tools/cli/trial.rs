@@ -33,9 +33,10 @@ pub struct TrialArgs {
 pub enum TrialCommand {
     /// End the trial now: all clients get the change
     Accept,
-    /// End the trial now: all clients get the former configuration
+    /// End the trial now: all clients get the previous configuration
     Revert,
-    /// Show how the clients on trial fare, or the result of the last trial
+    /// Compare the errors and latency of the clients on trial with the others, or show the result
+    /// of the last trial
     Show,
     /// Wait until the trial has ended, and show the result; the exit code is 1 if it was reverted
     Wait,

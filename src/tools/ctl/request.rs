@@ -281,7 +281,7 @@ fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
     Ok(match verb {
         ShardCommand::Abort(named) => {
             let target = path(&["shards", &named.name, "handover"]);
-            let shape = ResponseFormat::Change("has its former placement");
+            let shape = ResponseFormat::Change("has its previous placement");
             (Method::DELETE, target, None, shape)
         }
         ShardCommand::Add { name, keys, .. } => {

@@ -95,7 +95,7 @@ fn import(args: &ImportArgs, load: ConfigLoader, load_tls: TlsLoader) -> Result<
             let named = args.with.clone().or_else(|| own_address(config, old));
             let new = named
                 .filter(|new| new.host != old.host)
-                .ok_or("name the address of weir with --with URL")?;
+                .ok_or("specify the address of weir with --with URL")?;
             compare(old, &new, &requests(args, old, log.as_ref())?, args.rate)?
         }
         (None, Some(log)) => replay(config, load_tls(config), hints, log)?,

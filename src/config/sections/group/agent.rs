@@ -22,7 +22,7 @@ section! {
         interval: Duration = 2 * SECOND, in INTERVAL;
         /// Timeout of a query. Default: the interval.
         timeout: Duration = interval;
-        /// Text to send before the reply is read.
+        /// A string to send before the reply is read.
         send: Option<Arc<str>>, as sent, like "app\n";
     }
 }

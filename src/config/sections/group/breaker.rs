@@ -33,15 +33,15 @@ section! {
         group_error_percent: u32 = 0, in 0..=100;
         /// Minimum number of attempts in ten seconds before a breaker can open.
         error_volume: u32 = 20, in 1..=1_000_000_000;
-        /// How long a breaker stays open the first time; each further time lasts twice as long as
-        /// the one before.
+        /// The time for which a breaker stays open at first. It doubles each time that the breaker
+        /// opens again.
         open_time: Duration = 5 * SECOND;
         /// Maximum time that a breaker stays open.
         open_max: Duration = (5 * MINUTE).max(open_time);
         /// After open_time the breaker of a backend is half-open and lets this many requests
         /// through, over all workers. If all succeed, it closes (and the backend starts slowly, see
         /// slow_start); if clients_min clients see one fail, it opens again. The breaker of a group
-        /// lets this many through each second, and closes when one of them is answered.
+        /// lets this many through each second, and closes when one of them gets a response.
         half_open_requests: u32 = 3, in 1..=100;
     }
     then check_breaker

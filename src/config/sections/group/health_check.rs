@@ -47,7 +47,7 @@ section! {
         /// the login; PostgreSQL may also ask for a password. Without this key weir logs in as
         /// "weir", and the check passes even if the server rejects that user.
         user: Option<Arc<str>>, as user, like "weir";
-        /// For tcp: texts to send and expect in turn, like tcp-check in HAProxy. The check passes
+        /// For tcp: strings to send and expect in turn, like tcp-check in HAProxy. The check passes
         /// after the last step. "\r\n" ends a line, and "\u0000" is a zero byte.
         dialogue: Vec<CheckStep>, like [{ send = "PING\r\n", expect = "PONG" }];
         /// Port to check. Default: the backend's port.
@@ -80,8 +80,8 @@ section! {
         rise: u32 = 2, in 1..=100;
         /// Consecutive failures that mark a backend down.
         fall: u32 = 3, in 1..=100;
-        /// How long a new or recovered backend takes to reach its full share, starting at a tenth
-        /// of it. With a hashing policy, it gets its keys gradually.
+        /// The time in which a new or recovered backend goes from a tenth of its share to all of
+        /// it. With a hashing policy, it gets its keys gradually.
         slow_start: Duration = Duration::ZERO, in Duration::ZERO..=DAY;
         /// A backend that sends heartbeats (POST /v1/heartbeat) is down if none arrives for this
         /// time.
@@ -137,9 +137,9 @@ const REGULAR: &str = "dialogue port tls interval interval_stable";
 section! {
     /// A step of a dialogue.
     pub struct CheckStep (inline) {
-        /// Text to send.
+        /// The string to send.
         send: Option<Arc<str>>, as sent, like "PING\r\n";
-        /// A secret to send after that text, such as a password. To end its line, begin the next
+        /// A secret to send after that string, such as a password. To end its line, begin the next
         /// step with send = "\r\n".
         secret: Option<Secret>, as secret, like "a-long-random-text";
         /// A regular expression (or plain text) that must match in the first 64 KiB that the
@@ -228,7 +228,7 @@ fn expected_statuses(text: &str) -> Result<StatusRange, Refusal> {
     statuses(text).map_err(|(what, fix)| {
         (
             what,
-            fix + "; a text belongs into body (HTTP) or dialogue (TCP)",
+            fix + "; to expect a string, use body (HTTP) or dialogue (TCP)",
         )
     })
 }

@@ -23,8 +23,8 @@ section! {
         /// Maximum number of requests in progress on one connection; for more, another connection
         /// is opened. A backend can permit fewer.
         concurrent_streams_max: u32 = 100, in 1..=10_000;
-        /// How much of a response may wait in weir for a slow client. Grows to 3.5 MiB while the
-        /// client takes it as fast as it comes.
+        /// Maximum size of the response data that waits in weir for a slow client. It grows to 3.5
+        /// MiB while the client takes it as fast as it comes.
         initial_window: Bytes = Bytes(64 * KIB), in 64 * KIB - 1..=16 * MIB;
     }
 }

@@ -56,24 +56,24 @@ pub const RETRIES_MAX: u32 = 15;
 section! {
     /// A group of interchangeable backends.
     pub struct GroupConfig {
-        /// Unique; used in metrics and logs.
+        /// A unique name, used in metrics and logs.
         name: Arc<str>, as text::name, like "app";
-        /// How a backend is chosen.
+        /// The policy that chooses a backend for each request or TCP connection.
         policy: PolicyKind = PolicyKind::Adaptive;
         /// Number of backends that "least_request" compares for each request.
         choices: u8 = 2, in 2..=16;
         /// Maximum load of a backend, in percent of its share; beyond that, its clients go to the
         /// next backend. For the hashing policies only.
         bounded_load: Option<u32>, in 101..=10_000;
-        /// A backend with fewer requests in flight than this keeps its clients, whatever
-        /// bounded_load says. Set it to the number of requests that a backend serves at once.
+        /// A backend with fewer requests in flight than this keeps its clients, regardless of
+        /// bounded_load. Set it to the number of requests that a backend serves at once.
         bounded_load_floor: u32 = weir_hashing::bounded::FLOOR, in 0..=1_000_000;
         /// The key that the hashing policies hash, written as in a shard rule, but without random
         /// and sni. A request without a usable key may go to any backend. Default, and always on
         /// tcp listeners: the client's address.
         hash_on: Option<ShardKey>, like { header = "x-user" };
         /// The name that the hashing policies hash together with the key. If you rename a group,
-        /// write its former name here, so that its clients keep their backends. Default: the name
+        /// write its previous name here, so that its clients keep their backends. Default: the name
         /// of the group.
         hash_name: Arc<str> = name.clone(), as text::name, like "app";
         /// A second policy that is evaluated but not applied: metrics report how often it would
@@ -97,7 +97,8 @@ section! {
         /// address family, and without this key, the kernel chooses the address.
         source: Vec<Network>, as address::source, distinct 256, like ["127.0.0.2", "127.0.1.0/28"];
         /// Maximum number of retries after a failure that [group.retry] covers; 0 turns retries
-        /// off. A request that is refused on its last retry goes on to the remaining backends.
+        /// off. If the connection of the last retry is refused, the remaining backends are tried,
+        /// too.
         retries: u32 = 2, in 0..=RETRIES_MAX;
         /// If an idempotent request has no response after this time, send a second copy to another
         /// backend and use the first response. The 95th percentile of the response time is a common
@@ -119,14 +120,15 @@ section! {
         idle_connections_max: u32 = 1024, in 0..=1_000_000;
         /// Which requests may use a connection on which the backend has served another client.
         reuse: Reuse = Reuse::Always;
-        /// What happens to TCP sessions and upgraded connections whose backend goes down or into
-        /// maintenance.
+        /// Whether TCP sessions and upgraded connections stay open when their backend goes down or
+        /// into maintenance.
         on_down: OnDown = OnDown::Keep;
         /// Close long connections that are at the wrong backend, spread over this time, so that
-        /// their clients reach backends that were added. Long are WebSockets, event streams, and
-        /// TCP connections and gRPC calls after a minute. With a hashing policy, those go whose key
-        /// has moved. With the others, each backend gives up what exceeds its share, and new
-        /// connections of these kinds go to the backend that has the fewest. Sticky clients stay.
+        /// their clients reach backends that were added. This applies to WebSockets, event streams,
+        /// and TCP connections and gRPC calls that are older than a minute. With a hashing policy,
+        /// weir closes those whose key has moved. With the others, each backend gives up what
+        /// exceeds its share, and new connections of these kinds go to the backend that has the
+        /// fewest. Sticky clients stay.
         rebalance: Option<Duration>, in SECOND..=24 * HOUR;
         /// Accept malformed responses that old servers send, as HAProxy and nginx do: padded chunk
         /// sizes, lines that end with a bare LF, Content-Length beside chunked, chunked in
@@ -143,19 +145,19 @@ section! {
         /// key, or with "none". After its first minute, a body that arrives at less than 256 bytes
         /// a second gets 408. gRPC calls and upgrades are never buffered. See also [buffer].
         request_buffering: Option<BufferLimit>, like "100MiB";
-        /// How much of a response weir takes from a backend before a slow client has read it, so
-        /// that the backend is free for the next request. Nothing is delayed by this: clients get
-        /// each byte as soon as they can take it. The streams of an HTTP/2 client share this size.
+        /// Maximum size of the response data that weir buffers for a slow client, so that the
+        /// backend is free for the next request. Nothing is delayed by this: clients get each byte
+        /// as soon as they can take it. The streams of an HTTP/2 client share this size.
         response_buffering: BufferLimit = BufferLimit(Some(Bytes(MIB)));
         adaptive: Adaptive;
         prefix: PrefixConfig;
         /// The protocol of HTTP requests to the backends, and of health checks that have no port of
         /// their own. Load probes and metrics always use HTTP/1.1.
         protocol: GroupProtocol = GroupProtocol::Http1;
-        /// Begin each connection to a backend with a PROXY protocol header that names the client.
-        /// Such a connection serves one request. Health checks send the header as well, unless they
-        /// have a port of their own; load probes and metrics must have a port of their own. Not
-        /// available with TLS to the backends.
+        /// Begin each connection to a backend with a PROXY protocol header that identifies the
+        /// client. Such a connection serves one request. Health checks send the header as well,
+        /// unless they have a port of their own; load probes and metrics must have a port of their
+        /// own. Not available with TLS to the backends.
         proxy_protocol: Option<ProxyProtocol>, like "v2";
         timeouts: GroupTimeouts;
         limits: GroupLimits;
@@ -214,14 +216,14 @@ section! {
         connect: Timeout = (5 * SECOND).into();
         /// Longest wait for a response head, and longest pause within the body.
         response: Timeout = (60 * SECOND).into();
-        /// How long to keep an unused connection. Set it below the backend's own idle timeout. If
-        /// the backend announces that in a Keep-Alive header, weir closes the connection a second
-        /// before it at the latest.
+        /// Maximum time to keep an unused connection. Set it below the backend's own idle timeout.
+        /// If the backend announces that in a Keep-Alive header, weir closes the connection a
+        /// second before it at the latest.
         idle: Timeout = (60 * SECOND).into();
         /// Longest silence on an upgraded connection (WebSocket).
         tunnel: Timeout = HOUR.into();
-        /// How long TCP connections, upgraded ones and streams stay open at most when their backend
-        /// is removed. See also spread_percent of [shutdown].
+        /// Maximum time that TCP connections, upgraded connections and streams stay open after
+        /// their backend is removed. See also spread_percent of [shutdown].
         removed: Timeout = (30 * MINUTE).into();
         tcp_keepalive: TcpKeepalive;
     }

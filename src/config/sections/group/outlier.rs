@@ -13,7 +13,7 @@ section! {
     /// workers, and the worker that sees the last one ejects the backend at once. The other
     /// criteria are evaluated once per interval. 0 turns a criterion off.
     pub struct Outlier {
-        /// Consecutive failures: a status of 500 and above, a response that is refused, a
+        /// Consecutive failures: a status of 500 and above, an invalid response, a
         /// connection reset before the response, or a response timeout. They eject a backend only
         /// if the other backends clearly do better. This number of failures is enough if the others
         /// return 40 good responses meanwhile; with fewer, more failures are needed, such as 10 if
@@ -46,7 +46,7 @@ section! {
         base_ejection_time: Duration = 30 * SECOND;
         /// Maximum duration of an ejection; at least base_ejection_time.
         max_ejection_time: Duration = (5 * MINUTE).max(base_ejection_time);
-        /// How often success rates and response times are evaluated.
+        /// Time between two evaluations of success rates and response times.
         interval: Duration = 10 * SECOND;
         /// Success rate: eject backends that are this many standard deviations, in thousandths,
         /// below the mean.

@@ -38,8 +38,8 @@ section! {
         /// A request is buffered up to this size of its body, in the memory of [buffer]. Of a
         /// longer body, or if that memory is used up, the part that has arrived counts.
         body_bytes: Bytes = Bytes(4 * MIB), in SEARCHED_BYTES;
-        /// How much text each backend is assumed to remember. For a language model, that is about
-        /// four bytes for each token in its cache.
+        /// The amount of text that each backend is assumed to remember. For a language model, that
+        /// is about four bytes for each token in its cache.
         memory: Bytes = Bytes(4 * MIB), in 4 * KIB..=1024 * MIB;
     }
     then check

@@ -57,7 +57,7 @@ choices! {
         High = "high",
         /// Served after "high".
         Normal = "normal",
-        /// Served last, and refused first if the queue is full.
+        /// Served last, and rejected first if the queue is full.
         Low = "low",
     }
 }

@@ -11,17 +11,20 @@ use crate::reader::value::Value;
 section! {
     /// Retries, each on a backend that has not had the request yet, if the group has several.
     pub struct Retry {
-        /// "connect-failure": no connection was established. Always applies, even to requests with
-        ///     side effects, because nothing was sent.
+        /// The failures that are retried. If no other backend is left, the client gets the last
+        /// response.
+        ///
+        /// "connect-failure" means that no connection was established. It always applies, even to
+        /// requests with side effects, because nothing was sent.
+        ///
         /// The other conditions apply to idempotent requests (GET, HEAD, PUT, DELETE, OPTIONS,
         /// TRACE) of up to 16KiB that were sent completely, before the first byte of the response
-        /// reaches the client:
-        /// "reset": the connection closed before the response began, or per_try_timeout expired.
-        /// "gateway-error": 502, 503, 504. "5xx": 500 to 599, except 508 (Loop Detected). "503":
-        ///     only this status; any from 400 to 599 can be written.
-        /// "non-idempotent": these conditions also apply to POST, PATCH and other methods, whose
-        ///     side effects may then happen twice. Without another condition it implies "reset".
-        /// If no other backend is left, the client gets the last response.
+        /// reaches the client. "reset" means that the connection closed before the response began,
+        /// or that per_try_timeout expired. "gateway-error" is 502, 503 or 504, and "5xx" is 500 to
+        /// 599, except 508 (Loop Detected). A single status from 400 to 599 is written like "503".
+        ///
+        /// With "non-idempotent", these conditions also apply to POST, PATCH and other methods,
+        /// whose side effects may then happen twice. Without another condition it implies "reset".
         on: Vec<RetryOn> = vec![RetryOn::ConnectFailure, RetryOn::Reset],
             like ["connect-failure", "reset"];
         /// If no other backend of the group can be used, retry on the one that has failed. This

@@ -26,7 +26,7 @@ section! {
         cookie: Option<Arc<str>>, as cookie_name, like "weir";
         /// Key for the signature: at least 16 characters, the same on all nodes.
         secret: Option<Secret>, as secret, like "at least 16 characters, the same on all nodes";
-        /// How long a browser keeps the cookie. Default: until the browser is closed.
+        /// The lifetime of the cookie. Default: until the browser is closed.
         ttl: Option<Duration>, in SECOND..=COOKIE_TTL_MAX, like "30d";
         /// Browsers send the cookie only for this path and those below it. It is the path that
         /// clients use, before replace_path. Default: "/".
@@ -42,9 +42,9 @@ section! {
         /// clients that it gains or loses move. While a backend is unavailable, each of its clients
         /// goes to one other backend, always the same.
         source: bool = false;
-        /// How long clients stay with a draining backend. After that their new requests go to other
-        /// backends, while requests in flight finish. "none": until the drain ends. The API and
-        /// weir ctl can override it for a single drain.
+        /// The time for which clients stay with a draining backend. After that their new requests
+        /// go to other backends, while requests in flight finish. "none": until the drain ends. The
+        /// API and weir ctl can override it for a single drain.
         drain_timeout: Option<Duration> = Some(30 * MINUTE), in Duration::ZERO..=DAY;
     }
     then check

@@ -29,10 +29,10 @@ section! {
         server_name: Option<Arc<str>>, as backend_name, like "app.internal";
         /// Host names or URIs, such as SPIFFE IDs, of which the certificate must have one instead.
         subject_alt_names: Vec<Arc<str>>, distinct 16, like ["spiffe://example.org/app"];
-        /// PEM file with the authorities that issue the certificates of the backends. The default
+        /// PEM file with the CAs that issue the certificates of the backends. The default
         /// is those that the system trusts.
         ca_file: Option<PathBuf>, like "/etc/weir/ca.pem";
-        /// Instead of ca_file: the authorities themselves, as PEM.
+        /// Instead of ca_file: the CA certificates themselves, as PEM.
         ca: Option<Arc<str>>, as pem_authorities, like "${file:/etc/weir/ca.pem}";
         /// PEM file with the certificate that weir sends to backends that ask for one.
         cert_file: Option<PathBuf>, like "/etc/weir/client.pem";
@@ -44,8 +44,8 @@ section! {
         private_key: Option<Secret>, like "${file:/etc/weir/client.key}";
         /// The lowest version that is accepted.
         min_version: TlsVersion = TlsVersion::Tls12;
-        /// Accept every certificate. Whoever can redirect the connection can then read and change
-        /// all traffic.
+        /// Accept every certificate. An attacker who can redirect the connection can then read and
+        /// change all traffic.
         insecure_skip_verify: bool = false;
     }
     then check_group

@@ -10,11 +10,12 @@ section! {
     /// with it (prior knowledge).
     #[derive(Copy)]
     pub struct Http2 {
-        /// Maximum number of requests in progress on one connection; further ones are refused, and
+        /// Maximum number of requests in progress on one connection; further ones are rejected, and
         /// the client may send them again.
         concurrent_streams_max: u32 = 100, in 1..=10_000;
-        /// How much of a request body a client may send before the backend has taken it. Grows to
-        /// 3.5 MiB while the backend takes a body as fast as it comes.
+        /// The flow-control window of a request: the bytes of its body that a client may send
+        /// before the backend has read them. It grows to 3.5 MiB while the backend takes a body as
+        /// fast as it comes.
         initial_window: Bytes = Bytes(64 * KIB), in 64 * KIB - 1..=16 * MIB;
         /// The same for all requests of a connection together, before any of them has more.
         connection_window: Bytes = Bytes(MIB), in 64 * KIB - 1..=64 * MIB;

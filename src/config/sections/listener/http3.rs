@@ -15,14 +15,14 @@ section! {
         /// Maximum number of requests in progress on one connection; the client holds further ones
         /// back.
         concurrent_streams_max: u32 = 100, in 1..=10_000;
-        /// How much of all request bodies a client may send before the backends have taken them.
-        /// Grows while bodies are taken as fast as they come, and to make room beside uploads that
-        /// are not read.
+        /// The flow-control window of a connection: the bytes of all request bodies that a client
+        /// may send before the backends have read them. It grows while bodies are taken as fast as
+        /// they come, and to make room beside uploads that are not read.
         connection_window: Bytes = Bytes(MIB), in 64 * KIB..=64 * MIB;
-        /// How much of that window one request may use. An upload moves at most this much in each
-        /// round trip, and a stalled upload holds at most this much memory.
+        /// The part of that window that one request may use. An upload moves at most this much in
+        /// each round trip, and a stalled upload holds at most this much memory.
         stream_window: Bytes = Bytes(2 * MIB), in 16 * KIB..=16 * MIB;
-        /// How the rate of responses adapts to the network.
+        /// The algorithm that adapts the sending rate to the network.
         congestion_control: CongestionControl = CongestionControl::Tolerant;
         /// The Alt-Svc header, from which browsers learn of HTTP/3. A response that has one from
         /// its backend keeps it.

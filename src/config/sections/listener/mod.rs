@@ -40,7 +40,7 @@ section! {
     /// A listener: one or several addresses on which weir accepts connections. Repeat the section
     /// for each listener.
     pub struct ListenerConfig {
-        /// Unique; used in metrics and logs.
+        /// A unique name, used in metrics and logs.
         name: Arc<str>, as text::name, like "web";
         /// Names that the listener had. `listen` also finds it by these, so a node keeps its own
         /// address through a rename. weir writes this key when a listener is renamed by the API or
@@ -50,7 +50,7 @@ section! {
         /// of up to 16. "0.0.0.0:80" is every IPv4 address, "[::]:80" every IPv6 address; neither
         /// includes the other. A reload opens sockets for new addresses and leaves the others open.
         /// All clients of a unix socket count as one, written "unix:" in logs and lists of
-        /// networks, unless a PROXY protocol header or a trusted proxy names them.
+        /// networks, unless a PROXY protocol header or a trusted proxy identifies them.
         addresses["address"]: Vec<Address>, distinct 16, like "0.0.0.0:80";
         /// The port that clients connect to, if a container runtime or NAT maps it to that of
         /// address. It is used in the automatic redirect to https, in Alt-Svc and in the variable
@@ -91,8 +91,8 @@ section! {
         };
         /// Headers that describe the client to the backend.
         forwarded: ForwardedHeaders = ForwardedHeaders::XForwarded;
-        /// Addresses or networks of the proxies in front of this listener. weir believes them when
-        /// they name the client in client_address_header: the client is the last address in it that
+        /// Addresses or networks of the proxies in front of this listener. For their requests, weir
+        /// takes the client's address from client_address_header: it is the last address there that
         /// is not one of these proxies. That address is used everywhere: in logs, limits, shard
         /// rules and hashes. The forwarding headers and the X-Request-Id of these proxies are kept
         /// and extended; those of other clients are removed.
@@ -101,12 +101,12 @@ section! {
         /// many addresses from the end of client_address_header, even if the last of them belongs
         /// to trusted_proxies. Set it if clients can have such addresses too, as with "0.0.0.0/0".
         trusted_hops: Option<u32>, in 1..=32, like 1;
-        /// The header in which trusted proxies name the client: "x-forwarded-for", "forwarded" (RFC
-        /// 7239), or one of a CDN, such as "cf-connecting-ip".
+        /// The header in which trusted proxies send the client's address: "x-forwarded-for",
+        /// "forwarded" (RFC 7239), or one of a CDN, such as "cf-connecting-ip".
         client_address_header: Arc<str> = "x-forwarded-for".into(), as header_name;
         /// Addresses or networks whose connections must begin with a PROXY protocol header, version
-        /// 1 or 2, which names the client. "0.0.0.0/0" and "::/0" mean all. If another address
-        /// sends such a header, an http listener refuses it, and a tcp listener relays it as data;
+        /// 1 or 2, which identifies the client. "0.0.0.0/0" and "::/0" mean all. If another address
+        /// sends such a header, an http listener rejects it, and a tcp listener relays it as data;
         /// use allow to keep other addresses out.
         proxy_protocol_from: Vec<Network>, distinct 1024, like ["10.0.0.5", "10.1.0.0/24"];
         /// Add an X-Request-Id to each request. If a trusted proxy has sent one, weir keeps it and
@@ -116,7 +116,7 @@ section! {
         decision_headers: bool = false;
         /// Name of weir in the Via header. Without this key, weir adds no Via.
         via: Option<Arc<str>>, as pseudonym, like "weir";
-        /// A path at which weir itself answers: 200, or 503 while it drains, or does not reach the
+        /// A path at which weir itself responds: 200, or 503 while it drains, or does not reach the
         /// backends although other nodes do. It is meant for load balancers in front. Requests for
         /// it are neither routed nor logged.
         monitor_path: Option<String>, as exact_path, like "/healthz";
@@ -177,9 +177,10 @@ one_of! {
     /// Where a tcp listener relays its connections to.
     #[derive(Copy, Eq, Hash, PartialOrd, Ord)]
     pub enum DestinationRef {
-        /// The group that gets the connections of a tcp listener. If sites name the listener, it
-        /// gets those without a TLS handshake, and those whose handshake names no host of a site;
-        /// without it they are closed. The requests to an http listener go to its sites.
+        /// The group that gets the connections of a tcp listener. If the listener has sites, this
+        /// group gets the connections without a TLS handshake, and those whose server name (SNI)
+        /// matches no site; without this key they are closed. The requests to an http listener go
+        /// to its sites.
         Group(GroupRef) = "group", like "app";
         /// Instead of group: the shard rule that selects the group. Its key is client_address,
         /// random or sni.
@@ -203,15 +204,15 @@ section! {
 }
 
 section! {
-    /// Probes by the kernel on a silent connection. If none is answered, because the other machine
-    /// or the network is gone, the connection ends.
+    /// Probes by the kernel on a silent connection. If none is acknowledged, because the other
+    /// machine or the network is gone, the connection ends.
     #[derive(Copy)]
     pub struct TcpKeepalive (inline) {
         /// Silence before the first probe; "none" sends no probes.
         idle: Option<Duration> = Some(60 * SECOND), in SECOND..=8 * HOUR;
         /// Time between two probes.
         interval: Duration = 10 * SECOND, in SECOND..=8 * HOUR;
-        /// Number of unanswered probes that ends the connection.
+        /// Number of unacknowledged probes that ends the connection.
         count: u32 = 6, in 1..=127;
     }
 }

@@ -27,7 +27,7 @@ section! {
         /// Clients that ask for no name, or for an unknown one, get the certificate for this name.
         /// The default is the first certificate.
         default_certificate: Option<Arc<str>>, as server_name, like "www.example.org";
-        /// Refuse clients that ask for no name, or for an unknown one.
+        /// Reject clients that ask for no name, or for an unknown one.
         strict_sni: bool = false;
         /// Let clients resume a session without verifying the certificate again. This works on
         /// every listener with the same settings, after a reload, and on all nodes of a cluster.

@@ -31,7 +31,7 @@ section! {
         /// client_address, client_port, connect_ms, duration_ms, fault, host, listener, method,
         /// protocol, queue_ms, refusal, request, request_id, retries, route, shard, status, target,
         /// termination, time, time_combined, tls_cipher, tls_version, upstream_ms, user (of
-        /// basic_auth). A value that a request does not have is "-". Put texts that clients choose
+        /// basic_auth). A value that a request does not have is "-". Put values that clients choose
         /// in quotes. If the template begins with {{, values are escaped for JSON, and missing ones
         /// are empty in quotes and null elsewhere.
         template: Option<LogTemplate>, like

@@ -9,14 +9,14 @@ use crate::reader::text::checked;
 use crate::reader::units::Refusal;
 
 section! {
-    /// The ACME authority from which weir orders certificates: Let's Encrypt by default. It orders
-    /// one for each host of a site, unless you have one for it or the site says otherwise (see
-    /// certificate in [[site]]), and each [[certificate]] that has names. By ordering a certificate
-    /// you accept the authority's terms of service.
+    /// The certificate authority (CA) from which weir orders certificates by ACME: Let's Encrypt by
+    /// default. It orders one for each host of a site, unless you have one for it or the site turns
+    /// that off (see certificate in [[site]]), and each [[certificate]] that has names. By ordering
+    /// a certificate you accept the CA's terms of service.
     pub struct AcmeConfig {
-        /// Your e-mail address, which weir sends to the authority when it registers.
+        /// Your e-mail address, which weir sends to the CA when it registers.
         email: Option<Arc<str>>, as email, like "admin@example.org";
-        /// URL of the authority's directory. To try things out, use the staging directory of Let's
+        /// URL of the CA's directory. To try things out, use the staging directory of Let's
         /// Encrypt, which has no strict limits:
         /// "https://acme-staging-v02.api.letsencrypt.org/directory".
         directory: Arc<str> = "https://acme-v02.api.letsencrypt.org/directory".into(), as directory;
@@ -27,7 +27,7 @@ section! {
         /// File that keeps the certificates and their private keys. Not used with [store], which
         /// keeps them instead.
         storage: PathBuf = "/var/lib/weir/acme.json".into();
-        /// The account at the authority, with its key. weir writes it when it registers.
+        /// The account at the CA, with its key. weir writes it when it registers.
         account: Option<Secret>, like "{}";
     }
 }
@@ -47,7 +47,7 @@ fn email(text: &str) -> Result<Arc<str>, Refusal> {
 fn directory(text: &str) -> Result<Arc<str>, Refusal> {
     let rest = text.strip_prefix("https://").unwrap_or_default();
     let is_sound = !rest.is_empty() && !rest.starts_with('/') && text.bytes().all(is_of_url);
-    let fix = "write the https URL of the authority's directory";
+    let fix = "write the https URL of the CA's directory";
     checked(text, is_sound, "is not the URL of an ACME directory", fix)
 }
 

@@ -20,8 +20,8 @@ const LIMITS: RangeInclusive<u64> = 16 * KIB..=1024 * GIB;
 section! {
     /// The space on this node for bodies that are buffered (request_buffering, response_buffering).
     /// Each body has up to 1MiB in memory and the rest in a file. When the space is used up, bodies
-    /// pass as they arrive; nothing is refused. Once half of it is in use, a client address gets no
-    /// more than an eighth. Bodies that are searched (body_bytes of a key, [group.prefix]) take
+    /// pass as they arrive; nothing is rejected. Once half of it is in use, a client address gets
+    /// no more than an eighth. Bodies that are searched (body_bytes of a key, [group.prefix]) take
     /// memory too, but no files.
     pub struct BufferConfig {
         /// Maximum memory for all bodies. Beyond it, and during overload, a body goes to a file as

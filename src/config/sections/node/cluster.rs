@@ -11,7 +11,7 @@ use crate::reader::text::name;
 use crate::reader::value::Value;
 
 section! {
-    /// How the nodes of a cluster exchange membership, epochs and load. They use UDP, and each
+    /// The cluster of this node. Its nodes exchange membership, epochs and load by UDP, and each
     /// datagram is encrypted with a shared key. A cluster has at most 64 nodes; nodes may join and
     /// leave at any time.
     pub struct Cluster {

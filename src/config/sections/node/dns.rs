@@ -16,7 +16,7 @@ section! {
     /// again when its TTL expires, and when a check or a connection fails at one of its addresses.
     /// While it does not resolve, its last known addresses stay in use.
     pub struct Dns {
-        /// Who resolves names. SRV records always come from DNS servers.
+        /// The resolver for host names. SRV records always come from DNS servers.
         resolver: DnsResolver = DnsResolver::Dns;
         /// Servers to use instead of those in /etc/resolv.conf: IP addresses, with a port unless it
         /// is 53.
@@ -26,7 +26,7 @@ section! {
         /// Shortest time until a name is resolved again. A failed lookup is retried after min_ttl,
         /// then after twice that, and so on up to refresh.
         min_ttl: Duration = SECOND, in SECOND / 10..=DAY;
-        /// Maximum time to wait for the answer to a query. After half of it the query is sent
+        /// Maximum time to wait for the response to a query. After half of it the query is sent
         /// again, in case it was lost. This key replaces the timeout in /etc/resolv.conf.
         timeout: Duration = 5 * SECOND, in SECOND / 10..=MINUTE;
     }

@@ -25,7 +25,7 @@ section! {
         /// docs/concepts/health.md shows how. Signed heartbeats need group, node and sent_ms, and
         /// clocks that agree within 5 s.
         secret: Option<Secret>, as token, like "what-openssl-rand--hex-32-prints";
-        /// Accept heartbeats without signatures. Everyone who can send to this address (on
+        /// Accept heartbeats without signatures. Any client that can send to this address (on
         /// 127.0.0.1, every user of the machine) can then take backends out of service.
         allow_unsigned: bool = false;
     }
@@ -36,7 +36,7 @@ fn check_heartbeat(heartbeat: &mut HeartbeatConfig, keys: &Value<'_>, reader: &m
     match (keys.get("secret"), keys.get("udp")) {
         (None, Some(udp)) if !heartbeat.allow_unsigned => reader.error(
             udp.place,
-            "without a secret, whoever can send to this address can take backends out of service",
+            "without a secret, any sender to this address can take backends out of service",
             "add a secret from `openssl rand -hex 32`, or allow_unsigned = true",
         ),
         (Some(secret), _) if heartbeat.allow_unsigned => {

@@ -26,7 +26,7 @@ section! {
         /// A kubeconfig file with a token or a client certificate; its current context is used.
         /// Default: the service account of the pod.
         kubeconfig: Option<PathBuf>, like "/etc/weir/kubeconfig";
-        /// weir serves the GatewayClasses and IngressClasses that name this controller. Each
+        /// weir serves the GatewayClasses and IngressClasses that specify this controller. Each
         /// installation in a cluster needs its own.
         controller_name: Arc<str> = "weir.internal/gateway".into(), as controller_name;
         /// The namespace of lease and service.
@@ -75,8 +75,9 @@ section! {
         /// A file with the last known resources, and the private keys that are in use. With it, a
         /// node that restarts serves at once, even if the API server is down.
         cache_file: Option<PathBuf>, like "/var/lib/weir/kubernetes.json";
-        /// How long resources are still served after the API server has lost them, because its etcd
-        /// was emptied or restored from a backup. Resources that are deleted go at once.
+        /// The time for which resources are still served after the API server has lost them,
+        /// because its etcd was emptied or restored from a backup. Resources that are deleted go at
+        /// once.
         lost_timeout: Duration = 24 * HOUR, in Duration::ZERO..=365 * DAY;
     }
     then check

@@ -6,7 +6,7 @@ use crate::reader::fields::{Bytes, DAY, MIB, SECOND};
 use crate::reader::macros::{choices, section};
 
 section! {
-    /// What the node does when it runs out of client connections, file descriptors or memory. Each
+    /// Protects the node when it runs out of client connections, file descriptors or memory. Each
     /// action below begins as soon as one of these resources reaches the given percentage of its
     /// limit. `/v1/status` and the metrics weir_overload_* report the usage and what was shed.
     pub struct Overload {
@@ -31,8 +31,8 @@ section! {
         hysteresis: u32 = 5, in 0..=9;
         /// A connection counts as idle only after this time without traffic.
         idle_min: Duration = SECOND, in Duration::ZERO..=DAY;
-        /// How HTTP listeners reject new connections. From half-way between reject_at and 100 on,
-        /// they are always reset, as on TCP listeners.
+        /// The way in which HTTP listeners reject new connections. From half-way between reject_at
+        /// and 100 on, they are always reset, as on TCP listeners.
         reject_with: RefuseWith = RefuseWith::Unavailable;
     }
 }

@@ -6,14 +6,14 @@ use crate::reader::fields::{DAY, SECOND};
 use crate::reader::macros::section;
 
 section! {
-    /// How the process stops.
+    /// Time limits for stopping the process.
     pub struct Shutdown {
-        /// How long requests in flight may take to finish after a signal to stop; "0s" aborts them
+        /// Maximum time for requests in flight to finish after a signal to stop; "0s" aborts them
         /// at once. An upgrade does not abort them.
         drain_timeout: Duration = 30 * SECOND, in Duration::ZERO..=DAY;
-        /// How long idle client connections stay open during a drain. A request that arrives in
-        /// this time is answered, and the response announces that the connection closes. "0s"
-        /// closes idle connections at once.
+        /// Maximum time that idle client connections stay open during a drain. A request that
+        /// arrives in this time is served, and the response announces that the connection closes.
+        /// "0s" closes idle connections at once.
         drain_idle_timeout: Duration = SECOND, in Duration::ZERO..=DAY;
         /// The last part of a time limit, in percent, over which idle and long connections are
         /// closed, so that their clients do not all return at once. It applies to both limits

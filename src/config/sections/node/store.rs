@@ -14,11 +14,11 @@ use crate::reader::units::Refusal;
 use crate::reader::value::Value;
 
 section! {
-    /// Where changes through the admin interface are stored. Without this section they last until
-    /// weir stops or reloads this file. With it this file fills the store once, when the store is
-    /// empty. From then on the store is authoritative, and only these sections and keys of this
-    /// file are used: workers, control_cpu, io, busy_poll_us, listen, [admin], [buffer], [log],
-    /// [access_log], [tracing], [heartbeat], [cluster], [store] and [upgrade].
+    /// The store for changes that are made through the admin interface. Without this section they
+    /// last until weir stops or reloads this file. With it this file fills the store once, when the
+    /// store is empty. From then on the store is authoritative, and only these sections and keys of
+    /// this file are used: workers, control_cpu, io, busy_poll_us, listen, [admin], [buffer],
+    /// [log], [access_log], [tracing], [heartbeat], [cluster], [store] and [upgrade].
     /// `weir ctl apply FILE` writes a file to the store, and `weir export` the store to a file.
     pub struct StoreConfig {
         /// The store file. It is created if it does not exist; its directory must exist.
@@ -27,11 +27,11 @@ section! {
         /// is then this node's local copy, from which it starts while etcd is unavailable. Changes
         /// may be made at any node; epochs are the same on all nodes. While etcd is unavailable a
         /// node continues to serve and rejects changes. Members on other machines need https://:
-        /// otherwise whoever is on the network between can read and delete the configuration.
+        /// otherwise an attacker on the network can read and delete the configuration.
         etcd: Vec<String>, as member, distinct 16, like ["http://127.0.0.1:2379"];
         /// Prefix of the keys in etcd; clusters that share an etcd need different ones.
         prefix: String = "/weir/".to_owned(), as prefix;
-        /// How long to wait for a response from one member before trying the next.
+        /// Maximum time to wait for a response from one member before trying the next.
         timeout: Duration = SECOND, in SECOND / 10..=DAY;
         /// Maximum time since the last contact with etcd. After that /ready returns "stale" instead
         /// of 200, and a load balancer in front stops using the node. If etcd itself is down this
@@ -40,7 +40,7 @@ section! {
         /// User name, if etcd has authentication.
         user: Option<Arc<str>>, like "weir";
         password: Option<Password>;
-        /// PEM file with the certificate authorities that weir trusts. Required for members with
+        /// PEM file with the CAs that weir trusts. Required for members with
         /// https.
         ca_file: Option<PathBuf>, like "/etc/weir/etcd-ca.pem";
         /// PEM file with a client certificate, if etcd requires one.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::reader::macros::section;
 
 section! {
-    /// What all listeners with TLS have in common.
+    /// Settings that all listeners with TLS share.
     pub struct TlsConfig {
         /// Directory with further certificates: every NAME.pem, with its private key in NAME.key or
         /// in the same file, and every NAME.crt that has a NAME.key. Files that are added, changed

@@ -11,9 +11,10 @@ section! {
     pub struct Tracing {
         /// The collector that receives spans, by OTLP over HTTP in JSON.
         otlp: HttpUrl, like "http://127.0.0.1:4318/v1/traces";
-        /// Record one in this many of the traces that weir starts. Whoever started a trace before
-        /// weir decides whether it is recorded. On a listener with trusted_proxies only these
-        /// proxies decide; of the traces that other clients want recorded, one in this many is.
+        /// Record one in this many of the traces that weir starts. If a request already belongs to
+        /// a trace, its sender decides whether that is recorded. On a listener with trusted_proxies
+        /// only these proxies decide; of the traces that other clients want recorded, one in this
+        /// many is.
         sample: u32 = 100, in 1..=1_000_000_000;
         /// Service name in the traces.
         service: Arc<str> = "weir".into();

@@ -7,7 +7,7 @@ use crate::reader::fields::{DAY, SECOND};
 use crate::reader::macros::section;
 
 section! {
-    /// Upgrades without losing a connection: on SIGUSR2 weir starts its program again, and the new
+    /// Upgrades without losing a connection: on SIGUSR2 weir starts its binary again, and the new
     /// process takes over; `weir run --takeover` starts the takeover from the new process. The new
     /// process reads its own configuration, which may have different workers and listeners.
     pub struct Upgrade {
@@ -15,12 +15,12 @@ section! {
         /// run as the same user, or the new one as root. An upgrade by SIGUSR2 does not need this
         /// socket.
         socket: Option<PathBuf>, like "/run/weir/upgrade.sock";
-        /// How long the new process may take until it serves. If it takes longer, the old process
+        /// Maximum time until the new process serves. If it takes longer, the old process
         /// continues as before.
         timeout: Duration = 60 * SECOND, in SECOND..=DAY;
-        /// How long requests, TCP sessions and tunnels may stay open in the old process after the
-        /// new one has taken over. By default there is no limit, as in HAProxy and nginx. Idle HTTP
-        /// connections are closed after the drain_timeout of [shutdown].
+        /// Maximum time that requests, TCP sessions and tunnels stay open in the old process after
+        /// the new one has taken over. By default there is no limit, as in HAProxy and nginx. Idle
+        /// HTTP connections are closed after the drain_timeout of [shutdown].
         drain_timeout: Option<Duration>, in Duration::ZERO..=DAY;
     }
 }

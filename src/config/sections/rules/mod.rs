@@ -24,7 +24,7 @@ use template::{Template, names_in_braces, refuse_foreign_variables};
 
 section! {
     /// Changes to requests on their way to the backends. They are made in the order of these keys,
-    /// first those of the listener, then those of the route, then those of the group.
+    /// first those of the site, then those of the route, then those of the group.
     pub struct RequestRules {
         /// Replaces the beginning of the path, or the whole path. What is not replaced keeps the
         /// client's bytes, including %2F and "//". If the new path would begin with several
@@ -64,9 +64,9 @@ section! {
 section! {
     /// Changes to responses on their way to the clients, those of weir itself included. They are
     /// made in the order of these keys, first those of the group, then those of the route, then
-    /// those of the listener. Headers for caches (Cache-Control, Expires, ETag, Last-Modified and
-    /// those for CDNs) are left alone in errors, that is from status 400 on, except by the rules of
-    /// a route with `return`, and by those whose `when` has the status.
+    /// those of the site. Headers for caches (Cache-Control, Expires, ETag, Last-Modified and those
+    /// for CDNs) are left alone in errors, that is from status 400 on, except by the rules of a
+    /// route with `return`, and by those whose `when` has the status.
     pub struct ResponseRules {
         /// Changes the address in Location, Content-Location and Refresh, like proxy_redirect in
         /// nginx. By default (true), what request.host and request.replace_path with a prefix have
@@ -83,7 +83,8 @@ section! {
         replace_cookie_domain: Option<Replacements>, distinct 64, like [
             { prefix = "app.internal", with = "example.org" }
         ];
-        /// The responses for which the next four keys hold. Default: all.
+        /// The responses to which remove_header, set_header, add_header and replace_header apply.
+        /// Default: all.
         when: Option<ResponseCondition>, like { status = [200, "3xx"] };
         /// Headers to remove.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["server"];

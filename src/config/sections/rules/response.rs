@@ -28,9 +28,13 @@ section! {
     pub struct ResponseRule (inline) {
         /// The responses that are changed. Default: all.
         when: Option<ResponseCondition>, like { status = "5xx" };
+        /// Headers to remove.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["x-debug"];
+        /// Headers to set, each replacing those of the same name.
         set_header: Vec<HeaderLine>, distinct 64, like ["Retry-After: 30"];
+        /// Headers to add to those of the same name.
         add_header: Vec<HeaderLine>, distinct 64, like ["X-Served-By: {backend}"];
+        /// Replacements in the values of headers.
         replace_header: Vec<HeaderReplacement>, distinct 64, like [
             { name = "Link", prefix = "</", with = "</app/" }
         ];
@@ -59,9 +63,9 @@ section! {
 one_of! {
     /// The part of a text that is replaced.
     pub enum TextPart {
-        /// The beginning of the text, compared byte for byte.
+        /// The beginning of the value, compared byte for byte.
         Prefix(String) = "prefix", as field_value, like "http://localhost:8000/";
-        /// A regular expression. If it matches anywhere, the whole text is replaced.
+        /// A regular expression. If it matches anywhere, the whole value is replaced.
         Regex(RegexText) = "regex", like "^http://[^/]+/(.*)$";
     }
 }
@@ -131,7 +135,7 @@ const AS_RULE: &str = "write it with its headers as rule = { when = ..., set_hea
 /// Refuses `when` in the settings for all sites, because sites take over each key by itself.
 pub(crate) fn check_defaults(defaults: &Value<'_>, reader: &mut Reader<'_>) {
     if let Some(when) = defaults.get("response").and_then(|keys| keys.get("when")) {
-        let what = "would hold for the headers that sites set themselves, too";
+        let what = "would apply to the headers that sites set themselves, too";
         reader.error(when.place, what, AS_RULE);
     }
 }
@@ -152,7 +156,7 @@ pub(crate) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &
         *count > written
     });
     if let (Some(when), Some((key, _))) = (keys.get("when"), inherited) {
-        let what = format!("would hold for {key} of [site_defaults], too");
+        let what = format!("would apply to {key} of [site_defaults], too");
         reader.error(when.place, what, AS_RULE);
     }
 }

@@ -42,11 +42,11 @@ pub const KEY_SEPARATOR: u8 = b'|';
 
 section! {
     /// Shard rules: a key from the request, and a function that maps keys to groups. A listener or
-    /// route uses a rule by shard = "by-tenant". Wherever a rule names a group, it can name another
-    /// rule instead, which then decides by its own key: { key = "eu", shard = "eu-tenants" } in a
-    /// list, { shard = "eu-tenants" } elsewhere. A request passes up to 8 rules.
+    /// route uses a rule by shard = "by-tenant". Wherever a rule specifies a group, it can specify
+    /// another rule instead, which then decides by its own key: { key = "eu", shard = "eu-tenants"
+    /// } in a list, { shard = "eu-tenants" } elsewhere. A request passes up to 8 rules.
     pub struct ShardConfig {
-        /// Unique.
+        /// A unique name, by which sites and routes refer to the rule.
         name: Arc<str>, as name, like "by-tenant";
         /// The source of the key, or a list of several, whose values are joined to one key:
         /// "eu|acme" for [{ header = "x-region" }, { json = "/tenant" }]. In a value, "|" becomes
@@ -69,7 +69,7 @@ section! {
         handover: Option<HandoverConfig>, like {
             window = "10m", since = "2026-01-31T12:00:00Z", modulo = ["app", "api"]
         };
-        /// What happens to long connections whose key is mapped to another group.
+        /// Whether long connections stay open when their key is mapped to another group.
         on_move: OnMove = OnMove::Keep;
         /// Group for keys that the function does not map. Without a default, requests with such
         /// keys are rejected (404).
@@ -80,8 +80,8 @@ section! {
         /// value. Other backends are not candidates at all: keys are hashed over the matching
         /// backends only, and do not move when another backend changes. Requiring a label that no
         /// backend of a group has is an error, unless the group has a backends_file; while no
-        /// backend in that file has the label either, requests get 503. A rule with labels can lead
-        /// to groups only.
+        /// backend in that file has the label either, requests get 503. A rule with labels can
+        /// route to groups only.
         require: Vec<Arc<str>>, as label, distinct 32, like ["zone"];
         /// Handling of requests whose key is missing or empty: "reject" (400; 413 for a body),
         /// "default", or { group = "app" }. A tcp listener resets rejected connections.
@@ -223,6 +223,7 @@ section! {
     /// position in the list: then add groups only at the end, and set weight 0 instead of removing
     /// one.
     pub struct ShardHash (inline) {
+        /// The hash algorithm.
         algorithm: HashAlgorithm = HashAlgorithm::Rendezvous;
         /// The groups, each once.
         groups: Vec<HashGroup>, like [{ group = "a" }, { group = "b" }];
@@ -239,6 +240,7 @@ section! {
 section! {
     pub struct HashGroup (inline) {
         destination: DestinationRef;
+        /// The group's share of the keys, relative to the other groups.
         weight: u32 = 1, in 0..=65_535;
     }
 }
@@ -257,13 +259,14 @@ words! {
 }
 
 section! {
-    /// The mapping before a change of a shard rule: for a while, the former group of a key is its
+    /// The mapping before a change of a shard rule: for a while, the previous group of a key is its
     /// second choice.
     pub struct HandoverConfig (inline) {
+        /// Length of the handover.
         window: Duration, in SECOND..=DAY, like "10m";
         /// Start of the handover.
         since: Time, like "2026-01-31T12:00:00Z";
-        /// The previous source of the key. Default: the present one.
+        /// The previous source of the key. Default: the current one.
         key: Vec<ShardKey>, distinct 8, like { header = "x-tenant" };
         function: ShardFunction;
         /// The previous default group.
@@ -513,7 +516,7 @@ fn check(shard: &mut ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         && !shard.require.is_empty()
         && !shard.next_rules().is_empty()
     {
-        let fix = "move it to the rules that name the groups";
+        let fix = "move it to the rules that list the groups";
         let what = "cannot be combined with another shard rule";
         reader.error(written.place, what, fix);
     }

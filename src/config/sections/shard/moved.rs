@@ -18,7 +18,9 @@ pub const MOVED_KEYS_MAX: usize = 1000;
 section! {
     /// A key that goes to another group than its hash says.
     pub struct MovedKey (inline) {
+        /// The key.
         key: Arc<str>, like "acme";
+        /// The group that gets its requests.
         group: GroupRef, like "app";
         /// When rebalancing moved the key. Without it, the key is pinned: weir never moves it.
         at: Option<Time>, like "2026-01-31T12:00:00Z";

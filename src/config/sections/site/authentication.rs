@@ -46,7 +46,7 @@ section! {
         /// second. Behind a proxy this needs trusted_proxies or proxy_protocol_from, or all clients
         /// share an address. Routes with the same users share this limit.
         attempts_max: u32 = 20, in 1..=1_000_000;
-        /// How long a password that was right is remembered after its last use.
+        /// The time for which a correct password is cached after its last use.
         cache: Duration = 5 * MINUTE, in Duration::ZERO..=DAY;
     }
 }
@@ -242,6 +242,6 @@ fn realm(text: &str) -> Result<Arc<str>, Refusal> {
         text,
         sound,
         "cannot be a realm",
-        "write a text without quotes",
+        "write a name without quotes",
     )
 }

@@ -185,9 +185,7 @@ impl Config {
         } else if self.cluster.is_none() && is_shared {
             Some("private keys are stored in etcd only encrypted; add [cluster] with key_file")
         } else if !can_answer {
-            Some(
-                "no listener can answer the authority; add an http listener without tls on port 80",
-            )
+            Some("no listener can respond to the CA; add an http listener without tls on port 80")
         } else {
             None
         }

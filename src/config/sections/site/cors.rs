@@ -37,7 +37,7 @@ section! {
         /// Permit credentials with origins = "*". Every site can then act in the name of your
         /// users. Default: false.
         insecure_any_origin: bool = false, like true;
-        /// How long a browser may remember the response to a preflight. Default: "10m".
+        /// The time for which a browser may cache the response to a preflight. Default: "10m".
         max_age: Duration = 10 * MINUTE, in Duration::ZERO..=DAY, like "1h";
     }
     then check

@@ -135,7 +135,7 @@ impl Field for SiteDefaults {
             .partition(|entry| KEYS_OF_ONE_SITE.contains(&&*entry.key));
         for entry in &of_sites {
             let fix = "write it in each [[site]]";
-            reader.wrong_key(entry, "cannot hold for all sites", fix);
+            reader.wrong_key(entry, "cannot apply to all sites", fix);
         }
         let start = value.place.start as usize;
         let name = Value::new(start, Data::Text(SITE_DEFAULTS.into()));

@@ -47,13 +47,13 @@ use route::{HostPattern, RouteAction, RouteConfig};
 use tls::SiteTls;
 
 section! {
-    /// A site: host names, and what holds for requests to them. Repeat the section for each site. A
-    /// request belongs to the site with the most specific host: an exact name, then the longest
+    /// A site: host names, and the settings for requests to them. Repeat the section for each site.
+    /// A request belongs to the site with the most specific host: an exact name, then the longest
     /// wildcard, then the site without hosts. In a file, a site may list its backends itself, such
     /// as backends = ["127.0.0.1:8000"]: they become a group with the name of the site.
     pub struct SiteConfig {
-        /// Unique; used in logs, metrics and the API. Default: the first host, or "default" for a
-        /// site without hosts. It must be written if the first host is a wildcard.
+        /// A unique name, used in logs, metrics and the API. Default: the first host, or "default"
+        /// for a site without hosts. It must be written if the first host is a wildcard.
         name: Arc<str>, as site_name, like "shop";
         /// A host, or a list of hosts; without this key, every host that no other site has.
         /// "*.example.org" matches every name below example.org at any depth, but not example.org
@@ -62,14 +62,14 @@ section! {
         hosts: Vec<HostPattern>, distinct 4096, like ["shop.example.org", "*.shop.example.org"];
         /// The names of the listeners that serve the site. Default: every http listener. Then
         /// requests without TLS are redirected to https as soon as there is a certificate for their
-        /// host that is not self-signed, unless a trusted proxy says that its client used https.
+        /// host that is not self-signed, unless a trusted proxy reports that its client used https.
         ///
-        /// On a tcp listener, a site gets the connections whose TLS handshake names one of its
-        /// hosts (SNI), and has none of the keys for HTTP.
+        /// On a tcp listener, a site gets the connections whose server name (SNI) is one of its
+        /// hosts, and has none of the keys for HTTP.
         listeners: Vec<ListenerRef>, distinct 1024, like ["https"];
         /// The name of a [[certificate]] for the hosts of this site. Without this key, each host
-        /// that no certificate has gets one of its own, which weir orders from the authority in
-        /// [acme]; until it is there, and for names that no public authority accepts (localhost,
+        /// that no certificate has gets one of its own, which weir orders from the CA in
+        /// [acme]; until it is issued, and for names that no public CA accepts (localhost,
         /// addresses, .internal), a self-signed one serves. With false, nothing is ordered, and a
         /// site without a matching certificate is served only on listeners without TLS.
         certificate: Option<SiteCertificate>, like "wildcard";
@@ -110,7 +110,7 @@ section! {
         /// their route. A strong ETag such as "a" becomes W/"weir~a" in a compressed response. In
         /// If-Match and If-None-Match, the backend gets it back as "a".
         compression: Option<Switch<Compression>>, like true;
-        /// Let the pages of other sites read responses (CORS). weir answers preflights itself,
+        /// Let the pages of other sites read responses (CORS). weir responds to preflights itself,
         /// before it asks for authentication, and sets the Access-Control headers of all responses,
         /// in place of those of the backends.
         cors: Option<Switch<Cors>>, like { origins = ["https://app.example.org"] };

@@ -14,9 +14,10 @@ section! {
     /// A redirect to another address. Parts of the address that are omitted stay as the client sent
     /// them.
     pub struct Redirect (inline) {
-        /// 301 and 302 allow a client to repeat a POST as GET, 303 tells it to, 307 and 308 forbid
-        /// it; 301 and 308 may be remembered for ever.
+        /// The status code. 301 and 302 allow a client to repeat a POST as GET, 303 requires that,
+        /// and 307 and 308 forbid it. Clients may cache 301 and 308 permanently.
         status: u16 = 302, in 301..=308;
+        /// The scheme. Default: that of the request.
         scheme: Option<Scheme>, like "https";
         /// The host, with or without a port. Default: the host of the request, without its port if
         /// the scheme changes. It may contain {host} and {http_NAME}, as in "{host}:8443"; if the
@@ -25,7 +26,7 @@ section! {
         /// A replacement in the path, as for requests. It may contain the same variables as host;
         /// their values are percent-encoded.
         replace_path: Option<PathReplacement>, like { prefix = "/api/", with = "/v2/" };
-        /// Redirect even a request that is already at the new address, such as a POST that shall be
+        /// Redirect even a request that is already at the new address, such as a POST that must be
         /// repeated as GET. Default: false.
         always: bool = false, like true;
     }
@@ -41,6 +42,7 @@ choices! {
 
 section! {
     pub struct FixedResponse (inline) {
+        /// The status code.
         status: u16 = 200, in 200..=599;
         /// The body; "${file:/etc/weir/robots.txt}" is the content of a file. Default: a line with
         /// the status. It may contain variables, as an error page may.
@@ -104,7 +106,7 @@ fn check_redirect(redirect: &mut Redirect, keys: &Value<'_>, reader: &mut Reader
     let parts = ["scheme", "host", "replace_path"];
     if !redirect.always && parts.iter().all(|part| keys.get(part).is_none()) {
         let fix = "write scheme = \"https\", host or replace_path";
-        reader.error(keys.place, "leads back to the same address", fix);
+        reader.error(keys.place, "redirects to the same address", fix);
     }
     if let (Some(rule), Some(written)) = (&redirect.replace_path, keys.get("replace_path"))
         && let Err((what, fix)) = redirect_template(&rule.with)

@@ -46,8 +46,9 @@ section! {
     /// omitted condition matches everything. A route that can never match because of earlier ones
     /// is an error, or a warning if one of those has return, as a maintenance page does.
     pub struct RouteConfig {
-        /// Unique in its site. Default: "route-" and its number. A route with such a name keeps its
-        /// rate limits and counters as long as its conditions stay the same, whatever its number.
+        /// A name that is unique in the site. Default: "route-" and its number. A route with such a
+        /// name keeps its rate limits and counters as long as its conditions stay the same,
+        /// whatever its number.
         name: Option<Arc<str>>, as name, like "api";
         /// A host of the site, or a list, if the route is not for all of them; written like hosts.
         hosts["host"]: Vec<HostPattern>, distinct 4096, like [
@@ -159,20 +160,31 @@ one_of! {
 section! {
     /// Requests that a route leaves to later ones, by the same conditions.
     pub struct ExcludedRequests (inline) {
+        /// Hosts to exclude.
         hosts["host"]: Vec<HostPattern>, distinct 4096, like "api.example.org";
+        /// Whole paths to exclude.
         path: Vec<String>, as exact_path, distinct 4096, like "/api";
+        /// Path prefixes to exclude.
         path_prefix: Vec<String>, as plain_path, distinct 4096, like "/api/";
+        /// Regular expressions for the paths to exclude.
         path_regex: Vec<RegexText>, distinct 4096, like "^/api-v[0-9]+/";
+        /// Methods to exclude.
         methods["method"]: Vec<Arc<str>>, as method, distinct 64, like ["GET", "HEAD"];
+        /// Tests of headers.
         headers["header"]: Vec<HeaderCondition>, distinct 16, like {
             name = "x-beta", value = "yes"
         };
+        /// Tests of the client's certificate.
         client_certificate: Vec<CertificateCondition>, distinct 16, like {
             field = "subject", value = "CN=billing,O=Example"
         };
+        /// Tests of query parameters.
         query: Vec<QueryCondition>, distinct 16, like { name = "version", value = "2" };
+        /// Tests of the path and query as the client sent them.
         target: Vec<TargetCondition>, distinct 16, like { part = "query", regex = "^debug" };
+        /// Addresses or networks of the clients to exclude.
         client_address: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        /// Server names (SNI) to exclude.
         sni: Vec<HostPattern>, distinct 4096, like "api.example.org";
     }
     then check_excluded
@@ -199,6 +211,7 @@ section! {
 
 section! {
     pub struct QueryCondition (inline) {
+        /// Name of the parameter.
         name: Arc<str>, as parameter_name, like "version";
         /// The test that at least one value must pass, or that the parameter is absent.
         test: HeaderTest;
@@ -239,13 +252,13 @@ section! {
 one_of! {
     #[derive(Eq, Hash)]
     pub enum HeaderTest {
-        /// A value equals this text.
+        /// A value equals this string.
         Value(String) = "value", as field_value, like "yes";
-        /// A value begins with this text.
+        /// A value begins with this string.
         Prefix(String) = "prefix", as field_value, like "v2.";
         /// This expression matches anywhere in a value, as for path_regex.
         Regex(RegexText) = "regex", like "^[0-9]+$";
-        /// The header is present with any value, or absent.
+        /// With true, there must be a value; with false, there must be none.
         Present(bool) = "present", like true;
     }
 }

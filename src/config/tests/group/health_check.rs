@@ -111,7 +111,7 @@ fn mistakes_are_named() {
     check_error(
         "kind = \"http\"\nexpect = [\"two\"]\n",
         "11:11: group[app].check.expect[#1]: \"two\" is neither a status nor a range; fix: write \
-         \"200\" or \"200-399\"; a text belongs into body (HTTP) or dialogue (TCP)",
+         \"200\" or \"200-399\"; to expect a string, use body (HTTP) or dialogue (TCP)",
     );
     check_error(
         "kind = \"http\"\npath = \"up\"\n",
@@ -131,7 +131,7 @@ fn mistakes_are_named() {
     let open = format!("[heartbeat]\nudp = \"127.0.0.1:9902\"\n{LISTENER}{GROUP}");
     one_error(
         &open,
-        "weir.toml:2:7: heartbeat.udp: without a secret, whoever can send to this address can take \
+        "weir.toml:2:7: heartbeat.udp: without a secret, any sender to this address can take \
          backends out of service; fix: add a secret from `openssl rand -hex 32`, or \
          allow_unsigned = true",
     );

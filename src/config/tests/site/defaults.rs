@@ -202,7 +202,7 @@ fn mistake_in_the_defaults_is_reported_once_at_its_place() {
     );
     let found = errors(&text);
     assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].contains(":2:1: site_defaults.hosts: cannot hold for all sites"));
+    assert!(found[0].contains(":2:1: site_defaults.hosts: cannot apply to all sites"));
     assert!(found[1].contains(":3:21: site_defaults.limits.body_bytes: "));
     let other = "[[site]]\nhosts = [\"b.example\"]\ngroup = \"app\"\n";
     let text = with("[[site_defaults.route]]\nrequire = \"gpu\"\n", other);

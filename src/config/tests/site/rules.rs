@@ -76,7 +76,7 @@ fn each_mistake_in_a_rule_has_a_fix() {
         ("error_page = [{ body = \"x\" }]", "status: is missing"),
         (
             "[[site.route]]\nredirect = {}",
-            "leads back to the same address",
+            "redirects to the same address",
         ),
         (
             "[[site.route]]\nredirect = { status = 304, host = \"a\" }",

@@ -17,7 +17,7 @@ pub(super) async fn show() -> Response {
         Some(level) => json(&CurrentLogLevel { level }),
         None => problem(
             StatusCode::CONFLICT,
-            "the program that embeds weir has its own log",
+            "the application that embeds weir has its own log",
         ),
     }
 }

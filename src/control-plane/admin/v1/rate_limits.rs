@@ -226,7 +226,7 @@ impl<'t> ClientCounters<'t> {
             self.found.retain(FoundCounter::is_keyed);
         }
         if self.found.len() > 1 {
-            return Err("this address uses several keys: name the key instead".to_owned());
+            return Err("this address uses several keys: specify the key instead".to_owned());
         }
         for (found, limits) in self.found.iter().zip(&self.table.client_limits) {
             let own = OwnRate {
@@ -315,7 +315,7 @@ async fn respond(
     }
 }
 
-const NO_CLIENT: &str = "name the client, or its key";
+const NO_CLIENT: &str = "specify the client, or its key";
 
 pub(super) async fn list(
     State(sources): State<Arc<ApiContext>>,

@@ -67,7 +67,7 @@ fn mistakes(errors: &ConfigErrors) -> Response {
         [only] => only.to_string(),
         all => {
             let count = all.len() + errors.more;
-            format!("{count} mistakes; nothing was changed")
+            format!("{count} errors; nothing was changed")
         }
     };
     problem_with(

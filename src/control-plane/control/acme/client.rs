@@ -82,7 +82,7 @@ impl HttpsClient {
         let body = read_body(body, RESPONSE_BYTES_MAX).await?;
         let is_error = parts.status.is_client_error() || parts.status.is_server_error();
         if is_error && serde_json::from_slice::<IgnoredAny>(&body).is_err() {
-            return Err(format!("the authority responded with {}", parts.status).into());
+            return Err(format!("the CA responded with {}", parts.status).into());
         }
         let response = Response::from_parts(parts, Body::from(body));
         Ok(BytesResponse::from(response))
@@ -107,7 +107,7 @@ impl HttpsClient {
                 .unwrap_or_else(PoisonError::into_inner) = pause;
         }
         if status == StatusCode::TOO_MANY_REQUESTS {
-            tracing::debug!("the ACME authority limits the rate of requests");
+            tracing::debug!("the CA limits the rate of requests");
         }
     }
 }

@@ -320,7 +320,7 @@ async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> 
     let obtained = timeout(ATTEMPT_WITHIN, attempt.obtain(wanted))
         .await
         .unwrap_or_else(|_| {
-            let late = "the authority did not finish in time";
+            let late = "the CA did not finish in time";
             Err(OrderError::Failed(late.to_owned()))
         });
     let recorded = match obtained {

@@ -164,7 +164,7 @@ impl<'a> OrderAttempt<'a> {
             }
         };
         Err(OrderError::Refused(format!(
-            "the authority has issued a certificate that {problem}"
+            "the CA has issued a certificate that {problem}"
         )))
     }
 
@@ -201,7 +201,7 @@ impl<'a> OrderAttempt<'a> {
         self.records
             .write_account(json!(credentials).to_string())
             .await?;
-        tracing::info!("registered at the ACME authority {}", settings.directory);
+        tracing::info!("registered at the CA {}", settings.directory);
         Ok(account)
     }
 
@@ -230,12 +230,11 @@ impl<'a> OrderAttempt<'a> {
             let kind = self.kind(offered, wanted.state.failures);
             let challenge = kind.clone().and_then(|kind| authorization.challenge(kind));
             let Some((challenge, kind)) = challenge.zip(kind) else {
-                let why =
-                    format!("the authority offers no challenge for {name} that weir can answer");
+                let why = format!("the CA offers no challenge for {name} that weir supports");
                 return Err(OrderError::Refused(why));
             };
             if name.len().max(challenge.token.len()) > CHALLENGE_BYTES_MAX {
-                let why = format!("the authority's challenge is too long, for {name}");
+                let why = format!("the CA's challenge is too long, for {name}");
                 return Err(OrderError::Refused(why));
             }
             let response = challenge.key_authorization().as_str().to_owned();
@@ -309,7 +308,7 @@ async fn begin(account: &Account, wanted: &Wanted) -> Result<(Order, String), Er
 fn authorizations_of(order: &mut Order, names: usize) -> Result<Authorizations<'_>, OrderError> {
     let count = order.state().authorizations.len();
     if count > names {
-        let why = format!("the authority demands {count} authorizations for {names} names");
+        let why = format!("the CA demands {count} authorizations for {names} names");
         return Err(OrderError::Refused(why));
     }
     Ok(order.authorizations())
@@ -329,11 +328,11 @@ async fn reason_of(order: &mut Order, wanted: &Wanted) -> OrderError {
                 .iter()
                 .find_map(|challenge| challenge.error.as_ref())
         {
-            let why = format!("the authority cannot verify {name}: {}", explained(problem));
+            let why = format!("the CA cannot verify {name}: {}", explained(problem));
             return OrderError::Refused(why);
         }
     }
-    OrderError::Refused("the authority could not verify the names".to_owned())
+    OrderError::Refused("the CA could not verify the names".to_owned())
 }
 
 #[cfg(test)]

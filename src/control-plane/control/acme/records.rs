@@ -127,7 +127,7 @@ impl Records {
         let made = self.claim(wanted, state.to_keys()).await?;
         if let Err(workers) = self.handle.adopted(made.epoch, ADOPTED_WITHIN).await {
             return Err(OrderError::Failed(format!(
-                "{} workers cannot answer the challenges yet",
+                "{} workers cannot respond to the challenges yet",
                 workers.len()
             )));
         }
@@ -138,7 +138,7 @@ impl Records {
         if let Err(missing) = adopted.await {
             let names: Vec<&str> = missing.iter().map(|missing| &*missing.node).collect();
             tracing::warn!(
-                "certificate {}: nodes {} may be unable to answer the authority's challenges yet",
+                "certificate {}: nodes {} may be unable to respond to the CA's challenges yet",
                 wanted.name,
                 names.join(", ")
             );

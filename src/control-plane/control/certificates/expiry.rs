@@ -106,15 +106,15 @@ impl Expiring {
             days => format!("{days} days"),
         };
         match (self.is_list, now < self.until) {
-            (false, false) => format!("certificate {place} has expired: clients refuse it"),
+            (false, false) => format!("certificate {place} has expired: clients reject it"),
             (false, true) => format!("certificate {place} expires in {left}: renew it"),
             (true, false) => format!(
-                "revocation list {place} has expired: clients with certificates are refused until \
-                 it is replaced"
+                "revocation list {place} has expired: clients with certificates are rejected \
+                 until it is replaced"
             ),
             (true, true) => format!(
                 "revocation list {place} expires in {left}: replace it, or clients with \
-                 certificates are refused"
+                 certificates are rejected"
             ),
         }
     }

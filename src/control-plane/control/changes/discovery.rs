@@ -299,7 +299,7 @@ impl Discovery {
         if self.publish_at.is_none() {
             self.stats.resolve_failures.inc();
             tracing::warn!(
-                "discovered backends are not used yet: connections to former backends still need \
+                "discovered backends are not used yet: connections to removed backends still need \
                  too many replaced tables; restart weir if they do not end"
             );
         }

@@ -38,7 +38,7 @@ impl ReloadedFile {
     /// not, but its differences from the `present` objects cause warnings.
     pub(super) fn read(&mut self, present: &Document) -> Option<Split> {
         let Some((split, config)) = reload::read(&self.path) else {
-            self.reload_failed(&"the file has mistakes, which are in the log");
+            self.reload_failed(&"the file has errors, which are in the log");
             return None;
         };
         if !self.is_overridden {

@@ -106,7 +106,7 @@ impl Changes {
         let mode = self.supervisor.mode();
         if mode == ChangeMode::Following && self.discovery.has_other_authorities(&event) {
             // Tunnels of a process that was replaced have no listener that would verify them again.
-            let why = "authorities or revocation lists have changed".to_owned();
+            let why = "CA certificates or revocation lists have changed".to_owned();
             self.supervisor.report_failure(why);
         }
         if mode.is_closed() || !self.discovery.apply(event, self.present.served()) {

@@ -278,7 +278,7 @@ impl fmt::Display for ChangeError {
             ChangeError::HandingOver => f.write_str("another process is taking over; retry"),
             ChangeError::Invalid(mistakes) => match &mistakes[..] {
                 [only] => only.fmt(f),
-                _ => write!(f, "{} mistakes; nothing was changed", mistakes.len()),
+                _ => write!(f, "{} errors; nothing was changed", mistakes.len()),
             },
             ChangeError::NoBackend(id) => write!(f, "no group has a server {id}"),
             ChangeError::NoHandover(path) => write!(f, "{path} has no handover"),

@@ -128,7 +128,7 @@ impl TrialJudge {
             lacking = self.look(look, judged).await?;
         }
         let (result, reason, turn) = if lacking.is_empty() {
-            let reason = "errors, refusals and latency were no worse than for the other clients";
+            let reason = "errors, rejections and latency were no worse than for the other clients";
             (TrialResult::Accepted, reason.to_owned(), 1)
         } else if terms.keeps_if_unsure {
             (TrialResult::UnsureKept, too_little_traffic(&lacking), 2)
@@ -247,7 +247,7 @@ impl TrialJudge {
                     continue;
                 }
                 Err(error) if !std::mem::replace(&mut is_logged, true) => tracing::warn!(
-                    "trial stopped, all clients of this node get the former configuration: {}; \
+                    "trial stopped, all clients of this node get the previous configuration: {}; \
                      its end is not stored yet: {error}",
                     end.reason
                 ),
@@ -265,7 +265,7 @@ impl TrialJudge {
             TrialResult::Accepted | TrialResult::UnsureKept => {
                 tracing::info!(
                     node,
-                    "trial ended, the change holds for all clients: {reason}"
+                    "trial ended, the change applies to all clients: {reason}"
                 );
             }
             TrialResult::Reverted | TrialResult::UnsureReverted => {

@@ -278,7 +278,7 @@ impl Shared {
         if left_out > 0 {
             tracing::warn!(
                 "{left_out} limits apply to each node separately: only {LIMITS_SHARED_MAX} can \
-                 hold for all nodes together"
+                 apply to all nodes together"
             );
         }
     }

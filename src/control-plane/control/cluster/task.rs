@@ -172,7 +172,7 @@ impl ClusterTask {
                 Err(rejection) => {
                     self.stats.rejected.inc(rejection.name());
                     self.warnings.rejected(rejection, from, now);
-                    tracing::debug!(reason = rejection.name(), %from, "datagram refused");
+                    tracing::debug!(reason = rejection.name(), %from, "datagram rejected");
                 }
             }
         }

@@ -37,7 +37,7 @@ impl Warnings {
         match rejection {
             DatagramRejection::Foreign if self.is_due("foreign", now) => tracing::warn!(
                 %from,
-                "datagrams of another node are refused: it has another cluster.key_file or \
+                "datagrams of another node are rejected: it has another cluster.key_file or \
                  cluster.name, or a version that is more than one release apart"
             ),
             DatagramRejection::Namesake => self.namesake(from, now),

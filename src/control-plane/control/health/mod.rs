@@ -380,7 +380,7 @@ impl HealthHandle {
     /// Counts a rejected heartbeat.
     pub fn count_rejection(&self, rejection: HeartbeatRejection) {
         self.0.stats.health.rejected.inc(rejection.name());
-        tracing::debug!(reason = rejection.name(), "heartbeat refused");
+        tracing::debug!(reason = rejection.name(), "heartbeat rejected");
         let now = self.now();
         let mut warned_at = self
             .0
@@ -392,7 +392,7 @@ impl HealthHandle {
         {
             *warned_at = Some(now);
             tracing::warn!(
-                "heartbeats without a valid signature are refused: the key of a backend is the \
+                "heartbeats without a valid signature are rejected: the key of a backend is the \
                  HMAC-SHA256 of GROUP/ID with the secret of [heartbeat]"
             );
         }

@@ -33,7 +33,7 @@ impl ControlSignal {
             ControlSignal::Reload => "reloading the configuration",
             ControlSignal::ReopenLogs => "reopening the logs",
             ControlSignal::Stop => "stopping at once",
-            ControlSignal::Upgrade => "starting the new program",
+            ControlSignal::Upgrade => "starting the new binary",
         }
     }
 }

@@ -83,7 +83,7 @@ pub fn expired(config: &Config) -> Vec<String> {
     });
     let texts = expired.map(|(path, _)| {
         format!(
-            "certificate.cert_file {}: has expired: clients refuse it",
+            "certificate.cert_file {}: has expired: clients reject it",
             path.display()
         )
     });

@@ -114,7 +114,7 @@ async fn answer(listener: &UnixListener, steps: &mpsc::Sender<UpgradeStep>) {
     loop {
         let channel = match listener.accept().await {
             Ok((stream, _)) if private_socket::comes_from_here(&stream) => Err(io::Error::other(
-                "the path of a backend leads to this socket",
+                "the path of a backend points to this socket",
             )),
             Ok((stream, _)) => stream.into_std().and_then(|stream| {
                 check_peer(&stream)?;

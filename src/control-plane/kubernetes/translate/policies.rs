@@ -364,7 +364,7 @@ fn claim<T>(
         let parts = all.entry(target.clone()).or_default();
         let part = parts.entry(reference.section_name.clone());
         if !Arc::ptr_eq(part.or_insert_with(|| Arc::clone(&settings)), &settings) {
-            let message = format!("an older policy holds for {target}");
+            let message = format!("an older policy applies to {target}");
             conflict = Some(Objection::new("Conflicted", message));
         }
     }

@@ -65,7 +65,7 @@ async fn look(shared: &Shared, is_checked: &mut bool) -> Result<(), EtcdError> {
     if first.await?.is_ok() {
         tracing::warn!(
             revision,
-            "etcd was never compacted: its database grows with every change, until it refuses all \
+            "etcd was never compacted: its database grows with every change, until it rejects all \
              writes. Start its members with --auto-compaction-retention=1h"
         );
     }

@@ -508,7 +508,7 @@ impl Shared {
         }
         before.store(is_full.then(|| Arc::new(members::FULL.to_owned())));
         if is_full {
-            tracing::error!("etcd refuses all changes: {}", members::FULL)
+            tracing::error!("etcd rejects all changes: {}", members::FULL)
         } else {
             tracing::info!("etcd accepts changes again")
         }

@@ -52,7 +52,7 @@ impl RefusalCause {
             Self::Request(RefusalReason::BodyTooLarge) => "body-too-large: limits.body_bytes",
             Self::Request(RefusalReason::HeadTooLarge) => "head-too-large: limits.head_bytes",
             Self::Request(RefusalReason::Loop) => {
-                "loop: a backend leads back to a listener of weir"
+                "loop: a backend sends the request back to a listener of weir"
             }
             Self::Request(RefusalReason::TargetTooLong) => "target-too-long: limits.target_bytes",
             Self::Request(RefusalReason::TooManyFields) => "too-many-fields: limits.fields",

@@ -173,7 +173,7 @@ pub(crate) fn reason_of(error: Errno, is_established: bool) -> FailureReason {
         return FailureReason::specific(specific, "");
     }
     FailureReason::unresponsive(match error {
-        REFUSED => "it refuses requests (HTTP/2)",
+        REFUSED => "it rejects requests (HTTP/2)",
         Errno::CONNREFUSED => "connection refused",
         Errno::HOSTUNREACH => "no route to host",
         Errno::NETUNREACH => "network unreachable",

@@ -142,7 +142,7 @@ fn discovery(page: &mut MetricsWriter, control: &ControlStats) {
         (
             "weir_backends_refused_total",
             "Backends left out because of their addresses: those of weir's own interfaces, and \
-             unix sockets that a shared store or a backends file names.",
+             unix sockets that a shared store or a backends file lists.",
             &control.refused_backends,
         ),
     ];

@@ -349,7 +349,7 @@ fn connections(all: &mut Families<'_, BackendFacts<'_>>) {
     );
     all.counter(
         "weir_backend_hedges_won_total",
-        "Hedges that this backend answered before the other one.",
+        "Hedges to which this backend responded first.",
         |facts| facts.stats.sum(|worker| worker.hedges_won.read()),
     );
     all.counter(

@@ -229,7 +229,7 @@ fn shared_store(page: &mut MetricsWriter, stats: &StoreStats, age_micros: u64) {
         ),
         (
             "weir_store_read_failures_total",
-            "Reads that no member answered, or whose result was not trusted.",
+            "Reads to which no member responded, or whose result was not trusted.",
             &stats.read_failures,
         ),
         (
@@ -282,7 +282,7 @@ fn etcd_member(page: &mut MetricsWriter, stats: &StoreStats) {
         ),
         (
             "weir_store_db_quota_bytes",
-            "Database size at which etcd refuses all writes; its default of 2 GiB if unknown.",
+            "Database size at which etcd rejects all writes; its default of 2 GiB if unknown.",
             &stats.db_quota_bytes,
         ),
         (

@@ -74,7 +74,7 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
     );
     all.counter(
         "weir_worker_requests_total",
-        "Requests answered by this worker.",
+        "Requests served by this worker.",
         |worker| worker.requests,
     );
     all.gauge(

@@ -188,7 +188,7 @@ fn top(top: &Busiest, list: TopList) -> String {
 fn refusals(refused: &RefusedMessages) -> String {
     let mut texts: Vec<String> = refused.items.iter().map(refusal).collect();
     if texts.is_empty() {
-        texts.push("no request or response was refused as invalid\n".to_owned());
+        texts.push("no request or response was rejected as invalid\n".to_owned());
     }
     texts.join("\n") + &silent(&refused.silent_workers)
 }
@@ -225,10 +225,10 @@ fn refusal(message: &RefusedMessage) -> String {
 }
 
 fn rates(states: &[ClientRateState]) -> String {
-    const ELSEWHERE: &str = "no rate limit of this node has refused these requests in the last \
+    const ELSEWHERE: &str = "no rate limit of this node has rejected these requests in the last \
         five minutes;\na 429 may also come from a backend, or from basic_auth after wrong \
         passwords\n";
-    let heads = ["CLIENT", "LIMIT", "REFUSED", "LEFT", "NEXT IN", "RATE"];
+    let heads = ["CLIENT", "LIMIT", "REJECTED", "LEFT", "NEXT IN", "RATE"];
     let mut table = Table::new(&heads);
     for state in states {
         let key = state.key_hash.as_ref().map(|hash| format!("key #{hash}"));

@@ -204,7 +204,7 @@ fn shard_rule(shard: &ShardPlan) -> String {
     let handover = shard.handover.as_ref();
     if let Some(window) = handover.and_then(|handover| handover.window.as_ref()) {
         out.push_str(&format!(
-            "  former owners stay second choice for {window}\n"
+            "  previous owners stay second choice for {window}\n"
         ));
     }
     out.push_str(&shares("GROUP", &shard.groups, "rejected"));
@@ -247,13 +247,13 @@ fn percent(share: f64) -> String {
 /// Formats `/v1/shards/NAME/handover`.
 pub(super) fn handover(handover: &Handover) -> String {
     let state = if handover.open {
-        "the former owner is second choice until"
+        "the previous owner is second choice until"
     } else {
         "the handover ended at"
     };
     let mut out = format!(
         "shard rule {}: {state} {}\n\
-         requests for moved keys: {}, sent to the former owner: {}\n",
+         requests for moved keys: {}, sent to the previous owner: {}\n",
         in_one_line(&handover.shard),
         handover.until,
         handover.requests_moved,
@@ -361,7 +361,7 @@ fn answer(answer: &Answer) -> String {
         Some(location) => format!(" to {}", in_one_line(location)),
         None => String::new(),
     };
-    format!("weir answers with {}{location}\n", answer.status)
+    format!("weir responds with {}{location}\n", answer.status)
 }
 
 fn choice(choice: &Choice) -> String {

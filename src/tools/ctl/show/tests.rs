@@ -165,12 +165,12 @@ fn long_plan_is_a_summary_unless_every_change_is_wanted() {
 
 #[test]
 fn error_shows_every_mistake_and_the_workers_that_are_behind() {
-    let body = json!({"detail": "2 mistakes; nothing was changed", "errors": [
+    let body = json!({"detail": "2 errors; nothing was changed", "errors": [
         {"object": "groups/app", "field": "retries", "problem": "is 99", "fix": "write less"},
         {"object": null, "field": "weight", "problem": "is missing", "fix": "write it"},
     ]});
     let expected = "\
-422: 2 mistakes; nothing was changed
+422: 2 errors; nothing was changed
   groups/app: retries: is 99; fix: write less
   weight: is missing; fix: write it
 ";

@@ -80,7 +80,7 @@ pub(crate) fn translate(
     {
         report.different(
             limit.id,
-            "near this limit weir refuses new connections; see [overload]",
+            "near this limit weir rejects new connections; see [overload]",
         );
         translation.section(SectionKind::Overload, limit.id).set(
             Key::ConnectionsMax,

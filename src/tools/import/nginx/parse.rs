@@ -313,7 +313,7 @@ impl NginxLexer<'_> {
         let mut word = String::new();
         loop {
             match self.next() {
-                None => return self.error(line, &format!("this text has no closing {quote}")),
+                None => return self.error(line, &format!("this string has no closing {quote}")),
                 Some(c) if c == quote => return Ok(word),
                 Some(c) => self.push(&mut word, c),
             }

@@ -450,7 +450,7 @@ impl<'a> ServerRules<'a, '_> {
         let variables = &mut progress.place.scope.variables;
         variables.capture(rewrite.word(1), false);
         let Some(rules) = self.rewritten(rewrite, later, progress) else {
-            let why = "weir cannot build this path, or cannot tell which location it leads to";
+            let why = "weir cannot build this path, or cannot tell which location matches it";
             return Some(scope.untranslatable(&when, CLOSED, rewrite.id, why));
         };
         scope.report.carried(rewrite.id);
@@ -545,7 +545,7 @@ impl<'a> ServerRules<'a, '_> {
                     scope.report.different(files.id, text);
                 }
                 rules.extend(self.jump(location, &passed).unwrap_or_else(|| {
-                    let text = format!("leads to itself; these requests get {CLOSED}");
+                    let text = format!("redirects to itself; these requests get {CLOSED}");
                     scope.report.missing(files.id, text);
                     vec![ProxyRule::finish(answer(CLOSED, files.id), files.id)]
                 }));

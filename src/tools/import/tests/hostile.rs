@@ -8,7 +8,7 @@ fn broken_file_ends_in_a_message_with_its_line() {
     for (text, message) in [
         ("http {\n server {\n}", "old:1: this block has no closing }"),
         ("a;\n}", "old:2: unexpected }"),
-        ("a;\nb 'c;\n", "old:2: this text has no closing '"),
+        ("a;\nb 'c;\n", "old:2: this string has no closing '"),
         ("server {\n listen 80\n}", "old:2: this directive has no ;"),
         (
             "server {\n listen {{ port }};\n}",

@@ -446,8 +446,5 @@ async fn other_tasks_run_while_a_revision_is_validated() {
     // Validation on this thread would end within the first two turns.
     assert!(turns.get() > 4, "{turns:?}");
     let refused = retries(control, 9).await.unwrap_err().to_string();
-    assert!(
-        refused.contains("there are 99900 more mistakes"),
-        "{refused}"
-    );
+    assert!(refused.contains("there are 99900 more errors"), "{refused}");
 }

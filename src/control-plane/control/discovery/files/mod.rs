@@ -67,7 +67,7 @@ pub fn read(path: &Path) -> BackendsFile {
 pub(crate) fn first_of(mistakes: &[impl ToString], more: usize) -> Vec<String> {
     let mut first: Vec<String> = mistakes.iter().take(10).map(ToString::to_string).collect();
     let more = more + mistakes.len() - first.len();
-    first.extend((more > 0).then(|| format!("further mistakes: {more}")));
+    first.extend((more > 0).then(|| format!("further errors: {more}")));
     first
 }
 
@@ -261,7 +261,7 @@ mod tests {
         let path = folder.path().join("app.json");
         fs::write(&path, format!("[{}0]", "0,".repeat(1_000_000))).unwrap();
         let told = read(&path).result.unwrap_err();
-        assert_eq!((told.len(), &*told[10]), (11, "further mistakes: 999991"));
+        assert_eq!((told.len(), &*told[10]), (11, "further errors: 999991"));
     }
 
     #[test]
