@@ -11,6 +11,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 mod source;
+mod wording;
 
 use source::{
     Source, declared, declared_type, foreign_types, functions, has_tuple_parameter, has_word,

@@ -44,6 +44,26 @@ impl Source {
         lines.filter(|(_, line)| !line.trim().is_empty())
     }
 
+    /// Returns the string literals before the unit tests, each with its line number.
+    pub(crate) fn strings(&self) -> Vec<(usize, &str)> {
+        let tests = self.text.find("#[cfg(test)]\nmod tests {");
+        let mut rest = &self.text[..tests.unwrap_or(self.text.len())];
+        let mut found = Vec::new();
+        let mut line = 1;
+        let mut before = None;
+        while let Some(c) = rest.chars().next() {
+            let (length, is_code) = token(rest, c, before);
+            let (piece, after) = rest.split_at(length);
+            if !is_code && !piece.starts_with(['/', '\'']) {
+                found.push((line, piece));
+            }
+            line += piece.matches('\n').count();
+            before = piece.chars().next_back();
+            rest = after;
+        }
+        found
+    }
+
     pub(crate) fn place(&self, at: usize) -> String {
         let line = 1 + self.code[..at].matches('\n').count();
         format!("{}:{line}", self.path)
