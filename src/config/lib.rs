@@ -2,6 +2,7 @@
 #![doc = include_str!("README.md")]
 
 mod change;
+mod describe;
 mod key_lines;
 mod load;
 mod reader;
@@ -14,6 +15,8 @@ use std::time::Duration;
 
 pub use change::trial::{TrialConfig, is_trial_name, original_name, trial_name};
 pub use change::{BackendChanges, ObjectChanges, ShardChanges};
+pub use describe::page::reference_page;
+pub use describe::schema::schema;
 pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
 pub use load::{load, load_backend, load_objects, load_source, to_json};
 pub use reader::address::{BackendAddress, HostAddress, HttpUrl, Network};

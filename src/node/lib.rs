@@ -152,6 +152,7 @@ fn buffer_warning(config: &Config) -> Option<String> {
 pub fn explain_config(config: &weir_cli::ConfigArgs) -> Exit {
     let text = match config.command {
         ConfigCommand::Reference => weir_config::reference(),
+        ConfigCommand::Schema => weir_config::schema(),
     };
     match output::show(&text) {
         Ok(()) => Exit::Ok,

@@ -1,6 +1,8 @@
 //! The typical configurations in `config/`, as a running node serves them. Only addresses and paths
 //! are replaced.
 
+mod schema;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use super::form::Form;
 use super::hints;
 use super::problem::Reader;
 use super::value::{Data, Place, TableEntry, Value};
@@ -22,14 +23,20 @@ pub(crate) struct Key {
     pub(crate) distinct: Option<usize>,
     /// Describes the values that are allowed.
     pub(crate) allowed: fn() -> String,
+    /// Returns the forms in which the value can be written.
+    pub(crate) forms: fn() -> Vec<Form>,
     pub(crate) words: Words,
     /// The words that the elements of a list can be.
-    pub(super) element_words: Words,
+    pub(crate) element_words: Words,
     pub(crate) table: Option<&'static Table>,
-    pub(super) shape: Shape,
+    pub(crate) shape: Shape,
+    pub(crate) has_default: bool,
+    /// Whether the type is an `Option`. For a flat key, the shape does not show that.
+    pub(crate) is_optional: bool,
+    pub(crate) needs_restart: bool,
     pub(crate) is_secret: bool,
     /// Whether the value is the path of a file.
-    pub(super) is_path: bool,
+    pub(crate) is_path: bool,
     /// What to write instead, if the key is removed in the next release.
     pub(crate) deprecated: Option<&'static str>,
 }
@@ -42,10 +49,14 @@ impl Key {
         like: None,
         distinct: None,
         allowed: String::new,
+        forms: Vec::new,
         words: &[],
         element_words: &[],
         table: None,
         shape: Shape::Single,
+        has_default: false,
+        is_optional: false,
+        needs_restart: false,
         is_secret: false,
         is_path: false,
         deprecated: None,
@@ -58,6 +69,7 @@ impl Key {
         like: Option<&'static str>,
         distinct: Option<usize>,
         allowed: fn() -> String,
+        forms: fn() -> Vec<Form>,
     ) -> Key {
         Key {
             name,
@@ -65,10 +77,14 @@ impl Key {
             like,
             distinct,
             allowed,
+            forms,
             words: T::WORDS,
             element_words: T::ELEMENT_WORDS,
             table: T::TABLE,
             shape: T::SHAPE,
+            has_default: false,
+            is_optional: T::IS_OPTIONAL,
+            needs_restart: false,
             is_secret: T::IS_SECRET,
             is_path: T::IS_PATH,
             deprecated: None,
@@ -79,6 +95,12 @@ impl Key {
     pub(crate) const fn deprecate(mut self, instead: &'static str) -> Key {
         self.deprecated = Some(instead);
         self
+    }
+
+    /// Reports whether the declaration requires the key. The check of its section may require more.
+    pub(crate) fn is_required(&self) -> bool {
+        let is_value = self.table.is_none() && self.shape == Shape::Single;
+        !self.has_default && (is_value || self.is_required_section())
     }
 
     /// Reports whether the key is a section that must be written, which an example in its
@@ -106,10 +128,14 @@ pub(crate) enum Shape {
 
 /// A declared section.
 pub(crate) struct Table {
+    /// The name of its type.
+    pub(crate) name: &'static str,
     pub(crate) about: &'static [&'static str],
     pub(crate) keys: &'static [Key],
     /// True for an inline table: `key = { ... }`.
     pub(crate) inline: bool,
+    /// True if only one of the keys may be written.
+    pub(crate) is_exclusive: bool,
     /// Returns the keys of the section with their defaults.
     pub(crate) defaults: fn() -> Vec<ShownKey>,
 }
@@ -199,6 +225,9 @@ pub(crate) trait Field: Sized {
     /// Whether the type has the value "none".
     const HAS_NONE: bool = false;
 
+    /// Whether the type is an `Option`.
+    const IS_OPTIONAL: bool = false;
+
     /// Whether the value must not be shown.
     const IS_SECRET: bool = false;
 
@@ -253,10 +282,16 @@ pub(crate) trait Field: Sized {
     fn allowed(_: Option<&Self::Rule>) -> String {
         String::new()
     }
+
+    /// Returns the forms that `read` accepts.
+    fn forms(_: Option<&Self::Rule>) -> Vec<Form> {
+        vec![Self::TABLE.map_or(Form::String, Form::Table)]
+    }
 }
 
 /// A section, declared by `section!`.
 pub(crate) trait Section: Clone + Default {
+    const NAME: &'static str;
     const ABOUT: &'static [&'static str];
     const KEYS: &'static [Key];
     const INLINE: bool;
@@ -362,9 +397,11 @@ impl<T: Section> Field for T {
     type Rule = ();
 
     const TABLE: Option<&'static Table> = Some(&Table {
+        name: T::NAME,
         about: T::ABOUT,
         keys: T::KEYS,
         inline: T::INLINE,
+        is_exclusive: false,
         defaults: || T::default().shown(&Names::default()),
     });
 
@@ -408,6 +445,15 @@ impl<T: Section> Field for T {
             reader,
         ))
     }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        let off = T::off().map(|_| Form::Boolean(Some(false)));
+        Self::TABLE
+            .map(Form::Table)
+            .into_iter()
+            .chain(off)
+            .collect()
+    }
 }
 
 /// A value that may be missing. Numbers and durations can then be written as "none".
@@ -419,6 +465,8 @@ impl<T: Field> Field for Option<T> {
     const WORDS: Words = T::WORDS;
 
     const ELEMENT_WORDS: Words = T::ELEMENT_WORDS;
+
+    const IS_OPTIONAL: bool = true;
 
     const IS_SECRET: bool = T::IS_SECRET;
 
@@ -475,6 +523,14 @@ impl<T: Field> Field for Option<T> {
             (allowed, true) if !allowed.is_empty() => format!("{allowed}, or \"none\""),
             (allowed, _) => allowed,
         }
+    }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        let mut forms = T::forms(rule);
+        if T::HAS_NONE {
+            forms.extend([Form::Words(&[("none", &[])]), Form::Aliases(&["never"])]);
+        }
+        forms
     }
 }
 
@@ -559,6 +615,14 @@ impl<T: Field + PartialEq> Field for Vec<T> {
     fn allowed(rule: Option<&Self::Rule>) -> String {
         T::allowed(rule)
     }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        let mut forms = vec![Form::List(T::forms(rule))];
+        if T::TABLE.is_none_or(|table| table.inline) {
+            forms.extend(T::forms(rule));
+        }
+        forms
+    }
 }
 
 impl Shown {
@@ -585,6 +649,10 @@ impl<T: Field> Field for Arc<T> {
 
     fn placeholder() -> Self {
         Arc::new(T::placeholder())
+    }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        T::forms(rule)
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use weir_base::ticks::Timeout;
 
 use super::declare::{Field, Key, Lookup, Names, Shape, Shown, wrong_type};
+use super::form::Form;
 use super::hints;
 use super::macros::texts;
 use super::problem::Reader;
@@ -113,6 +114,11 @@ macro_rules! numbers {
             fn allowed(rule: Option<&Self::Rule>) -> String {
                 span(rule.unwrap_or(&(0..=<$type>::MAX)), <$type>::to_string)
             }
+
+            fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+                let range = rule.unwrap_or(&(0..=<$type>::MAX));
+                vec![Form::integers(*range.start(), *range.end())]
+            }
         }
     )*};
 }
@@ -152,6 +158,11 @@ impl Field for f64 {
     fn allowed(rule: Option<&Self::Rule>) -> String {
         span(rule.unwrap_or(&ANY), f64::to_string)
     }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        let range = rule.unwrap_or(&ANY);
+        vec![Form::Number(*range.start(), *range.end())]
+    }
 }
 
 /// A declaration may allow only `true` or only `false`.
@@ -176,6 +187,10 @@ impl Field for bool {
 
     fn placeholder() -> Self {
         false
+    }
+
+    fn forms(rule: Option<&bool>) -> Vec<Form> {
+        vec![Form::Boolean(rule.copied())]
     }
 }
 
@@ -222,6 +237,10 @@ impl Field for Duration {
     fn allowed(rule: Option<&Self::Rule>) -> String {
         span(rule.unwrap_or(&TIMES), units::duration_text)
     }
+
+    fn forms(_: Option<&Self::Rule>) -> Vec<Form> {
+        vec![Form::Duration]
+    }
 }
 
 /// A duration whose ticks are computed in advance.
@@ -244,6 +263,10 @@ impl Field for Timeout {
 
     fn allowed(rule: Option<&Self::Rule>) -> String {
         Duration::allowed(rule)
+    }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        Duration::forms(rule)
     }
 }
 
@@ -295,6 +318,10 @@ impl Field for Bytes {
             }
             _ => rule.map_or_else(String::new, |range| span(range, units::size_text)),
         }
+    }
+
+    fn forms(_: Option<&Self::Rule>) -> Vec<Form> {
+        vec![Form::Size]
     }
 }
 

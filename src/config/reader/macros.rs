@@ -9,6 +9,7 @@ pub(crate) mod names {
         flagged_keys, shown_keys,
     };
     pub(crate) use crate::reader::fields::{choice, only_key, parse, quoted};
+    pub(crate) use crate::reader::form::Form;
     pub(crate) use crate::reader::problem::Reader;
     pub(crate) use crate::reader::units::Refusal;
     pub(crate) use crate::reader::value::Value;
@@ -54,15 +55,22 @@ macro_rules! section {
             }
 
             impl Section for $name {
+                const NAME: &'static str = stringify!($name);
+
                 const ABOUT: &'static [&'static str] = &[$($about),*];
 
-                const KEYS: &'static [Key] = &[$(Key::of::<$type>(
-                    first!($($key,)? stringify!($field)),
-                    &[$($doc),*],
-                    first!($(Some(stringify!($like)),)? None),
-                    first!($(Some($distinct),)? None),
-                    || <$type as Field>::allowed(rule!($type $(, in $range)? $(, as $parse)?)),
-                )$(.deprecate($instead))?),*];
+                const KEYS: &'static [Key] = &[$(Key {
+                    has_default: first!($({ let _ = stringify!($default); true },)? false),
+                    needs_restart: first!($({ let _ = stringify!($need); true },)? false),
+                    ..Key::of::<$type>(
+                        first!($($key,)? stringify!($field)),
+                        &[$($doc),*],
+                        first!($(Some(stringify!($like)),)? None),
+                        first!($(Some($distinct),)? None),
+                        || <$type as Field>::allowed(rule!($type $(, in $range)? $(, as $parse)?)),
+                        || <$type as Field>::forms(rule!($type $(, in $range)?)),
+                    )$(.deprecate($instead))?
+                }),*];
 
                 const INLINE: bool = first!($({ let _ = stringify!($inline); true },)? false);
 
@@ -209,6 +217,10 @@ macro_rules! words {
                 fn allowed(_: Option<&()>) -> String {
                     quoted(ALL.iter().map(|(word, _)| *word))
                 }
+
+                fn forms(_: Option<&()>) -> Vec<Form> {
+                    vec![Form::Words(Self::WORDS), Form::Aliases(&[$($($alias,)*)*])]
+                }
             }
         };
     };
@@ -241,13 +253,20 @@ macro_rules! one_of {
                 first!($(Some(stringify!($like)),)? None),
                 None,
                 || <$type as Field>::allowed(rule!($type $(, in $range)? $(, as $parse)?)),
+                || <$type as Field>::forms(rule!($type $(, in $range)?)),
             )),*];
 
             impl Field for $name {
                 type Rule = ();
 
-                const TABLE: Option<&'static Table> =
-                    Some(&Table { about: &[], keys: KEYS, inline: false, defaults: Vec::new });
+                const TABLE: Option<&'static Table> = Some(&Table {
+                    name: stringify!($name),
+                    about: &[],
+                    keys: KEYS,
+                    inline: false,
+                    is_exclusive: true,
+                    defaults: Vec::new,
+                });
 
                 const SHAPE: Shape = Shape::Flat;
 

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod declare;
 pub(crate) mod fields;
+pub(crate) mod form;
 pub(crate) mod hints;
 pub(crate) mod macros;
 pub(crate) mod manual;

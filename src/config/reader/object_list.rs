@@ -12,6 +12,7 @@ use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
 use super::declare::{Field, Names, Shape, Shown, Table};
+use super::form::Form;
 use super::problem::Reader;
 use super::value::{Place, Value};
 
@@ -302,6 +303,10 @@ impl<T: Field + PartialEq> Field for ObjectList<T> {
 
     fn allowed(rule: Option<&Self::Rule>) -> String {
         T::allowed(rule)
+    }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        Vec::<T>::forms(rule)
     }
 }
 

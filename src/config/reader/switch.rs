@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::declare::{Field, Names, Section, Shown, Table, wrong_type};
+use super::form::Form;
 use super::problem::Reader;
 use super::value::{Data, Value};
 
@@ -48,5 +49,9 @@ impl<T: Section> Field for Switch<T> {
 
     fn placeholder() -> Self {
         Switch::Off
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        [vec![Form::Boolean(None)], T::forms(None)].concat()
     }
 }

@@ -24,6 +24,10 @@ const SIZE_UNITS: [(&str, u64); 7] = [
     ("KB", 1_000),
 ];
 
+/// Regular expressions for the strings that `duration` and `size` accept.
+pub(crate) const DURATION_PATTERN: &str = "([0-9]+(d|h|m|s|ms))+";
+pub(crate) const SIZE_PATTERN: &str = "[0-9]+([KMG]i?)?B";
+
 /// Units, each with the spellings that users write by mistake.
 const DURATION_SLIPS: [(&str, &str); 5] = [
     ("d", "d day days"),

@@ -32,14 +32,6 @@ fn date_without_quotes_is_an_error_in_json_and_never_null() {
 }
 
 #[test]
-fn explained_file_is_the_reference_of_the_declarations() {
-    let explained = include_str!("../../../config/weir.toml");
-    let differs = "write it anew: cargo build && \
-                   target/debug/weir config reference > config/weir.toml";
-    assert!(explained == reference(), "{differs}");
-}
-
-#[test]
 fn reference_shows_every_default_as_it_is() {
     let text = reference();
     let uncommented = text

@@ -199,6 +199,8 @@ pub struct ConfigArgs {
 pub enum ConfigCommand {
     /// Print every configuration key with its default, as a configuration file
     Reference,
+    /// Print a JSON Schema of the configuration file, with which editors complete and check it
+    Schema,
 }
 
 /// Arguments of `weir demo`.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::tls::GroupTls;
 use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
 use crate::reader::fields::{DAY, SECOND, Secret, parse};
+use crate::reader::form::Form;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
@@ -126,6 +127,10 @@ impl Field for CheckTls {
     fn placeholder() -> Self {
         CheckTls::Off
     }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        [bool::forms(None), GroupTls::forms(None)].concat()
+    }
 }
 
 /// The keys of an http check; grpc checks have only the last one of them.
@@ -196,6 +201,10 @@ impl Field for StatusRange {
 
     fn placeholder() -> Self {
         StatusRange(200, 399)
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        vec![Form::String, Form::Integer(100, 599)]
     }
 }
 

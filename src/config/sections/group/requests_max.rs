@@ -1,6 +1,7 @@
 //! `requests_max` of a `[[group]]`: a limit that weir finds by itself.
 
 use crate::reader::declare::{Field, Names, Shown};
+use crate::reader::form::Form;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
 
@@ -36,5 +37,9 @@ impl Field for RequestsMax {
 
     fn allowed(_: Option<&()>) -> String {
         "\"auto\"".to_owned()
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        vec![Form::Words(&[("auto", &[])])]
     }
 }

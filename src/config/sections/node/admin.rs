@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::reader::address::listen;
 use crate::reader::declare::{Field, Names, Shown};
 use crate::reader::fields::Secret;
+use crate::reader::form::Form;
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::text::{host, refuse, token};
@@ -79,6 +80,10 @@ impl Field for AdminSocket {
 
     fn placeholder() -> Self {
         AdminSocket::Off
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        vec![Form::String, Form::Boolean(Some(false))]
     }
 }
 

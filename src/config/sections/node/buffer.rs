@@ -8,6 +8,7 @@ use weir_base::limits::BODY_MEMORY_MAX;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown};
 use crate::reader::fields::{Bytes, KIB, MIB};
+use crate::reader::form::Form;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
@@ -59,6 +60,10 @@ impl Field for BufferLimit {
 
     fn allowed(_: Option<&()>) -> String {
         Option::<Bytes>::allowed(Some(&LIMITS))
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        Option::<Bytes>::forms(Some(&LIMITS))
     }
 }
 

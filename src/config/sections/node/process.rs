@@ -6,6 +6,7 @@ use weir_base::limits::WORKERS_MAX;
 
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
+use crate::reader::form::Form;
 use crate::reader::macros::choices;
 use crate::reader::problem::Reader;
 use crate::reader::text::{checked, is_name};
@@ -74,6 +75,15 @@ impl Field for Workers {
 
     fn placeholder() -> Self {
         Workers::Auto
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        vec![
+            Form::Words(&[("auto", &[])]),
+            Form::Aliases(&[]),
+            Form::integers(1, WORKERS_MAX),
+            Form::List(vec![Form::integers(0, CPU_MAX)]),
+        ]
     }
 }
 

@@ -8,6 +8,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::MapEntry;
 use crate::reader::declare::{Field, Names, Shape, Shown, Table};
+use crate::reader::form::Form;
 use crate::reader::object_list::ObjectList;
 use crate::reader::problem::Reader;
 use crate::reader::references::ShardRef;
@@ -142,5 +143,9 @@ impl Field for ShardMap {
 
     fn allowed(rule: Option<&Self::Rule>) -> String {
         MapEntry::allowed(rule)
+    }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+        Vec::<MapEntry>::forms(rule)
     }
 }

@@ -19,6 +19,7 @@ use super::listener::DestinationRef;
 use super::tls::CertificateField;
 use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
 use crate::reader::fields::{Bytes, DAY, KIB, MIB, SECOND};
+use crate::reader::form::Form;
 use crate::reader::macros::{choices, one_of, section, words};
 use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ShardRef};
@@ -316,6 +317,10 @@ impl Field for TargetRef {
     fn placeholder() -> Self {
         TargetRef(DestinationRef::Group(GroupRef(0)))
     }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        [GroupRef::forms(None), TargetTable::forms(None)].concat()
+    }
 }
 
 impl Field for ShardOutcome {
@@ -357,6 +362,11 @@ impl Field for ShardOutcome {
 
     fn placeholder() -> Self {
         ShardOutcome::Reject
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        let words = Form::Words(&[("reject", &[]), ("default", &[])]);
+        [vec![words, Form::Aliases(&[])], TargetTable::forms(None)].concat()
     }
 }
 

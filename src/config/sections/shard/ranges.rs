@@ -8,6 +8,7 @@ use std::sync::Arc;
 use weir_base::limits::SHARD_KEY_BYTES_MAX;
 
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
+use crate::reader::form::Form;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Place, Value};
@@ -55,6 +56,10 @@ impl Field for Bound {
 
     fn placeholder() -> Self {
         Bound::Integer(0)
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        vec![Form::Integer(i64::MIN, i64::MAX), Form::String]
     }
 }
 

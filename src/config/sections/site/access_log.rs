@@ -4,6 +4,7 @@ use std::path::Component;
 use std::sync::Arc;
 
 use crate::reader::declare::{Field, Names, Shown, Table};
+use crate::reader::form::Form;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::text::{self, refuse};
@@ -54,6 +55,10 @@ impl Field for SiteAccessLog {
 
     fn placeholder() -> Self {
         SiteAccessLog::Off
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        [bool::forms(None), SiteLogFile::forms(None)].concat()
     }
 }
 

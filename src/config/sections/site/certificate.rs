@@ -14,6 +14,7 @@ use super::SiteConfig;
 use super::route::HostPattern;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
+use crate::reader::form::Form;
 use crate::reader::object_list::ObjectList;
 use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Value};
@@ -76,6 +77,10 @@ impl Field for SiteCertificate {
 
     fn placeholder() -> Self {
         SiteCertificate::NotOrdered
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        vec![Form::String, Form::Boolean(Some(false))]
     }
 }
 

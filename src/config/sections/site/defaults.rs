@@ -27,7 +27,7 @@ use crate::sections::tls::ClientAuthMode;
 pub const SITE_DEFAULTS: &str = "site_defaults";
 
 /// The keys of a site that the defaults do not have.
-const KEYS_OF_ONE_SITE: [&str; 8] = [
+pub(crate) const KEYS_OF_ONE_SITE: [&str; 8] = [
     "authentication",
     "name",
     "hosts",
@@ -119,9 +119,11 @@ impl Field for SiteDefaults {
     type Rule = ();
 
     const TABLE: Option<&'static Table> = Some(&Table {
+        name: "SiteDefaults",
         about: &[],
         keys: &[],
         inline: false,
+        is_exclusive: false,
         defaults: Vec::new,
     });
 

@@ -1,6 +1,18 @@
 //! Expands the short form of a site in a file: adds its name, its group and the default listeners.
 
+use crate::reader::address::HostAddress;
+use crate::reader::macros::section;
 use crate::reader::value::{Data, TableEntry, Value};
+
+section! {
+    /// The keys that a site has only in a file. `complete` replaces them before the site is read,
+    /// so this declaration serves only the schema and the reference.
+    pub(crate) struct ShortSite {
+        /// Instead of group: the addresses of backends. They become a group with the name of the
+        /// site and default settings. This key is available in files only.
+        backends: Vec<HostAddress>, like ["127.0.0.1:8000"];
+    }
+}
 
 /// Writes out what a file may leave out of a site: its name, if it has a host, and the group for
 /// the backends that it lists itself.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::SiteConfig;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, Table, wrong_type};
+use crate::reader::form::Form;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::switch::Switch;
@@ -73,6 +74,11 @@ impl Field for SiteTls {
 
     fn placeholder() -> Self {
         SiteTls::Passthrough
+    }
+
+    fn forms(_: Option<&()>) -> Vec<Form> {
+        let words = vec![Form::Words(&[(PASSTHROUGH, &[])]), Form::Aliases(&[])];
+        [SiteTlsSettings::forms(None), words].concat()
     }
 }
 

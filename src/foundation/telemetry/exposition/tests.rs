@@ -2,6 +2,7 @@
 
 mod grammar;
 mod recorded;
+mod reference;
 mod tools;
 
 use weir_base::fault::Fault;
