@@ -15,8 +15,8 @@ The admin API reads and changes a running node, in JSON over HTTP. It is served 
 and on the TCP address of [`[admin]`](keys.md#admin). Over TCP, every request needs the header
 `Authorization: Bearer TOKEN`. [The command line and the API](../operate/admin.md) has examples.
 
-Each change is a transaction that creates an epoch, and weir responds when it is stored and published.
-Objects have the same [keys](keys.md) as in the configuration file.
+Each change is a transaction that creates an epoch, and weir responds when it is stored and
+published. Objects have the same [keys](keys.md) as in the configuration file.
 
 A node serves the complete description at `/v1/openapi.json`, from which clients can be generated.
 ";

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use super::{DescribedKey, DescribedTable, is_table_of, markdown};
 use crate::Config;
 use crate::reader::declare::{Field as _, Key, Shape, Table, Words};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::sections::site::defaults::SiteDefaults;
 
 const INTRODUCTION: &str = r#"# Keys
@@ -18,8 +18,9 @@ This page lists every key of `weir.toml`. The API and `weir ctl` use the same ke
 `weir config reference` prints them as a commented configuration file.
 
 A *duration* is a string with units, such as `"500ms"`, `"10s"`, `"1h30m"` or `"30d"`.
-A *size* is a number of bytes, or a string with a unit, such as `"16KiB"` (16,384 bytes) or `"10MB"`.
-Where a key takes a list, a single value may be written without brackets. An unknown key is an error.
+A *size* is a number of bytes, or a string with a unit, such as `"16KiB"` (16,384 bytes) or
+`"10MB"`. Where a key takes a list, a single value may be written without brackets. An unknown key
+is an error.
 
 Each key has an anchor with its full name, such as [`#group.retry.on`](#group.retry.on).
 
@@ -190,10 +191,10 @@ fn is_section(key: &Key) -> bool {
 }
 
 fn table_of(key: &Key) -> Option<&'static Table> {
-    fn first_table(forms: &[Form]) -> Option<&'static Table> {
+    fn first_table(forms: &[ValueForm]) -> Option<&'static Table> {
         forms.iter().find_map(|form| match form {
-            Form::List(elements) => first_table(elements),
-            Form::Table(table) => Some(*table),
+            ValueForm::List(elements) => first_table(elements),
+            ValueForm::Table(table) => Some(*table),
             _ => None,
         })
     }
@@ -233,7 +234,7 @@ fn facts(entry: &DescribedKey) -> Vec<String> {
 }
 
 /// Returns the forms of a key in words, such as "integer from 1 to 64, or `"none"`".
-fn type_name(key: &Key, forms: &[Form]) -> String {
+fn type_name(key: &Key, forms: &[ValueForm]) -> String {
     let allowed = (key.allowed)();
     let range = match allowed.split(',').next().unwrap_or_default() {
         "" => String::new(),
@@ -243,23 +244,25 @@ fn type_name(key: &Key, forms: &[Form]) -> String {
     let mut names = Vec::new();
     for form in forms {
         match form {
-            Form::Aliases(_) => {}
-            Form::Boolean(None) => names.push("boolean".to_owned()),
-            Form::Boolean(Some(only)) => names.push(format!("`{only}`")),
-            Form::Duration => names.push(format!("duration{range}")),
-            Form::Integer(i64::MIN, i64::MAX) => names.push("integer".to_owned()),
-            Form::Integer(min, i64::MAX) => names.push(format!("integer of at least {min}")),
-            Form::Integer(min, max) => names.push(format!("integer from {min} to {max}")),
-            Form::List(elements) => {
+            ValueForm::Aliases(_) => {}
+            ValueForm::Boolean(None) => names.push("boolean".to_owned()),
+            ValueForm::Boolean(Some(only)) => names.push(format!("`{only}`")),
+            ValueForm::Duration => names.push(format!("duration{range}")),
+            ValueForm::Integer(i64::MIN, i64::MAX) => names.push("integer".to_owned()),
+            ValueForm::Integer(min, i64::MAX) => names.push(format!("integer of at least {min}")),
+            ValueForm::Integer(min, max) => names.push(format!("integer from {min} to {max}")),
+            ValueForm::List(elements) => {
                 names.push(format!("list (each: {})", type_name(key, elements)));
                 // The forms of a single element follow, which the introduction covers.
                 break;
             }
-            Form::Number(min, max) => names.push(format!("number from {min} to {max}")),
-            Form::Size => names.push(format!("size{range}")),
-            Form::String => names.push("string".to_owned()),
-            Form::Table(_) => names.push("table".to_owned()),
-            Form::Words(words) => names.extend(words.iter().map(|(word, _)| format!("`{word:?}`"))),
+            ValueForm::Number(min, max) => names.push(format!("number from {min} to {max}")),
+            ValueForm::Size => names.push(format!("size{range}")),
+            ValueForm::String => names.push("string".to_owned()),
+            ValueForm::Table(_) => names.push("table".to_owned()),
+            ValueForm::Words(words) => {
+                names.extend(words.iter().map(|(word, _)| format!("`{word:?}`")))
+            }
         }
     }
     let last = names.pop().unwrap_or_default();

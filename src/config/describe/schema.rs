@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use super::{DescribedKey, DescribedTable, ExclusiveKeys, markdown};
 use crate::Config;
 use crate::reader::declare::{Field as _, Table};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::units::{DURATION_PATTERN, SIZE_PATTERN};
 
 /// Matches a string with `${NAME}`, whose value is not known until weir reads the file.
@@ -86,17 +86,17 @@ impl Definitions {
     }
 
     /// Returns the schema of a value that has one of these forms.
-    fn value(&mut self, forms: &[Form]) -> Value {
+    fn value(&mut self, forms: &[ValueForm]) -> Value {
         let mut schema = json!({});
         let mut words = Vec::new();
         let mut patterns = Vec::new();
         for form in forms {
             match form {
-                Form::Aliases(aliases) => patterns.extend_from_slice(aliases),
-                Form::Boolean(None) | Form::String => {}
-                Form::Boolean(Some(only)) => schema["not"] = json!({ "const": !only }),
-                Form::Duration => patterns.push(DURATION_PATTERN),
-                Form::Integer(min, max) => {
+                ValueForm::Aliases(aliases) => patterns.extend_from_slice(aliases),
+                ValueForm::Boolean(None) | ValueForm::String => {}
+                ValueForm::Boolean(Some(only)) => schema["not"] = json!({ "const": !only }),
+                ValueForm::Duration => patterns.push(DURATION_PATTERN),
+                ValueForm::Integer(min, max) => {
                     // Editors compute with floats, which cannot hold the bounds of the type.
                     if *min > i64::MIN {
                         schema["minimum"] = json!(min);
@@ -105,18 +105,18 @@ impl Definitions {
                         schema["maximum"] = json!(max);
                     }
                 }
-                Form::List(elements) => schema["items"] = self.value(elements),
-                Form::Number(min, max) => {
+                ValueForm::List(elements) => schema["items"] = self.value(elements),
+                ValueForm::Number(min, max) => {
                     schema["minimum"] = json!(min);
                     schema["maximum"] = json!(max);
                 }
-                Form::Size => {
+                ValueForm::Size => {
                     patterns.push(SIZE_PATTERN);
                     schema["minimum"] = 0.into();
                 }
                 // Draft 7 ignores the keywords beside a reference.
-                Form::Table(table) => schema["allOf"] = json!([self.reference(table)]),
-                Form::Words(known) => words.extend(known.iter().map(|(word, _)| *word)),
+                ValueForm::Table(table) => schema["allOf"] = json!([self.reference(table)]),
+                ValueForm::Words(known) => words.extend(known.iter().map(|(word, _)| *word)),
             }
         }
         let types: BTreeSet<&str> = forms.iter().flat_map(types).copied().collect();
@@ -125,13 +125,13 @@ impl Definitions {
             _ => json!(types),
         };
         patterns.extend(&words);
-        if !patterns.is_empty() && !forms.iter().any(|form| matches!(form, Form::String)) {
+        if !patterns.is_empty() && !forms.iter().any(|form| matches!(form, ValueForm::String)) {
             schema["pattern"] = format!("^({})$|{VARIABLE}", patterns.join("|")).into();
         }
         // Editors suggest only the values of an `enum`, which cannot include variables.
         if forms
             .iter()
-            .all(|form| matches!(form, Form::Aliases(_) | Form::Words(_)))
+            .all(|form| matches!(form, ValueForm::Aliases(_) | ValueForm::Words(_)))
         {
             return json!({ "anyOf": [{ "enum": words }, schema] });
         }
@@ -148,15 +148,17 @@ impl Definitions {
 }
 
 /// Returns the types of JSON that a form has.
-fn types(form: &Form) -> &'static [&'static str] {
+fn types(form: &ValueForm) -> &'static [&'static str] {
     match form {
-        Form::Aliases(_) | Form::Duration | Form::String | Form::Words(_) => &["string"],
-        Form::Boolean(_) => &["boolean"],
-        Form::Integer(..) => &["integer"],
-        Form::List(_) => &["array"],
-        Form::Number(..) => &["number"],
-        Form::Size => &["integer", "string"],
-        Form::Table(_) => &["object"],
+        ValueForm::Aliases(_) | ValueForm::Duration | ValueForm::String | ValueForm::Words(_) => {
+            &["string"]
+        }
+        ValueForm::Boolean(_) => &["boolean"],
+        ValueForm::Integer(..) => &["integer"],
+        ValueForm::List(_) => &["array"],
+        ValueForm::Number(..) => &["number"],
+        ValueForm::Size => &["integer", "string"],
+        ValueForm::Table(_) => &["object"],
     }
 }
 

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use super::form::Form;
+use super::form::ValueForm;
 use super::hints;
 use super::problem::Reader;
 use super::value::{Data, Place, TableEntry, Value};
@@ -24,7 +24,7 @@ pub(crate) struct Key {
     /// Describes the values that are allowed.
     pub(crate) allowed: fn() -> String,
     /// Returns the forms in which the value can be written.
-    pub(crate) forms: fn() -> Vec<Form>,
+    pub(crate) forms: fn() -> Vec<ValueForm>,
     pub(crate) words: Words,
     /// The words that the elements of a list can be.
     pub(crate) element_words: Words,
@@ -69,7 +69,7 @@ impl Key {
         like: Option<&'static str>,
         distinct: Option<usize>,
         allowed: fn() -> String,
-        forms: fn() -> Vec<Form>,
+        forms: fn() -> Vec<ValueForm>,
     ) -> Key {
         Key {
             name,
@@ -284,8 +284,8 @@ pub(crate) trait Field: Sized {
     }
 
     /// Returns the forms that `read` accepts.
-    fn forms(_: Option<&Self::Rule>) -> Vec<Form> {
-        vec![Self::TABLE.map_or(Form::String, Form::Table)]
+    fn forms(_: Option<&Self::Rule>) -> Vec<ValueForm> {
+        vec![Self::TABLE.map_or(ValueForm::String, ValueForm::Table)]
     }
 }
 
@@ -446,10 +446,10 @@ impl<T: Section> Field for T {
         ))
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        let off = T::off().map(|_| Form::Boolean(Some(false)));
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        let off = T::off().map(|_| ValueForm::Boolean(Some(false)));
         Self::TABLE
-            .map(Form::Table)
+            .map(ValueForm::Table)
             .into_iter()
             .chain(off)
             .collect()
@@ -525,10 +525,13 @@ impl<T: Field> Field for Option<T> {
         }
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
         let mut forms = T::forms(rule);
         if T::HAS_NONE {
-            forms.extend([Form::Words(&[("none", &[])]), Form::Aliases(&["never"])]);
+            forms.extend([
+                ValueForm::Words(&[("none", &[])]),
+                ValueForm::Aliases(&["never"]),
+            ]);
         }
         forms
     }
@@ -616,8 +619,8 @@ impl<T: Field + PartialEq> Field for Vec<T> {
         T::allowed(rule)
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
-        let mut forms = vec![Form::List(T::forms(rule))];
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
+        let mut forms = vec![ValueForm::List(T::forms(rule))];
         if T::TABLE.is_none_or(|table| table.inline) {
             forms.extend(T::forms(rule));
         }
@@ -651,7 +654,7 @@ impl<T: Field> Field for Arc<T> {
         Arc::new(T::placeholder())
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
         T::forms(rule)
     }
 }

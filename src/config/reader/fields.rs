@@ -10,7 +10,7 @@ use std::time::Duration;
 use weir_base::ticks::Timeout;
 
 use super::declare::{Field, Key, Lookup, Names, Shape, Shown, wrong_type};
-use super::form::Form;
+use super::form::ValueForm;
 use super::hints;
 use super::macros::texts;
 use super::problem::Reader;
@@ -115,9 +115,9 @@ macro_rules! numbers {
                 span(rule.unwrap_or(&(0..=<$type>::MAX)), <$type>::to_string)
             }
 
-            fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+            fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
                 let range = rule.unwrap_or(&(0..=<$type>::MAX));
-                vec![Form::integers(*range.start(), *range.end())]
+                vec![ValueForm::integers(*range.start(), *range.end())]
             }
         }
     )*};
@@ -159,9 +159,9 @@ impl Field for f64 {
         span(rule.unwrap_or(&ANY), f64::to_string)
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
         let range = rule.unwrap_or(&ANY);
-        vec![Form::Number(*range.start(), *range.end())]
+        vec![ValueForm::Number(*range.start(), *range.end())]
     }
 }
 
@@ -189,8 +189,8 @@ impl Field for bool {
         false
     }
 
-    fn forms(rule: Option<&bool>) -> Vec<Form> {
-        vec![Form::Boolean(rule.copied())]
+    fn forms(rule: Option<&bool>) -> Vec<ValueForm> {
+        vec![ValueForm::Boolean(rule.copied())]
     }
 }
 
@@ -238,8 +238,8 @@ impl Field for Duration {
         span(rule.unwrap_or(&TIMES), units::duration_text)
     }
 
-    fn forms(_: Option<&Self::Rule>) -> Vec<Form> {
-        vec![Form::Duration]
+    fn forms(_: Option<&Self::Rule>) -> Vec<ValueForm> {
+        vec![ValueForm::Duration]
     }
 }
 
@@ -265,7 +265,7 @@ impl Field for Timeout {
         Duration::allowed(rule)
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
         Duration::forms(rule)
     }
 }
@@ -320,8 +320,8 @@ impl Field for Bytes {
         }
     }
 
-    fn forms(_: Option<&Self::Rule>) -> Vec<Form> {
-        vec![Form::Size]
+    fn forms(_: Option<&Self::Rule>) -> Vec<ValueForm> {
+        vec![ValueForm::Size]
     }
 }
 

@@ -4,7 +4,7 @@ use super::declare::{Table, Words};
 
 /// One way to write the value of a key. A key can have several, such as `true` or a table.
 #[derive(Clone)]
-pub(crate) enum Form {
+pub(crate) enum ValueForm {
     /// Further spellings of words, which are accepted but not suggested.
     Aliases(&'static [&'static str]),
     /// `true` or `false`; with a value, only that one.
@@ -13,7 +13,7 @@ pub(crate) enum Form {
     /// An integer between two bounds, which are included.
     Integer(i64, i64),
     /// A list, each element of which has one of these forms.
-    List(Vec<Form>),
+    List(Vec<ValueForm>),
     /// A number between two bounds, which may have a fraction.
     Number(f64, f64),
     Size,
@@ -22,10 +22,10 @@ pub(crate) enum Form {
     Words(Words),
 }
 
-impl Form {
+impl ValueForm {
     /// Returns the form of the integers between two bounds. TOML has none above `i64::MAX`.
-    pub(crate) fn integers<T: TryInto<i64>>(min: T, max: T) -> Form {
+    pub(crate) fn integers<T: TryInto<i64>>(min: T, max: T) -> ValueForm {
         let bound = |number: T| number.try_into().unwrap_or(i64::MAX);
-        Form::Integer(bound(min), bound(max))
+        ValueForm::Integer(bound(min), bound(max))
     }
 }

@@ -9,7 +9,7 @@ pub(crate) mod names {
         flagged_keys, shown_keys,
     };
     pub(crate) use crate::reader::fields::{choice, only_key, parse, quoted};
-    pub(crate) use crate::reader::form::Form;
+    pub(crate) use crate::reader::form::ValueForm;
     pub(crate) use crate::reader::problem::Reader;
     pub(crate) use crate::reader::units::Refusal;
     pub(crate) use crate::reader::value::Value;
@@ -218,8 +218,8 @@ macro_rules! words {
                     quoted(ALL.iter().map(|(word, _)| *word))
                 }
 
-                fn forms(_: Option<&()>) -> Vec<Form> {
-                    vec![Form::Words(Self::WORDS), Form::Aliases(&[$($($alias,)*)*])]
+                fn forms(_: Option<&()>) -> Vec<ValueForm> {
+                    vec![ValueForm::Words(Self::WORDS), ValueForm::Aliases(&[$($($alias,)*)*])]
                 }
             }
         };

@@ -12,7 +12,7 @@ use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
 use super::declare::{Field, Names, Shape, Shown, Table};
-use super::form::Form;
+use super::form::ValueForm;
 use super::problem::Reader;
 use super::value::{Place, Value};
 
@@ -305,7 +305,7 @@ impl<T: Field + PartialEq> Field for ObjectList<T> {
         T::allowed(rule)
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
         Vec::<T>::forms(rule)
     }
 }

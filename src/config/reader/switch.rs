@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::declare::{Field, Names, Section, Shown, Table, wrong_type};
-use super::form::Form;
+use super::form::ValueForm;
 use super::problem::Reader;
 use super::value::{Data, Value};
 
@@ -51,7 +51,7 @@ impl<T: Section> Field for Switch<T> {
         Switch::Off
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        [vec![Form::Boolean(None)], T::forms(None)].concat()
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        [vec![ValueForm::Boolean(None)], T::forms(None)].concat()
     }
 }

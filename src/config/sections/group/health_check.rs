@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::tls::GroupTls;
 use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
 use crate::reader::fields::{DAY, SECOND, Secret, parse};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
@@ -128,7 +128,7 @@ impl Field for CheckTls {
         CheckTls::Off
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
         [bool::forms(None), GroupTls::forms(None)].concat()
     }
 }
@@ -203,8 +203,8 @@ impl Field for StatusRange {
         StatusRange(200, 399)
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        vec![Form::String, Form::Integer(100, 599)]
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        vec![ValueForm::String, ValueForm::Integer(100, 599)]
     }
 }
 

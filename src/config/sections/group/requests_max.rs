@@ -1,7 +1,7 @@
 //! `requests_max` of a `[[group]]`: a limit that weir finds by itself.
 
 use crate::reader::declare::{Field, Names, Shown};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
 
@@ -39,7 +39,7 @@ impl Field for RequestsMax {
         "\"auto\"".to_owned()
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        vec![Form::Words(&[("auto", &[])])]
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        vec![ValueForm::Words(&[("auto", &[])])]
     }
 }

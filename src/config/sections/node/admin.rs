@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::reader::address::listen;
 use crate::reader::declare::{Field, Names, Shown};
 use crate::reader::fields::Secret;
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::text::{host, refuse, token};
@@ -82,8 +82,8 @@ impl Field for AdminSocket {
         AdminSocket::Off
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        vec![Form::String, Form::Boolean(Some(false))]
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        vec![ValueForm::String, ValueForm::Boolean(Some(false))]
     }
 }
 

@@ -8,7 +8,7 @@ use weir_base::limits::BODY_MEMORY_MAX;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown};
 use crate::reader::fields::{Bytes, KIB, MIB};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
@@ -62,7 +62,7 @@ impl Field for BufferLimit {
         Option::<Bytes>::allowed(Some(&LIMITS))
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
         Option::<Bytes>::forms(Some(&LIMITS))
     }
 }

@@ -6,7 +6,7 @@ use weir_base::limits::WORKERS_MAX;
 
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::choices;
 use crate::reader::problem::Reader;
 use crate::reader::text::{checked, is_name};
@@ -77,12 +77,12 @@ impl Field for Workers {
         Workers::Auto
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
         vec![
-            Form::Words(&[("auto", &[])]),
-            Form::Aliases(&[]),
-            Form::integers(1, WORKERS_MAX),
-            Form::List(vec![Form::integers(0, CPU_MAX)]),
+            ValueForm::Words(&[("auto", &[])]),
+            ValueForm::Aliases(&[]),
+            ValueForm::integers(1, WORKERS_MAX),
+            ValueForm::List(vec![ValueForm::integers(0, CPU_MAX)]),
         ]
     }
 }

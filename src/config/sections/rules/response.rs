@@ -7,7 +7,7 @@ use super::header_replacement::HeaderReplacement;
 use super::template::Template;
 use super::{HeaderLine, ResponseRules, check_groups, removed_header};
 use crate::reader::declare::{Field, Names, Shown, Table};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::{one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
@@ -104,7 +104,7 @@ impl Field for Replacements {
         Replacements::Automatic
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
         [bool::forms(None), Vec::<TextReplacement>::forms(None)].concat()
     }
 }

@@ -8,7 +8,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::MapEntry;
 use crate::reader::declare::{Field, Names, Shape, Shown, Table};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::object_list::ObjectList;
 use crate::reader::problem::Reader;
 use crate::reader::references::ShardRef;
@@ -145,7 +145,7 @@ impl Field for ShardMap {
         MapEntry::allowed(rule)
     }
 
-    fn forms(rule: Option<&Self::Rule>) -> Vec<Form> {
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
         Vec::<MapEntry>::forms(rule)
     }
 }

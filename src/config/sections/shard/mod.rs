@@ -19,7 +19,7 @@ use super::listener::DestinationRef;
 use super::tls::CertificateField;
 use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
 use crate::reader::fields::{Bytes, DAY, KIB, MIB, SECOND};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, one_of, section, words};
 use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ShardRef};
@@ -318,7 +318,7 @@ impl Field for TargetRef {
         TargetRef(DestinationRef::Group(GroupRef(0)))
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
         [GroupRef::forms(None), TargetTable::forms(None)].concat()
     }
 }
@@ -364,9 +364,13 @@ impl Field for ShardOutcome {
         ShardOutcome::Reject
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        let words = Form::Words(&[("reject", &[]), ("default", &[])]);
-        [vec![words, Form::Aliases(&[])], TargetTable::forms(None)].concat()
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        let words = ValueForm::Words(&[("reject", &[]), ("default", &[])]);
+        [
+            vec![words, ValueForm::Aliases(&[])],
+            TargetTable::forms(None),
+        ]
+        .concat()
     }
 }
 

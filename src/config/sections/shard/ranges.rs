@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_base::limits::SHARD_KEY_BYTES_MAX;
 
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Place, Value};
@@ -58,8 +58,8 @@ impl Field for Bound {
         Bound::Integer(0)
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        vec![Form::Integer(i64::MIN, i64::MAX), Form::String]
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        vec![ValueForm::Integer(i64::MIN, i64::MAX), ValueForm::String]
     }
 }
 

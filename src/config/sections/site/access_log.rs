@@ -4,7 +4,7 @@ use std::path::Component;
 use std::sync::Arc;
 
 use crate::reader::declare::{Field, Names, Shown, Table};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::text::{self, refuse};
@@ -57,7 +57,7 @@ impl Field for SiteAccessLog {
         SiteAccessLog::Off
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
         [bool::forms(None), SiteLogFile::forms(None)].concat()
     }
 }

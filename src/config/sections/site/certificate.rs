@@ -14,7 +14,7 @@ use super::SiteConfig;
 use super::route::HostPattern;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, wrong_type};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::object_list::ObjectList;
 use crate::reader::problem::Reader;
 use crate::reader::value::{Data, Value};
@@ -79,8 +79,8 @@ impl Field for SiteCertificate {
         SiteCertificate::NotOrdered
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        vec![Form::String, Form::Boolean(Some(false))]
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        vec![ValueForm::String, ValueForm::Boolean(Some(false))]
     }
 }
 

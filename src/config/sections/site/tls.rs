@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::SiteConfig;
 use crate::Config;
 use crate::reader::declare::{Field, Names, Shown, Table, wrong_type};
-use crate::reader::form::Form;
+use crate::reader::form::ValueForm;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::switch::Switch;
@@ -76,8 +76,11 @@ impl Field for SiteTls {
         SiteTls::Passthrough
     }
 
-    fn forms(_: Option<&()>) -> Vec<Form> {
-        let words = vec![Form::Words(&[(PASSTHROUGH, &[])]), Form::Aliases(&[])];
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        let words = vec![
+            ValueForm::Words(&[(PASSTHROUGH, &[])]),
+            ValueForm::Aliases(&[]),
+        ];
         [SiteTlsSettings::forms(None), words].concat()
     }
 }

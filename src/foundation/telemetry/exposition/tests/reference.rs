@@ -10,9 +10,9 @@ const INTRODUCTION: &str = "\
 The admin interface serves these metrics at `/metrics`, in the text format of Prometheus.
 [Monitoring](../operate/monitoring.md) shows how to scrape them, and which alerts come with weir.
 
-The metrics of a cluster, a store in etcd, Kubernetes and the access log exist only on nodes that use
-them. [`admin.metrics_detail`](keys.md#admin.metrics_detail) reduces the series of backends to one for
-each group, or to none.
+The metrics of a cluster, a store in etcd, Kubernetes and the access log exist only on nodes that
+use them. [`admin.metrics_detail`](keys.md#admin.metrics_detail) reduces the series of backends to
+one for each group, or to none.
 
 Each metric has an anchor with its name, such as [`#weir_requests_total`](#weir_requests_total).
 ";
