@@ -217,7 +217,7 @@ impl fmt::Display for TrialMeasure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             TrialMeasure::Errors => "errors",
-            TrialMeasure::Refusals => "refusals",
+            TrialMeasure::Refusals => "rejections",
             TrialMeasure::Latency => "latency",
         })
     }

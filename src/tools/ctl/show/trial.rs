@@ -48,7 +48,7 @@ fn comparisons(comparisons: &[TrialComparison]) -> String {
         "CLIENTS",
         "REQUESTS",
         "ERRORS",
-        "REFUSALS",
+        "REJECTED",
         "LATENCY",
         "",
     ];
