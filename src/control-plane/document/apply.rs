@@ -381,8 +381,13 @@ fn named(
         }
         (None, _) => Some(format!("route-{}", index + 1)),
     };
+    let is_written = named.is_some();
     let named = named.filter(|name| is_name(name));
     named.ok_or(match family {
+        Family::Backends(_) if is_written => (
+            "has an invalid address or id",
+            "write an address such as \"127.0.0.1:9001\", and an id without spaces or \"/\"",
+        ),
         Family::Backends(_) => ("has no address", "add address = \"127.0.0.1:9001\""),
         _ => ("has no name", "write a name as a string"),
     })

@@ -298,6 +298,13 @@ fn shapes_that_are_no_section_are_refused_with_their_field() {
 }
 
 #[test]
+fn backend_with_a_url_is_reported_as_invalid_and_not_as_missing() {
+    let change = put("groups/app", json!({"backends": ["http://127.0.0.1:9000"]}));
+    let result = format!("{:?}", file().document.apply(&[change]).err());
+    assert!(result.contains("has an invalid address"), "{result}");
+}
+
+#[test]
 fn mistake_names_the_missing_object() {
     let Split { process, document } = file();
     for (value, missing) in [
