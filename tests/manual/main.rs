@@ -78,15 +78,27 @@ fn configurations_and_commands_work() {
 fn page_that_does_not_work_fails() {
     let site = "```toml\n[[site]]\nbackends = \"10.0.0.1:80\"\n```\n";
     let missing = format!("{site}```sh\ncurl http://localhost/status/404\n```");
+    let fails = |commands: &str| {
+        format!("<!-- test: fails -->\n<!-- test: expect a -->\n```sh\n{commands}\n```")
+    };
     let cases = [
         ("```toml\nworkerz = 1\n```", "weir check"),
         ("```sh\nfalse; true\n```", "exit code 1"),
         ("```sh\nweir run -c none.toml\n```", "exit code 1"),
+        ("```sh\nwier run &\n```", "exit code 127"),
         (&missing, "exit code 22"),
         ("```yaml\na: b\n```", "needs file or skip"),
         ("```text\nweir ctl status\n```", "contains a command"),
         ("<!-- test: skip -->\n```sh\ntrue\n```", "needs an argument"),
-        ("<!-- test: fails -->\n```sh\ntrue\n```", "no command has"),
+        ("```text\nOutput\nweir top\n```", "contains a command"),
+        ("<!-- test: fails -->\n```sh\nfalse\n```", "needs expect"),
+        ("<!-- test: expect a -->\n```toml\n```", "has no effect"),
+        (&fails("echo a"), "no command has"),
+        (&fails("echo a\nwier"), "exit code 127"),
+        (
+            "<!-- test: output -->\n```console\n$ echo a; echo b\nb\na\n```",
+            "lacks 'a'",
+        ),
         (
             "<!-- test: file a -->\n```yaml\na: b\n```",
             "no later block",

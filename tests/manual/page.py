@@ -9,6 +9,13 @@ MARKERS = {"merge", "file", "expect", "output", "fails", "retry", "warns", "skip
 DIRECTIVES = {"use", "start", "no-stubs"}
 NEED_TEXT = {"file", "expect", "warns", "skip", "use"}
 
+# On a block of another language, a marker would check nothing.
+COMMAND_MARKERS = {"expect", "fails", "retry"}
+MARKERS_OF = {"toml": {"merge", "warns"}, "sh": COMMAND_MARKERS, "console": COMMAND_MARKERS | {"output"}}
+
+# The beginning of a command, as opposed to a line of output such as `weir 0.9.0, pid 7`.
+COMMAND = r"(sudo )?(weir (bench|check|config|ctl|demo|explain|export|import|plan|run|sim|top)|curl|systemctl)\b"
+
 # The sections that a file repeats. A fragment adds to these, and replaces any other list.
 REPEATED = {"listener", "site", "route", "shard", "group", "backend", "certificate"}
 
@@ -37,6 +44,16 @@ class Block:
         return bool(self.values(name))
 
 
+def check_markers(block):
+    permitted = {"file"} if block.has("file") else MARKERS_OF.get(block.language, set())
+    for name, _ in block.markers:
+        if name not in permitted:
+            raise Failure(f"{name} has no effect on this block", block.line)
+    # A typing error or a node that is down would make the block fail as well.
+    if block.has("fails") and not (block.has("expect") or block.has("output")):
+        raise Failure("fails needs expect or output", block.line)
+
+
 def parse(text):
     """Returns the blocks of a page that must be run, including those in comments."""
     blocks, markers = [], []
@@ -54,9 +71,10 @@ def parse(text):
             body = textwrap.dedent("\n".join(body)) + "\n"
             block = Block(number, fence[2].strip(), body, markers)
             if block.language == "text" and not markers:
-                if re.search(r"^\$ |\A(sudo )?(weir (ctl|run|check)|curl|systemctl) ", body, re.M):
+                if re.search(rf"^(\$ |{COMMAND})", body, re.M):
                     raise Failure("a text block contains a command; make it sh or console", number)
             elif not block.has("skip"):
+                check_markers(block)
                 blocks.append(block)
             markers = []
         elif marker := re.fullmatch(r"\s*<!-- test: (\S+) ?(.*?) -->", line):

@@ -26,6 +26,9 @@ from page import Failure, merge, parse, to_toml
 # Only reached by a block that fails, so it can be long enough for a starved machine.
 PATIENCE = 240
 
+# The exit code of bash for a command that does not exist.
+NOT_FOUND = 127
+
 NODE = r"weir run\b(?!.* (-t|-T|--check|--print|--help)\b)"
 VIEWER = r"weir (top\b|ctl .*--follow)(?!.* --help)"
 
@@ -113,6 +116,10 @@ class Shell:
         ready = next((text for name, text in SERVERS.items() if re.match(prefix + name, bare)), None)
         if ready is None and not bare.endswith("&"):
             return self.source(command)
+        # Without this, the page could end before a mistyped command in the background has failed.
+        program = re.match(prefix + r"([\w./-]*)", bare)[2]
+        if program and self.source(f"command -v {program}")[0]:
+            return NOT_FOUND, f"{program}: command not found\n"
         terminal = Terminal()
         if ready == SERVERS[NODE]:
             bare = f"NOTIFY_SOCKET={terminal.act_as_systemd()} {bare}"
@@ -172,6 +179,18 @@ def split_commands(block):
     if pending or not commands:
         raise Failure(f"no complete command: {pending}")
     return commands, shown
+
+
+def first_missing(texts, printed):
+    """Returns the first of the texts that the output does not have after the one before it."""
+    rest = re.sub(r"[^\S\n]", "", printed)
+    for text in texts:
+        parts = ("".join(part.split()) for part in text.split("..."))
+        found = re.search(".*?".join(map(re.escape, parts)), rest)
+        if not found:
+            return text
+        rest = rest[found.end() :]
+    return None
 
 
 class Reader:
@@ -265,14 +284,14 @@ class Reader:
             printed += output
             transcript += f"$ {command}\n{output}"
             has_failed |= status != 0
-            if has_failed and not block.has("fails"):
+            if status == NOT_FOUND or has_failed and not block.has("fails"):
                 return f"exit code {status}:\n{transcript}"
         if block.has("fails") and not has_failed:
             return f"no command has failed:\n{transcript}"
-        for text in block.values("expect") + (shown if block.has("output") else []):
-            parts = ("".join(part.split()) for part in text.split("..."))
-            if not re.search(".*".join(map(re.escape, parts)), re.sub(r"[^\S\n]", "", printed)):
-                return f"the output lacks '{text}':\n{transcript}"
+        sequences = [[text] for text in block.values("expect")] + [shown] * block.has("output")
+        for texts in sequences:
+            if missing := first_missing(texts, printed):
+                return f"the output lacks '{missing}':\n{transcript}"
         if self.is_verbose:
             print(transcript, end="")
         return None
