@@ -190,8 +190,12 @@ impl TxnOp {
     }
 
     pub(super) fn put(key: String, value: Vec<u8>) -> TxnOp {
+        TxnOp::put_leased(key, value, 0)
+    }
+
+    /// Writes a key that ends with the lease.
+    pub(super) fn put_leased(key: String, value: Vec<u8>, lease: i64) -> TxnOp {
         let key = key.into_bytes();
-        let lease = 0;
         RequestOperation::Put(PutRequest { key, value, lease }).into()
     }
 

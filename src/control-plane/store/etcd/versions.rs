@@ -33,8 +33,12 @@ const LEASE_SECONDS: i64 = 24 * 3600;
 /// Interval at which a node renews its report, and writes it again if it is gone.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
 
-/// Delay before the next attempt after a failure.
+/// Delay before the next attempt if etcd did not respond.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Delay before the next attempt if etcd has refused the report, for example because the user may
+/// only read. Each failure costs a new connection and a login.
+const REFUSED_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// Time for which reports may permit a change without being read again.
 const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -252,14 +256,27 @@ impl VersionReports {
     ) -> impl Future<Output = ()> + use<> {
         self.own_name.get_or_init(|| Arc::clone(&name));
         async move {
+            let mut lease = None;
+            let mut has_warned = false;
             while let Some(etcd) = shared.upgrade() {
-                let result = report(&etcd, &name, NodeVersion::own(), &OWN_VOCABULARY.1).await;
+                let terms = &OWN_VOCABULARY.1;
+                let result = report(&etcd, &name, NodeVersion::own(), terms, &mut lease).await;
                 drop(etcd);
                 let pause = match result {
                     Ok(()) => RENEW_EVERY,
-                    Err(error) => {
-                        tracing::debug!(error = error.text(), "version not reported");
+                    Err(EtcdError::Away(error)) => {
+                        tracing::debug!(error, "version not reported");
                         AGAIN_AFTER
+                    }
+                    Err(EtcdError::Full(error) | EtcdError::Refused(error)) => {
+                        if !std::mem::replace(&mut has_warned, true) {
+                            tracing::warn!(
+                                error,
+                                "cannot report the version of this node in etcd; newer nodes may \
+                                 store keys that it does not know"
+                            );
+                        }
+                        REFUSED_AGAIN_AFTER
                     }
                 };
                 tokio::time::sleep(pause).await;
@@ -269,12 +286,14 @@ impl VersionReports {
 }
 
 /// Renews the report of a node, and writes it unless the store has it. The lease of the previous
-/// process is reused, so that restarts leave none behind.
+/// process is reused, so that restarts leave none behind. For the same reason, `granted` keeps a
+/// new lease for the next attempt.
 pub(super) async fn report(
     etcd: &Shared,
     name: &str,
     version: NodeVersion,
     vocabulary: &BTreeSet<String>,
+    granted: &mut Option<i64>,
 ) -> Result<(), EtcdError> {
     let own = VersionReport {
         version,
@@ -283,21 +302,31 @@ pub(super) async fn report(
     let report = encode(etcd, VERSION, name, &own);
     let stored = get(etcd, VERSION, name).await?;
     let written = etcd.members.ask(async |mut client| {
-        let lease = match stored {
-            Some(stored) if stored.lease != 0 && client.renew_lease(stored.lease).await? => {
+        let lease = match (stored, *granted) {
+            (Some(stored), _) if stored.lease != 0 && client.renew_lease(stored.lease).await? => {
                 if stored.value == report {
                     return Ok(());
                 }
                 stored.lease
             }
-            _ => client.grant_lease(LEASE_SECONDS).await?,
+            (_, Some(lease)) if client.renew_lease(lease).await? => lease,
+            _ => {
+                let lease = client.grant_lease(LEASE_SECONDS).await?;
+                *granted = Some(lease);
+                lease
+            }
         };
         let terms = encode(etcd, VOCABULARY, name, vocabulary);
-        for (kind, value) in [(VOCABULARY, terms), (VERSION, report)] {
-            let key = key_of(etcd, kind, name);
-            client.put(key, value, Some(lease)).await?;
-        }
-        Ok(())
+        // Together, because a node whose vocabulary does not match its report counts as knowing
+        // nothing.
+        let txn = Txn {
+            and_then: vec![
+                TxnOp::put_leased(key_of(etcd, VOCABULARY, name), terms, lease),
+                TxnOp::put_leased(key_of(etcd, VERSION, name), report, lease),
+            ],
+            ..Txn::default()
+        };
+        client.txn(txn).await.map(drop)
     });
     written.await
 }

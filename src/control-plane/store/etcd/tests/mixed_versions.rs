@@ -1,5 +1,7 @@
 //! Tests with nodes of other versions, which exist only as their reports.
 
+use std::collections::BTreeSet;
+
 use weir_cluster::{Formats, NodeVersion};
 
 use super::super::versions::report;
@@ -16,7 +18,7 @@ async fn report_of(store: &Etcd, name: &str, formats: Formats, lacks: &[&str]) {
     };
     let mut vocabulary = weir_config::vocabulary();
     vocabulary.retain(|term| !lacks.contains(&term.as_str()));
-    let reported = report(&store.shared, name, version, &vocabulary).await;
+    let reported = report(&store.shared, name, version, &vocabulary, &mut None).await;
     assert!(reported.is_ok());
 }
 
@@ -68,6 +70,28 @@ async fn node_that_is_away_holds_back_terms_and_formats_until_it_is_upgraded_or_
     report_of(&one, "e", Formats::new(6, 7), &[]).await;
     let error = format().await.unwrap_err().to_string();
     assert!(error.contains("e reads formats 6 to 7"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn attempts_to_report_share_one_lease() {
+    let server = EtcdServer::start();
+    let one = store(&server, "one").await;
+    // etcd grants the lease, and then refuses a request of this size.
+    let terms = BTreeSet::from(["x".repeat(1600 * 1024)]);
+    let mut granted = None;
+    let refused = report(&one.shared, "a", NodeVersion::own(), &terms, &mut granted).await;
+    assert!(matches!(refused, Err(EtcdError::Refused(_))), "{refused:?}");
+    let first = granted.unwrap();
+
+    let terms = BTreeSet::new();
+    let reported = report(&one.shared, "a", NodeVersion::own(), &terms, &mut granted).await;
+    reported.unwrap();
+    let mut client = client_of(&server).await;
+    for key in ["/test/version/a", "/test/vocabulary/a"] {
+        let stored = client.get(key.to_owned(), None).await.unwrap();
+        assert_eq!(stored.kvs[0].lease, first, "{key}");
+    }
 }
 
 #[tokio::test]
