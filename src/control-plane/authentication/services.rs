@@ -34,6 +34,9 @@ const REQUESTS_MAX: usize = 1024;
 /// Maximum number of names that are being looked up.
 pub(super) const LOOKUPS_MAX: usize = 8;
 
+/// Maximum number of names whose addresses are remembered.
+const NAMES_MAX: usize = 16_384;
+
 /// Maximum number of idle connections kept to each service.
 const IDLE_MAX: usize = 64;
 
@@ -53,6 +56,9 @@ pub(super) struct Services {
     /// The places for requests to each service, by host and port.
     places: Mutex<BTreeMap<Arc<str>, Arc<Semaphore>>>,
     lookups: Arc<Semaphore>,
+    /// The last addresses of each name. They are used while no lookup can begin, so that names
+    /// whose servers do not answer cannot stop the other services.
+    found: Mutex<BTreeMap<Arc<str>, Vec<SocketAddr>>>,
     /// Time of the last warning, and the number of failures since.
     warned: Mutex<(Option<Instant>, u64)>,
 }
@@ -78,6 +84,7 @@ impl Services {
             idle: Mutex::default(),
             places: Mutex::default(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            found: Mutex::default(),
             warned: Mutex::default(),
         }
     }
@@ -151,16 +158,31 @@ impl Services {
         if let Ok(address) = service.parse::<SocketAddr>() {
             return TcpStream::connect(address).await;
         }
+        TcpStream::connect(&self.look_up(service).await?[..]).await
+    }
+
+    async fn look_up(&self, service: &Arc<str>) -> io::Result<Vec<SocketAddr>> {
+        let found = || self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.lookups.available_permits() == 0
+            && let Some(addresses) = found().get(service)
+        {
+            return Ok(addresses.clone());
+        }
         let lookups = Arc::clone(&self.lookups);
         let place = lookups.acquire_owned().await.map_err(io::Error::other)?;
-        let service = Arc::clone(service);
+        let name = Arc::clone(service);
         let addresses: Vec<SocketAddr> = spawn_blocking(move || {
             // A lookup that nobody waits for any more keeps its permit until it ends.
             let _place = place;
-            service.to_socket_addrs().map(Vec::from_iter)
+            name.to_socket_addrs().map(Vec::from_iter)
         })
         .await??;
-        TcpStream::connect(&addresses[..]).await
+        let mut found = found();
+        if found.len() >= NAMES_MAX {
+            found.clear();
+        }
+        found.insert(Arc::clone(service), addresses.clone());
+        Ok(addresses)
     }
 
     fn idle_connection(&self, service: &Arc<str>) -> Option<TcpStream> {
@@ -390,6 +412,19 @@ mod tests {
             edited,
             b"GET / HTTP/1.1\r\nHost: h\r\nX-User: alice\r\n\r\n"
         );
+    }
+
+    #[tokio::test]
+    async fn known_name_does_not_wait_for_lookups_that_hang() {
+        let services = Services::new();
+        let name = Arc::from("localhost:80");
+        let first = services.look_up(&name).await.unwrap();
+        let _hanging = services
+            .lookups
+            .try_acquire_many(LOOKUPS_MAX as u32)
+            .unwrap();
+        let again = timeout(Duration::ZERO, services.look_up(&name)).await;
+        assert_eq!(again.unwrap().unwrap(), first);
     }
 
     #[tokio::test]

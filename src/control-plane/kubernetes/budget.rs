@@ -10,6 +10,9 @@ use weir_document::ObjectPath;
 /// The size of all resources of a namespace as the API server has them, with a share of 100 %.
 pub(crate) const RESOURCE_BYTES_MAX: usize = 192 << 20;
 
+/// A namespace whose changes in one round take more than this part of its budget is costly.
+const COSTLY_PART: usize = 16;
+
 /// Something of which routes need a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Commodity {
@@ -54,7 +57,7 @@ pub(crate) struct Usage([usize; LIMITS.len()]);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RouteCost {
     pub(crate) own: Usage,
-    /// The groups and shard rules, which count once for all routes of a namespace.
+    /// The groups, shard rules and certificates, which count once for all routes of a namespace.
     pub(crate) shared: BTreeMap<ObjectPath, Usage>,
 }
 
@@ -77,7 +80,7 @@ pub(crate) struct Ledger {
 #[derive(Default)]
 struct NamespaceAccount {
     used: Usage,
-    /// The number of routes that need each group and shard rule.
+    /// The number of routes that need each of the shared objects.
     users: HashMap<ObjectPath, usize>,
 }
 
@@ -160,6 +163,12 @@ impl Ledger {
 
     pub(crate) fn budget(&self) -> Usage {
         self.budget
+    }
+
+    /// Reports whether a namespace that causes this much work in one round must pause.
+    pub(crate) fn is_costly(&self, work: &Usage) -> bool {
+        let mut heavy = [Commodity::Bytes, Commodity::RegexBytes].into_iter();
+        heavy.any(|commodity| work[commodity] > self.budget[commodity] / COSTLY_PART)
     }
 
     /// Returns what all namespaces together may still take.

@@ -23,6 +23,9 @@ use crate::status::Objection;
 /// Maximum size of all authorities of a policy or a listener. The public ones take 220 KB.
 const AUTHORITIES_BYTES_MAX: usize = 512 << 10;
 
+/// Maximum number of names in a certificate. Public authorities issue at most a few hundred.
+const NAMES_MAX: usize = 1024;
+
 pub(crate) type ResourceMap<T> = BTreeMap<ResourceId, ApiResource<T>>;
 
 #[derive(Default)]
@@ -280,14 +283,18 @@ pub(crate) fn has_kind(reference: &ObjectReference, kind: ResourceKind) -> bool 
             .is_none_or(|group| group == kind.group())
 }
 
-/// Returns the `[[certificate]]` for a Secret, and the names in it.
+/// Returns the `[[certificate]]` for a Secret, and the names in it, sorted.
 fn certificate_of(
     id: &ResourceId,
     secret: &SecretSpec,
 ) -> Result<(NeededObject, CertifiedHosts), String> {
     let chain = certificates_in(&secret.text("tls.crt"));
     let key = secret.text("tls.key");
-    let names = Certificate::from_pem(chain.as_bytes(), key.as_bytes())?.names;
+    let mut names = Certificate::from_pem(chain.as_bytes(), key.as_bytes())?.names;
+    if names.len() > NAMES_MAX {
+        return Err(format!("the certificate has more than {NAMES_MAX} names"));
+    }
+    names.sort_unstable();
     let path = ObjectPath::Certificate(object_name(&[&id.namespace, &id.name], ""));
     let settings = json!({"certificate": chain, "private_key": key});
     Ok((PlannedObject::new(settings, None).at(path), names.into()))

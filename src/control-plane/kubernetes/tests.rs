@@ -10,7 +10,8 @@ mod protection;
 mod routes;
 mod tenants;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -33,6 +34,8 @@ struct TestCluster {
     applied: PlannedObjects,
     statuses: WantedStatuses,
     problems: Problems,
+    /// The namespaces that the last translation has found costly.
+    costly: BTreeSet<Arc<str>>,
     /// Each problem when it was new.
     warnings: Vec<String>,
     /// The order in which the resources were created.
@@ -64,6 +67,7 @@ impl TestCluster {
             document: Document::default(),
             applied: PlannedObjects::new(),
             statuses: WantedStatuses::new(),
+            costly: BTreeSet::new(),
             warnings: Vec::new(),
             problems: Problems::new(),
             created: BTreeMap::new(),
@@ -119,6 +123,7 @@ impl TestCluster {
                     .extend(new.map(|problem| format!("{id}: {}", problem.message)));
             }
             self.problems = translation.problems;
+            self.costly = translation.costly;
             let wanted = translation.objects;
             let operations = self
                 .endpoints

@@ -4,6 +4,7 @@ mod credentials;
 pub(crate) mod events;
 mod fetch;
 pub(crate) mod host_record;
+mod json;
 pub(crate) mod lease;
 pub(crate) mod quota;
 pub(crate) mod status_writer;
@@ -99,12 +100,13 @@ impl ApiConnection {
         body: Option<&Value>,
     ) -> Result<Value, ApiError> {
         let body = self.open(method, path, body, WHOLE).await?;
-        self.read(body, RESPONSE_BYTES_MAX).await
+        let bytes = self.read(body, RESPONSE_BYTES_MAX).await?;
+        json::parse(&bytes).map_err(ApiError::of)
     }
 
-    /// Returns the JSON of the response that [`ApiConnection::open`] has begun.
-    async fn read(&mut self, body: Incoming, bytes_max: usize) -> Result<Value, ApiError> {
-        let reading = timeout(RESPONSE_WITHIN, json_of(body, bytes_max)).await;
+    /// Returns the body of the response that [`ApiConnection::open`] has begun.
+    async fn read(&mut self, body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
+        let reading = timeout(RESPONSE_WITHIN, bytes_of(body, bytes_max)).await;
         let result = reading.unwrap_or_else(|_| Err(ApiError::of("the response is too slow")));
         if result.is_err() {
             self.connection = None;
@@ -152,6 +154,7 @@ impl ApiConnection {
             .read(body, RESPONSE_BYTES_MAX)
             .await
             .unwrap_or_default();
+        let answer = json::parse(&answer).unwrap_or_default();
         let message = answer["message"].as_str().unwrap_or("no message");
         Err(ApiError::Refused(status, message.to_owned()))
     }
@@ -181,7 +184,7 @@ impl ApiConnection {
     }
 }
 
-async fn json_of(mut body: Incoming, bytes_max: usize) -> Result<Value, ApiError> {
+async fn bytes_of(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
     let mut bytes = Vec::new();
     while let Some(frame) = next_frame(&mut body).await {
         let data = frame.map_err(ApiError::of)?.into_data().unwrap_or_default();
@@ -190,7 +193,7 @@ async fn json_of(mut body: Incoming, bytes_max: usize) -> Result<Value, ApiError
         }
         bytes.extend_from_slice(&data);
     }
-    serde_json::from_slice(&bytes).map_err(ApiError::of)
+    Ok(bytes)
 }
 
 /// Returns a string as the value of a parameter.

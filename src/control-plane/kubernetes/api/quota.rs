@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::json::{VALUE_BYTES, count_values};
 use crate::kinds::{ResourceId, ResourceKind, WatchScope};
 use crate::known::ResourceRecord;
 
@@ -44,7 +45,7 @@ impl MemoryQuota {
         let mut guard = self.lock();
         let sizes = &mut *guard;
         sizes.forget(id);
-        let bytes = record.text.len() + overhead_of(id.kind);
+        let bytes = record.text.len() + overhead_of(id.kind, &record.text);
         let used = sizes
             .namespaces
             .entry(Arc::clone(&id.namespace))
@@ -118,19 +119,28 @@ impl ResourceSizes {
     }
 }
 
-/// Returns the bytes that a resource counts beyond its text. Each translation visits all Gateways
-/// and policies, so there must be fewer of those.
-fn overhead_of(kind: ResourceKind) -> usize {
-    match kind {
-        ResourceKind::BackendTlsPolicy | ResourceKind::TrafficPolicy => 16 * 1024,
-        ResourceKind::Gateway | ResourceKind::ListenerSet => 32 * 1024,
-        _ => 1024,
-    }
+/// Returns the bytes that a resource counts beyond its text. Short values take much more memory
+/// than text. Translations visit all Gateways and policies, so there must be fewer of those.
+fn overhead_of(kind: ResourceKind, text: &str) -> usize {
+    let (least, of_value) = match kind {
+        ResourceKind::BackendTlsPolicy | ResourceKind::TrafficPolicy => (16 << 10, 4 * VALUE_BYTES),
+        ResourceKind::Gateway | ResourceKind::ListenerSet => (32 << 10, VALUE_BYTES),
+        _ => (1 << 10, VALUE_BYTES),
+    };
+    (count_values(text.as_bytes()) * of_value).max(least)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_values_count_with_the_memory_that_they_take() {
+        let mut record = ResourceRecord::default();
+        record.text = "{},".repeat(100).into();
+        MemoryQuota::new(2000).admit(&ResourceKind::Ingress.id("a", "one"), &mut record);
+        assert!(crate::known::is_dropped(&record.text));
+    }
 
     #[test]
     fn resource_beyond_the_quota_of_its_namespace_loses_its_content_until_there_is_room() {

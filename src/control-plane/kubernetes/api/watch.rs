@@ -24,7 +24,7 @@ use super::fetch::Fetcher;
 use super::quota::MemoryQuota;
 use super::{
     ApiConnection, ApiError, ApiServer, METADATA, METADATA_LIST, RESPONSE_BYTES_MAX, WHOLE,
-    encoded, text_of,
+    encoded, json, text_of,
 };
 use crate::kinds::{ResourceId, WatchScope};
 use crate::known::{ListOrigin, ResourceRecord};
@@ -34,6 +34,9 @@ const PAGE_SIZE_MAX: usize = 250;
 
 /// Maximum size of a page with one resource, from a server that ignores the limit.
 const WHOLE_LIST_BYTES_MAX: usize = 512 << 20;
+
+/// Maximum memory for a parsed page with several resources.
+const PARSED_PAGE_BYTES_MAX: usize = 128 << 20;
 
 /// Time after which the API server is asked to end a watch.
 const WATCH_FOR: Duration = Duration::from_secs(240);
@@ -197,7 +200,11 @@ impl ScopeWatch {
             .connection
             .open(Method::GET, &path, None, accept)
             .await?;
-        let mut page = self.connection.read(body, bytes_max).await?;
+        let bytes = self.connection.read(body, bytes_max).await?;
+        if size > 1 && json::parsed_bytes(&bytes) > PARSED_PAGE_BYTES_MAX {
+            return Err(ApiError::TooLong);
+        }
+        let mut page = json::parse(&bytes).map_err(ApiError::of)?;
         let items = match page.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => items,
             Some(Value::Null) if accept == METADATA_LIST => Vec::new(),
@@ -296,7 +303,7 @@ impl ScopeWatch {
                 pending.extend_from_slice(part);
                 if part.ends_with(b"\n") {
                     let line = std::mem::take(&mut pending);
-                    self.handle(serde_json::from_slice(&line).map_err(ApiError::of)?)
+                    self.handle(json::parse(&line).map_err(ApiError::of)?)
                         .await?;
                 } else if pending.len() > RESPONSE_BYTES_MAX {
                     return Err(ApiError::of("an event is too long"));

@@ -430,3 +430,95 @@ fn only_secrets_that_a_served_resource_may_use_are_needed() {
     cluster.apply("Ingress a/own: null");
     assert!(cluster.translator.take_references().unwrap().is_empty());
 }
+
+#[test]
+fn host_cannot_be_snatched_while_its_owner_creates_a_resource_again() {
+    let mut cluster = cluster("");
+    let own = ingress("a/own", "a.test", &["/"], &[]);
+    cluster.apply(&own);
+    cluster.translator.set_time(Duration::from_secs(3600));
+    cluster.apply("Ingress a/own: null");
+    cluster.apply(&ingress("b/quick", "a.test", &["/"], &[]));
+    cluster.apply(&own);
+    assert_eq!(served_by(&cluster, "a.test"), "a");
+}
+
+#[test]
+fn ingress_that_multiplies_the_size_of_a_request_is_closed() {
+    let mut cluster = cluster("");
+    let target = |count| format!("rewrite-target: '/{}'", "$1".repeat(count));
+    let header = format!(
+        "configuration-snippet: 'add_header X {};'",
+        "$http_a".repeat(65)
+    );
+    for (annotation, expected) in [
+        (target(65), "unresolved"),
+        (header, "unresolved"),
+        (target(64), "a"),
+    ] {
+        cluster.apply(&ingress("a/i", "a.test", &["/(.*)"], &[&annotation]));
+        assert_eq!(served_by(&cluster, "a.test"), expected, "{annotation}");
+    }
+}
+
+#[test]
+fn ingress_pays_for_its_text_and_its_certificates() {
+    // Room for 335 KB.
+    let mut cluster = cluster("namespace_share = 1");
+    let plain = ingress("a/i", "a.test", &["/"], &[]);
+    let missing = (0..2000).map(|number| json!({"secretName": number.to_string()}));
+    for tls in [missing.collect(), json!([{"hosts": ["a".repeat(400_000)]}])] {
+        cluster.apply(&plain.replace("rules:", &format!("tls: {tls}, rules:")));
+        let reasons = reasons_of(&cluster, "Ingress a/i");
+        assert!(reasons[0] == "Closed" && reasons.len() < 20, "{reasons:?}");
+    }
+
+    let plain = plain.replace("rules:", "tls: [{secretName: s}], rules:");
+    for (count, is_usable) in [(1024, true), (1025, false)] {
+        let mut names = vec!["z.test"; count];
+        names[1] = "*.test";
+        let (certificate, key) = weir_tls::self_signed(&names).unwrap();
+        let [certificate, key] = [certificate, key].map(|pem| STANDARD.encode(pem));
+        let data = json!({"tls.crt": certificate, "tls.key": key});
+        cluster.apply(&format!("{plain}Secret a/s: {{data: {data}}}"));
+        assert_eq!(reasons_of(&cluster, "Ingress a/i").is_empty(), is_usable);
+    }
+}
+
+#[test]
+fn small_change_of_a_large_host_pauses_its_namespace() {
+    let mut cluster = cluster("namespace_share = 1");
+    let paths = Vec::from_iter((0..100).map(|number| format!("/{number}")));
+    let paths = Vec::from_iter(paths.iter().map(String::as_str));
+    cluster.apply(&ingress("b/large", "b.test", &paths, &[]));
+    cluster.apply(&ingress("b/small", "b.test", &["/"], &[]));
+    assert_eq!(cluster.costly, ["b".into()].into());
+    cluster.apply(&ingress("b/small", "c.test", &["/"], &[]));
+    assert!(cluster.costly.is_empty());
+}
+
+#[test]
+fn long_hosts_and_paths_pay_for_their_lookups() {
+    // Room for 335 KB.
+    let mut cluster = cluster("namespace_share = 1");
+    let paths = Vec::from_iter((0..30).map(|number| format!("/{number}{}", "a".repeat(1000))));
+    let paths = Vec::from_iter(paths.iter().map(String::as_str));
+    cluster.apply(&ingress("a/paths", "a.test", &paths, &[]));
+    assert_eq!(reasons_of(&cluster, "Ingress a/paths"), ["Closed"]);
+
+    cluster.apply(&ingress("b/open", "b.test", &["/"], &[]));
+    let protected = ingress(
+        "b/i",
+        "c.test",
+        &["/"],
+        &["denylist-source-range: 10.0.0.1"],
+    );
+    for (count, expected) in [(30, "b"), (300, "")] {
+        let labels = "a.".repeat(120);
+        let hosts = (0..count).map(|number| format!("{{host: {labels}x{number}}}, "));
+        let rules = format!("rules: [{}", hosts.collect::<String>());
+        cluster.apply(&protected.replace("rules: [", &rules));
+        assert_eq!(reasons_of(&cluster, "Ingress b/i"), ["Closed"]);
+        assert_eq!(served_by(&cluster, "b.test"), expected);
+    }
+}

@@ -24,8 +24,13 @@ use crate::kinds::{ResourceId, ResourceKind};
 use crate::specs::{ApiResource, IngressSpec, RouteSpec};
 use crate::status::Objection;
 
-/// A namespace whose changes in one round take more than this part of its budget is costly.
-const COSTLY_PART: usize = 16;
+/// The part of the text of a resource that costs nothing. The rest is charged, because nothing else
+/// limits the previous versions that are kept.
+const FREE_TEXT_BYTES: usize = 4096;
+
+/// What an item of `tls` counts as, alone and for each host that it is compared with.
+const TLS_ITEM_BYTES: usize = 256;
+const TLS_COMPARISON_BYTES: usize = 16;
 
 /// Number of resources that are validated together. Even an empty configuration takes as long as
 /// several routes, so they are validated one by one only if one of them has an error.
@@ -108,7 +113,8 @@ pub(super) struct RouteJudge<'j, 't> {
 /// The work for one namespace in a round.
 #[derive(Default)]
 pub(super) struct NamespaceEffort {
-    accepted: Usage,
+    /// The versions that were accepted, and the long texts that were read.
+    work: Usage,
     /// The work on versions that were rejected. It may be as much as the budget; further changes
     /// wait for the next round.
     wasted: Usage,
@@ -273,6 +279,18 @@ impl RouteAdmission {
     }
 }
 
+impl JudgedRoute {
+    /// Returns the part of the text of a version that its namespace pays for.
+    fn charged_bytes(&self, version: ServedVersion) -> usize {
+        let text = match version {
+            ServedVersion::Current => Some(&self.text),
+            ServedVersion::Previous => self.previous.as_ref(),
+            ServedVersion::Closed | ServedVersion::None => None,
+        };
+        text.map_or(0, |text| text.len().saturating_sub(FREE_TEXT_BYTES))
+    }
+}
+
 impl ParsedRoute {
     fn of(id: &ResourceId, text: &str) -> Option<ParsedRoute> {
         match id.kind {
@@ -319,13 +337,9 @@ impl ParsedRoute {
 impl RouteJudge<'_, '_> {
     /// Returns the namespaces that have caused much work, or work for nothing.
     pub(super) fn into_costly(self) -> BTreeSet<Arc<str>> {
-        let budget = self.ledger.budget();
-        let costly = self.efforts.into_iter().filter(|(_, effort)| {
-            let mut heavy = [Commodity::Bytes, Commodity::RegexBytes].into_iter();
-            effort.has_rejection
-                || heavy
-                    .any(|commodity| effort.accepted[commodity] > budget[commodity] / COSTLY_PART)
-        });
+        let efforts = self.efforts.into_iter();
+        let costly = efforts
+            .filter(|(_, effort)| effort.has_rejection || self.ledger.is_costly(&effort.work));
         costly.map(|(namespace, _)| namespace).collect()
     }
 
@@ -337,7 +351,7 @@ impl RouteJudge<'_, '_> {
         route.withheld.clear();
         let attempt = match &route.refusal {
             Some((_, why)) => Err(Unfit::Invalid(why.clone())),
-            None => self.attempt(id, &current, ServedVersion::Current, "", &route.plan),
+            None => self.attempt(id, &current, ServedVersion::Current, "", route),
         };
         let (accepted, unfit) = match attempt {
             Ok(accepted) => {
@@ -350,6 +364,9 @@ impl RouteJudge<'_, '_> {
         route.plan = accepted.plan;
         route.cost = accepted.cost;
         route.problems = accepted.problems;
+        if route.version > ServedVersion::Previous {
+            route.previous.take_if(|text| text.len() > FREE_TEXT_BYTES);
+        }
         unfit
     }
 
@@ -389,7 +406,7 @@ impl RouteJudge<'_, '_> {
             let parsed = parsed.filter(|_| version >= best)?;
             Some((
                 version,
-                self.attempt(id, parsed, version, &why, &route.plan).ok()?,
+                self.attempt(id, parsed, version, &why, route).ok()?,
             ))
         });
         let (version, mut accepted) =
@@ -426,7 +443,7 @@ impl RouteJudge<'_, '_> {
         parsed: &ParsedRoute,
         version: ServedVersion,
         why: &str,
-        served: &ServedPlan,
+        route: &JudgedRoute,
     ) -> Result<AcceptedVersion, Unfit> {
         let closure = Some(why).filter(|_| version == ServedVersion::Closed);
         let overdraft = closure.map_or(Overdraft::None, |_| Overdraft::ForClosing);
@@ -460,14 +477,21 @@ impl RouteJudge<'_, '_> {
                 })
             }
         };
-        if let (Ok(ServedPlan::Route(plan)), ServedPlan::Route(served)) = (&planned, served)
+        if let (Ok(ServedPlan::Route(plan)), ServedPlan::Route(served)) = (&planned, &route.plan)
             && self.unchecked.is_some()
             && plan.serves_like(served)
         {
             // A change of a Gateway leaves most of its routes as they are.
             isolated = IsolatedConfig::default();
         }
-        let cost = meter.cost;
+        let text_bytes = route.charged_bytes(version);
+        let mut cost = meter.cost;
+        if cost == RouteCost::default() {
+            // It is for another controller.
+            effort.work[Commodity::Bytes] += text_bytes;
+        } else {
+            cost.own[Commodity::Bytes] += text_bytes;
+        }
         let checked = planned.and_then(|plan| {
             let needed = self.ledger.increase(&id.namespace, &cost);
             if needed.beyond(&room).is_some() {
@@ -480,7 +504,7 @@ impl RouteJudge<'_, '_> {
             Ok(plan)
         });
         match &checked {
-            Ok(_) => effort.accepted += cost.own,
+            Ok(_) => effort.work += cost.own,
             Err(_) => effort.wasted += cost.own,
         }
         checked.map(|plan| AcceptedVersion {
@@ -491,10 +515,14 @@ impl RouteJudge<'_, '_> {
     }
 }
 
-/// Returns the size of the Secrets and ConfigMaps that the plan of an Ingress reads and copies.
+/// Returns the cost of the Secrets and ConfigMaps that the plan of an Ingress reads and copies.
 fn copied_bytes(inputs: TranslationInputs<'_>, ingress: &ApiResource<IngressSpec>) -> usize {
     let class = ingresses::class_of(ingress);
-    let is_own = ingresses::is_own_class(inputs.settings, inputs.resources, class);
-    let references = ingresses::annotated_references(ingress).filter(|_| is_own);
-    references.map(|id| inputs.resources.bytes_of(&id)).sum()
+    if !ingresses::is_own_class(inputs.settings, inputs.resources, class) {
+        return 0;
+    }
+    let references = ingresses::annotated_references(ingress);
+    let copied: usize = references.map(|id| inputs.resources.bytes_of(&id)).sum();
+    let spec = &ingress.spec;
+    copied + spec.tls.len() * (TLS_ITEM_BYTES + spec.rules.len() * TLS_COMPARISON_BYTES)
 }

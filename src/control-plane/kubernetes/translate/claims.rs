@@ -12,6 +12,10 @@ use super::sites::wider_hosts;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::status::{Objection, Problems};
 
+/// Maximum number of hosts and wildcards that are withheld one by one. Beyond it, nothing of their
+/// namespace is served.
+const WITHHELD_MAX: usize = 32_768;
+
 /// The outcome of all claims.
 pub(super) struct HostRights<'t> {
     inputs: TranslationInputs<'t>,
@@ -33,9 +37,15 @@ impl<'t> HostRights<'t> {
         let mut silenced: HashSet<&str> = suspended.iter().map(|namespace| &**namespace).collect();
         // With the wider hosts, which would get their requests instead.
         let mut withheld: HashMap<&str, HashSet<String>> = HashMap::new();
+        let mut counts: HashMap<&str, usize> = HashMap::new();
         for (id, route) in admission.iter() {
             for host in &route.withheld {
-                silenced.extend(host.is_empty().then_some(&*id.namespace));
+                let count = counts.entry(&id.namespace).or_default();
+                *count += host.split('.').count();
+                if host.is_empty() || *count > WITHHELD_MAX {
+                    silenced.insert(&id.namespace);
+                    break;
+                }
                 let hosts = withheld.entry(&id.namespace).or_default();
                 hosts.extend(wider_hosts(host));
             }

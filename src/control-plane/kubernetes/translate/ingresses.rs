@@ -25,6 +25,9 @@ pub(super) const COPIED_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of paths for one host that a rejected Ingress closes one by one.
 const CLOSED_PATHS_MAX: usize = 16;
 
+/// Maximum number of Secrets in `tls` that a rejected Ingress uses.
+const CLOSED_CERTIFICATES_MAX: usize = 16;
+
 /// An Ingress that weir serves.
 pub(super) struct IngressPlan {
     pub(super) id: ResourceId,
@@ -66,7 +69,8 @@ pub(super) enum IngressPathKind {
 #[derive(Clone)]
 pub(super) struct NamedCertificate {
     pub(super) object: NeededObject,
-    names: CertifiedHosts,
+    /// Sorted.
+    pub(super) names: CertifiedHosts,
     /// The hosts for which an Ingress lists it.
     listed_for: BTreeSet<String>,
 }
@@ -85,6 +89,7 @@ impl IngressPlan {
             return None;
         }
         let annotations = IngressAnnotations::of(inputs.resources, ingress, rejection, problems);
+        let certificates_max = rejection.map_or(usize::MAX, |_| CLOSED_CERTIFICATES_MAX);
         let mut plan = IngressPlan {
             id: id.clone(),
             created: ingress.metadata.creation_timestamp.clone(),
@@ -93,7 +98,7 @@ impl IngressPlan {
             is_rejected: rejection.is_some(),
             rules: rules_of(&ingress.spec),
             has_tls: !ingress.spec.tls.is_empty(),
-            certificates: certificates_of(inputs.resources, ingress, problems),
+            certificates: certificates_of(inputs.resources, ingress, certificates_max, problems),
             references: references(ingress).into_iter().collect(),
             www_names: Vec::new(),
         };
@@ -253,10 +258,15 @@ impl NamedCertificate {
 
     /// Reports whether it is valid for a host. Its wildcards stand for one label.
     pub(super) fn covers(&self, host: &str) -> bool {
+        let has = |start: &str, rest: &str| {
+            let wanted = || start.bytes().chain(rest.bytes());
+            let names = &self.names;
+            names
+                .binary_search_by(|name| name.bytes().cmp(wanted()))
+                .is_ok()
+        };
         let parent = host.split_once('.').map(|(_, parent)| parent);
-        self.names
-            .iter()
-            .any(|name| **name == *host || parent.is_some() && name.strip_prefix("*.") == parent)
+        has("", host) || parent.is_some_and(|parent| has("*.", parent))
     }
 }
 
@@ -374,6 +384,7 @@ fn summarise(paths: &mut Vec<PlannedPath>) {
 fn certificates_of(
     resources: &Resources,
     ingress: &ApiResource<IngressSpec>,
+    count_max: usize,
     problems: &mut Vec<Objection>,
 ) -> Vec<NamedCertificate> {
     let mut hosts: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -383,7 +394,7 @@ fn certificates_of(
     }
     hosts.remove("");
     let mut certificates = Vec::new();
-    for (name, listed_for) in hosts {
+    for (name, listed_for) in hosts.into_iter().take(count_max) {
         let secret = ResourceKind::Secret.id(&ingress.id.namespace, name);
         match NamedCertificate::of(resources, &secret) {
             Ok(certificate) => certificates.push(NamedCertificate {

@@ -288,6 +288,7 @@ impl Translator {
             admission,
             ledger: &mut self.ledger,
             sizes: &self.regex_sizes,
+            costly: &mut plan.costly,
         };
         let addresses = servers::assign_addresses(&ingresses, &mut book, &mut plan.statuses);
         let problems = self.servers.attach(

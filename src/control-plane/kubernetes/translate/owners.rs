@@ -4,8 +4,9 @@
 //! the oldest resource that claims it, unless it overlaps with a host of another namespace: a
 //! wildcard and the hosts below it count as the same.
 //!
-//! A host that another namespace waits for is kept a little longer, so that its owner can delete a
-//! resource and create it again.
+//! A host is kept a little longer, so that its owner can delete a resource and create it again.
+//! That takes a host that was held for as long, or that another namespace waits for: otherwise a
+//! namespace could collect any number of them.
 //!
 //! Others may use a host too if its owner serves it through a listener that admits them, as the
 //! Gateway API demands, or if it is in `shared_hosts`.
@@ -25,7 +26,7 @@ use super::listeners::ListenerMode;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::specs::AllowedNamespaces;
 
-/// Time for which an owner keeps what it no longer claims, if another waits for it.
+/// Time for which an owner keeps what it no longer claims.
 const KEEP_FOR: Duration = Duration::from_secs(60);
 
 /// Something that only one can have.
@@ -85,6 +86,8 @@ struct Holding {
     guests: BTreeSet<Box<str>>,
     /// True if a claim was denied because of it in the last round.
     is_awaited: bool,
+    /// The time at which the owner got it, if it is a host.
+    host_since: Option<Duration>,
     /// `None` while the owner claims it.
     kept_until: Option<Duration>,
 }
@@ -296,9 +299,9 @@ impl HostOwners {
                 holding.kept_until = None;
                 return true;
             }
-            let until = holding
-                .kept_until
-                .or(is_awaited.then(|| self.now + KEEP_FOR));
+            let since = holding.host_since;
+            let is_kept = is_awaited || since.is_some_and(|since| since + KEEP_FOR <= self.now);
+            let until = holding.kept_until.or(is_kept.then(|| self.now + KEEP_FOR));
             holding.kept_until = until.filter(|until| *until > self.now);
             self.next_lapse = self.next_lapse.into_iter().chain(holding.kept_until).min();
             holding.kept_until.is_some()
@@ -377,12 +380,18 @@ impl HostOwners {
     }
 
     fn give(&mut self, claim: &HostClaim<'_>) {
+        let key = claim.claimed.key();
+        let before = self.held.get(&*key);
+        let before = before.filter(|holding| *holding.owner == *claim.claimant());
+        let since = before.and_then(|holding| holding.host_since);
+        let is_host = matches!(claim.claimed, Claimed::Host(_));
         let holding = Holding {
             owner: claim.claimant().into(),
             round: self.round,
+            host_since: since.or(is_host.then_some(self.now)),
             ..Holding::default()
         };
-        self.held.insert(claim.claimed.key().into(), holding);
+        self.held.insert(key.into(), holding);
         self.is_record_outdated = true;
     }
 }

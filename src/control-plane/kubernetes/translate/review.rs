@@ -20,6 +20,13 @@ const REMEMBERED_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of hosts of a site.
 const HOSTS_MAX: usize = 1024;
 
+/// Maximum number of variables and references to groups in a route or site. Each may stand for the
+/// whole head of a request.
+const VARIABLES_MAX: usize = 64;
+
+/// A path counts the square of its length divided by this, since all its beginnings are looked up.
+const PATH_SQUARES_PER_BYTE: usize = 256;
+
 /// The reason why a plan cannot be served.
 #[derive(Clone, Debug)]
 pub(super) enum Unfit {
@@ -100,6 +107,11 @@ impl<'r> CostMeter<'r> {
         }
     }
 
+    /// Adds the work of looking up all wildcards above a host, which each translation does.
+    pub(super) fn add_host(&mut self, host: &str) -> Result<(), Unfit> {
+        self.add(Commodity::Bytes, host.matches('.').count().pow(2))
+    }
+
     /// Adds entries that are in so many sites, and the groups and shard rules that they need.
     pub(super) fn add_entries<'e>(
         &mut self,
@@ -121,6 +133,10 @@ impl<'r> CostMeter<'r> {
 
     pub(super) fn add_keys(&mut self, keys: &Section, copies: usize) -> Result<(), Unfit> {
         self.add(Commodity::Bytes, bytes_of(keys) * copies)?;
+        if variables_in(keys) > VARIABLES_MAX {
+            let why = format!("a path has more than {VARIABLES_MAX} variables");
+            return Err(Unfit::Invalid(why));
+        }
         keys.iter()
             .try_for_each(|(key, value)| self.add_expressions(key, value, copies))
     }
@@ -136,6 +152,10 @@ impl<'r> CostMeter<'r> {
                     Err(Unfit::Invalid(format!("the expression {start:?} {what}")))
                 }
             },
+            Value::String(path) if key.starts_with("path") => {
+                let bytes = path.len().pow(2) / PATH_SQUARES_PER_BYTE;
+                self.add(Commodity::Bytes, bytes * copies)
+            }
             Value::Array(items) => items
                 .iter()
                 .try_for_each(|item| self.add_expressions(key, item, copies)),
@@ -262,6 +282,23 @@ pub(super) fn bytes_of(keys: &Section) -> usize {
     keys.iter()
         .map(|(key, value)| key.len() + of_value(value))
         .sum()
+}
+
+/// Returns at least the number of variables such as `{host}`, and of references such as `$1`.
+fn variables_in(keys: &Section) -> usize {
+    fn of_value(key: &str, value: &Value) -> usize {
+        match value {
+            Value::String(text) => {
+                let names = text.split('{').skip(1);
+                let names = names.filter(|rest| rest.starts_with(char::is_lowercase));
+                names.count() + text.matches('$').take_while(|_| key == "with").count()
+            }
+            Value::Array(items) => items.iter().map(|item| of_value(key, item)).sum(),
+            Value::Object(keys) => variables_in(keys),
+            _ => 0,
+        }
+    }
+    keys.iter().map(|(key, value)| of_value(key, value)).sum()
 }
 
 fn usage_of(path: &ObjectPath, object: &PlannedObject) -> Usage {

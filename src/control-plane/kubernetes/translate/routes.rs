@@ -72,6 +72,7 @@ impl RoutePlan {
             let selected = selected_listeners(inputs, route, reference, parent);
             for (position, hosts) in selected.iter().flatten() {
                 plan.join(parent, *position, hosts, |mode, port| {
+                    hosts.iter().try_for_each(|host| meter.add_host(host))?;
                     let identity = parent.identity(inputs);
                     let source = TrafficSource {
                         route: &route.id,

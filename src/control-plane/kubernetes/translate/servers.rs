@@ -27,6 +27,9 @@ use crate::objects::{NeededObject, PlannedObject, object_name, section};
 use crate::specs::{ApiResource, IngressSpec};
 use crate::status::{Objection, WantedStatuses};
 
+/// What a name in a certificate counts as. The node has an entry for each.
+const NAME_BYTES: usize = 32;
+
 /// What an Ingress costs on each of its hosts if it is alone there.
 pub(super) type HostUsages = BTreeMap<String, Usage>;
 
@@ -36,6 +39,8 @@ pub(super) struct HostAccounting<'a> {
     pub(super) admission: &'a RouteAdmission,
     pub(super) ledger: &'a mut Ledger,
     pub(super) sizes: &'a RegexSizes,
+    /// Gets the namespaces of large hosts that were planned again, however small the change was.
+    pub(super) costly: &'a mut BTreeSet<Arc<str>>,
 }
 
 #[derive(Default)]
@@ -413,14 +418,17 @@ impl<'s, 't> IngressPorts<'s, 't> {
 
 impl HostAccounting<'_> {
     fn surplus_of(
-        &self,
-        payer: &str,
+        &mut self,
+        payer: &Arc<str>,
         locations: &HostLocations,
         routes: &HostRoutes,
     ) -> Result<RouteCost, Unfit> {
         let mut paid = Usage::default();
         for plan in &locations.members {
             paid += self.admission.usage_of(&plan.id, &locations.host);
+        }
+        if self.ledger.is_costly(&paid) {
+            self.costly.insert(Arc::clone(payer));
         }
         let room = self.ledger.room(payer, Overdraft::None);
         let mut limit = room;
@@ -483,6 +491,12 @@ pub(super) fn review_alone(
     };
     meter.expect(Commodity::Routes, paths.max(plan.rules.len()))?;
     meter.expect(Commodity::Bytes, paths * copied + settings)?;
+    plan.hosts().try_for_each(|host| meter.add_host(host))?;
+    for certificate in &plan.certificates {
+        let usage = Usage::of(Commodity::Bytes, certificate.names.len() * NAME_BYTES);
+        let path = certificate.object.path.clone();
+        meter.cost.shared.insert(path, usage);
+    }
     let mut usages = HostUsages::new();
     for host in plan.rules.keys() {
         let locations = HostLocations::of(host, vec![Arc::clone(plan)], &mut Vec::new());

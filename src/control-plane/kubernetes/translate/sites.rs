@@ -514,11 +514,14 @@ fn reachable(entries: &[&Arc<MatchEntry>]) -> Vec<Arc<MatchEntry>> {
             PathCondition::Location(location) => (&location.paths[..], location.takes_all),
             path => (slice::from_ref(path), true),
         };
+        let methods = &[None, method][..=usize::from(method.is_some())];
+        let none = (&[][..], &[][..]);
+        let tests = &[none, others][..=usize::from(others != none)];
         let is_covered = |path: &PathCondition| {
             wider_paths(path, has_beginnings).any(|path| {
-                [None, method].into_iter().any(|method| {
-                    let mut wider = [(&[][..], &[][..]), others].into_iter();
-                    wider.any(|others| taken.contains(&(path, method, others)))
+                methods.iter().any(|method| {
+                    let mut wider = tests.iter();
+                    wider.any(|others| taken.contains(&(path, *method, *others)))
                 })
             })
         };
