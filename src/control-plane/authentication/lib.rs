@@ -23,7 +23,7 @@ use weir_config::Authentication;
 use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
 use weir_runtime::priority::lower_priority;
 
-use self::passwords::{HASHES_MAX, Passwords};
+use self::passwords::{HASHES_MAX, PasswordQueues};
 use self::services::{LOOKUPS_MAX, Services};
 
 /// Maximum number of questions that wait for the thread.
@@ -54,7 +54,7 @@ impl Authenticator for AuthService {
 fn start() -> io::Result<mpsc::Sender<AuthQuestion>> {
     let runtime = Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(HASHES_MAX + LOOKUPS_MAX)
+        .max_blocking_threads(PasswordQueues::COUNT * HASHES_MAX + LOOKUPS_MAX)
         .thread_name("weir-auth-slow")
         .on_thread_start(|| {
             let _ = lower_priority();
@@ -73,11 +73,11 @@ fn start() -> io::Result<mpsc::Sender<AuthQuestion>> {
 }
 
 async fn answer_all(mut questions: mpsc::Receiver<AuthQuestion>) {
-    let answering = Arc::new((Passwords::new(), Services::new()));
+    let answering = Arc::new((PasswordQueues::new(), Services::new()));
     while let Some(question) = questions.recv().await {
         let answering = Arc::clone(&answering);
         tokio::spawn(async move {
-            let (passwords, services) = &*answering;
+            let (queues, services) = &*answering;
             let AuthQuestion {
                 rules,
                 evidence,
@@ -89,6 +89,8 @@ async fn answer_all(mut questions: mpsc::Receiver<AuthQuestion>) {
                     services.ask(&rules, forward, &request).await
                 }
                 (Evidence::Password(attempt), _) => {
+                    let (hash, _) = rules.hash_of(&attempt.credentials.name);
+                    let passwords = queues.for_hash(hash);
                     passwords.verify(Arc::clone(&rules), attempt).await
                 }
                 (Evidence::Request(_), Authentication::Basic(_)) => AuthResult::Failed,

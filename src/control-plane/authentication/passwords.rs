@@ -27,7 +27,8 @@ use weir_balance::admission::client_limits::hash_of_customer;
 
 use super::md5_crypt;
 
-/// Maximum number of passwords hashed at one time, so that the workers keep most of the CPUs.
+/// Maximum number of passwords that a queue hashes at one time, so that the workers keep most of
+/// the CPUs.
 pub(super) const HASHES_MAX: usize = 2;
 
 /// Maximum number of passwords that are being hashed or are waiting to be hashed, and of requests
@@ -38,6 +39,11 @@ const WAITING_MAX: usize = 128;
 /// places are taken. Before that there is no limit, because many users may share an address.
 const WAITING_OF_CLIENT_MAX: usize = 2;
 
+/// Hashes with more work than this take over a tenth of a second. SHA-crypt hashes the password in
+/// each round, so a long one takes ten times as long.
+const QUICK_BCRYPT_COST_MAX: u32 = 10;
+const QUICK_SHA_ROUNDS_MAX: u32 = 10_000;
+
 /// How long a password waits if its client has tried many wrong ones.
 const SUSPICION: Duration = Duration::from_secs(1);
 
@@ -47,6 +53,28 @@ const SUSPECTED_MAX: usize = 1024;
 /// The passwords that are being hashed or are waiting to be hashed. Each has the hash of the client
 /// that sent it first, and the result: whether the password is right.
 type WaitingPasswords = BTreeMap<PasswordId, (u64, Arc<OnceCell<bool>>)>;
+
+/// One queue for quick hashes and one for slow ones, so that a site with slow hashes cannot keep
+/// the users of other sites waiting for minutes.
+pub(super) struct PasswordQueues([Passwords; PasswordQueues::COUNT]);
+
+impl PasswordQueues {
+    pub(super) const COUNT: usize = 2;
+
+    pub(super) fn new() -> PasswordQueues {
+        PasswordQueues(std::array::from_fn(|_| Passwords::new()))
+    }
+
+    pub(super) fn for_hash(&self, hash: &str) -> &Passwords {
+        let parameter = hash.split('$').nth(2).unwrap_or_default();
+        let exceeds = |text: &str, max| text.parse::<u32>().is_ok_and(|work| work > max);
+        let is_slow = match parameter.strip_prefix("rounds=") {
+            Some(rounds) => exceeds(rounds, QUICK_SHA_ROUNDS_MAX),
+            None => hash.starts_with("$2") && exceeds(parameter, QUICK_BCRYPT_COST_MAX),
+        };
+        &self.0[usize::from(is_slow)]
+    }
+}
 
 /// Verifies the passwords that clients of the node try.
 pub(super) struct Passwords {
@@ -342,6 +370,20 @@ mod tests {
         drop(busy);
         for result in waiting {
             assert!(matches!(result.await, Ok(AuthResult::Admitted(_))));
+        }
+    }
+
+    #[test]
+    fn slow_hashes_wait_apart_from_quick_ones() {
+        let queues = PasswordQueues::new();
+        for (hash, is_quick) in [
+            ("$2y$10$x", true),
+            ("$2y$11$x", false),
+            ("$6$12345678$x", true),
+            ("$6$rounds=656000$x", false),
+        ] {
+            let is_same = std::ptr::eq(queues.for_hash(hash), queues.for_hash(HASH));
+            assert_eq!(is_same, is_quick, "{hash}");
         }
     }
 
