@@ -13,8 +13,8 @@ use crate::{ObjectChange, Word, is_default};
 /// The response of `/v1/traffic`.
 #[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
 pub struct Traffic {
-    /// Length of the time that the rates cover: 10 to 12 seconds, or less after a change of the
-    /// configuration and when nobody has asked for a while.
+    /// Length of the time that the rates cover: about 10 seconds. It is shorter at first and after
+    /// a change of the configuration, and longer if requests to this endpoint are rare.
     pub seconds: f64,
     pub total: TrafficSample,
     pub listeners: Vec<ListenerTraffic>,

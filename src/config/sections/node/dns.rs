@@ -38,8 +38,8 @@ choices! {
     pub enum DnsResolver {
         /// /etc/hosts, then the servers of /etc/resolv.conf; both are read again when they change.
         Dns = "dns",
-        /// getaddrinfo, with every module of nsswitch.conf. It reports no TTL, so names are
-        /// resolved again after refresh.
+        /// getaddrinfo, with the modules of nsswitch.conf; the static binary loads none. It reports
+        /// no TTL, so names are resolved again after refresh.
         System = "system",
     }
 }
