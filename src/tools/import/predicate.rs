@@ -176,11 +176,7 @@ impl Predicate {
         }
         match attribute {
             Attribute::Method if !are_exact => {
-                patterns = METHODS
-                    .into_iter()
-                    .filter(|method| patterns.iter().any(|pattern| pattern.matches(method)))
-                    .map(|method| Pattern::Exact(method.to_owned()))
-                    .collect();
+                patterns = matching_methods(&patterns);
             }
             Attribute::Path if patterns.contains(&Pattern::Prefix("/".to_owned())) => {
                 return Predicate::constant(true);
@@ -353,6 +349,23 @@ impl Predicate {
             }
         }
     }
+}
+
+/// Returns the methods that match, among the usual ones and those that the patterns name.
+fn matching_methods(patterns: &[Pattern]) -> Vec<Pattern> {
+    let texts: Vec<String> = patterns.iter().map(Pattern::text).collect();
+    let is_separator = |c: char| !c.is_ascii_uppercase() && c != '-' && c != '_';
+    let words = texts.iter().flat_map(|text| text.split(is_separator));
+    let mut others: Vec<&str> = words
+        .filter(|word| !word.is_empty() && !METHODS.contains(word))
+        .collect();
+    others.sort_unstable();
+    others.dedup();
+    let methods = METHODS.into_iter().chain(others);
+    methods
+        .filter(|method| patterns.iter().any(|pattern| pattern.matches(method)))
+        .map(|method| Pattern::Exact(method.to_owned()))
+        .collect()
 }
 
 /// Splits an expression at its first `(?!...)`: what is before, in and after it.

@@ -67,7 +67,7 @@ pub const EXCUSES: &[Excuse] = &[
         },
     },
     Excuse {
-        note: "weir tests every value of a list",
+        note: "the condition matches when any of them does",
         covers: |difference| {
             let values = difference.request.values("x-role");
             values.len() > 1 || values.iter().any(|value| value.contains(','))

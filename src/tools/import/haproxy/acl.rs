@@ -687,7 +687,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
     }
 }
 
-const ALL_VALUES: &str = "weir tests every value of a list, where HAProxy takes only one";
+const ALL_VALUES: &str = "if the request has several values for this header, cookie or parameter, \
+    the condition matches when any of them does; HAProxy tests only one";
 
 /// Parses the expression of an ACL, whose fetch may end with a match method, as `path_beg` does.
 fn acl_sample(expression: &str) -> (Sample, MatchMethod) {

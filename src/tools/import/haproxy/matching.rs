@@ -267,6 +267,12 @@ impl AclComparison {
         if sample.fetch == Fetch::Url {
             place.report.different_everywhere(ABSOLUTE_TARGETS);
         }
+        if sample.fetch == Fetch::Method && (self.ignores_case || self.method != MatchMethod::Exact)
+        {
+            let text = "weir compares the method with a list of names in upper case, so a method \
+                        such as \"post\" does not match";
+            place.report.different(place.from, text);
+        }
         let argument = &sample.call.argument;
         // A second argument selects one occurrence or another separator.
         let name = Some(argument).filter(|name| !name.is_empty() && !name.contains(','));

@@ -80,6 +80,7 @@ impl<'a> HaproxyParser<'a> {
             return Ok(());
         }
         self.expand(&mut directive, &have_variables);
+        self.resolve_env_tests(&mut directive);
         if directive.words.iter().map(String::len).sum::<usize>() > LINE_BYTES_MAX {
             return Err(format!("{file}:{line}: this line is too long"));
         }
@@ -119,6 +120,24 @@ impl<'a> HaproxyParser<'a> {
                 directive.expand(index, is_variable_name, lookup, self.report);
             } else if has_address || directive.words[index].contains("${") {
                 directive.expand(index, is_upper_case, lookup, self.report);
+            }
+        }
+    }
+
+    /// Replaces `env(NAME)` at the beginning of an ACL with a constant, if the variable is set.
+    fn resolve_env_tests(&self, directive: &mut OldDirective) {
+        let is_acl = directive.name() == "acl";
+        for index in 1..directive.words.len() {
+            if (is_acl && index == 2 || directive.word(index - 1) == "{")
+                && let Some(call) = directive.word(index).strip_prefix("env(")
+                && let Some((name, converters)) = call.split_once(')')
+                && let Some(value) = self.value(name)
+                && !value.contains(['(', ')', ','])
+            {
+                let text = "weir uses the values that the environment variables had during the \
+                            import; import again when they change";
+                self.report.different(directive.id, text);
+                directive.words[index] = format!("str({value}){converters}");
             }
         }
     }

@@ -54,12 +54,21 @@ pub(super) fn after_passing<'a>(
 ) -> RequestPlace<'a> {
     let destination = place.outside().enter(next);
     let has_error_pages = !destination.scope.error_pages().is_empty();
-    let may_be_left = descendants(&next.block.block).iter().any(|directive| {
-        directive.name() == "rewrite" || directive.name() == "return" && has_error_pages
+    let headers = destination.scope.all("proxy_set_header grpc_set_header");
+    let steps = descendants(&next.block.block);
+    let hides_headers = steps.iter().any(|step| match step.name() {
+        "rewrite" => true,
+        "return" => has_error_pages,
+        "set" => {
+            let mut values = headers.iter().map(|header| header.word(2));
+            step.word(2).contains('$')
+                && values.any(|value| value.contains(step.word(1).trim_start_matches('$')))
+        }
+        _ => false,
     });
     let mut passed = place.clone();
-    // The keys for authentication also set its headers, so they must know the last location.
-    if may_be_left || !matches!(destination.content(), PlaceContent::Proxy(_)) {
+    // The keys for authentication also set its headers, so they must know the final ones.
+    if hides_headers || !matches!(destination.content(), PlaceContent::Proxy(_)) {
         for set in place.scope.all("auth_request_set") {
             let unknown = RequestVariable::Unknown.into();
             passed.scope.variables.define(set.word(1), unknown, None);

@@ -86,6 +86,11 @@ impl<'a> RequestPlace<'a> {
         self.locations.last().copied()
     }
 
+    pub(super) fn is_named(&self) -> bool {
+        let location = self.location();
+        location.is_some_and(|location| matches!(location.kind, LocationKind::Named))
+    }
+
     /// Returns the innermost location, or else the server.
     pub(super) fn block(&self) -> &'a OldDirective {
         self.location()

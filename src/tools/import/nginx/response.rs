@@ -148,7 +148,7 @@ pub(super) fn changes<'a>(
     let mut rules = Vec::from_iter(error_pages(import, place, status, &mut keys));
     compression(scope, &mut keys);
     expiry(scope, &mut keys);
-    body_limits(scope, &mut keys, place.id());
+    body_limits(place, &mut keys);
     for directive in scope.at_all_levels("more_clear_headers") {
         for name in directive.rest(1) {
             let name = name.trim_end_matches(':').to_ascii_lowercase();
@@ -276,13 +276,38 @@ fn page_file<'a>(
     (directive.id == root.id && !has_steps).then_some(file)
 }
 
-fn body_limits(scope: &NginxScope<'_>, keys: &mut TomlKeys, block: DirectiveId) {
+/// Returns the limit for the `Content-Length` of a request at a place, and its origin.
+///
+/// nginx checks it each time that a path matches a location, and so never in a named one.
+pub(super) fn body_limit(place: &RequestPlace<'_>) -> (u64, DirectiveId) {
+    let own = own_body_limit(place);
+    let earlier = place.scope.history.body_limit;
+    earlier
+        .filter(|earlier| earlier.0 < own.0 || place.is_named() && earlier.0 > own.0)
+        .unwrap_or(own)
+}
+
+fn own_body_limit(place: &RequestPlace<'_>) -> (u64, DirectiveId) {
     const DEFAULT_BYTES: u64 = 1 << 20;
-    let (limit, from) = match scope.find("client_max_body_size") {
-        Some(own) => (scope.report.read(own.id, bytes(own.word(1))), own.id),
-        None => (Some(DEFAULT_BYTES), block),
+    let Some(own) = place.scope.find("client_max_body_size") else {
+        return (DEFAULT_BYTES, place.id());
     };
-    if let Some(limit @ 1..) = limit {
+    let limit = bytes(own.word(1)).filter(|limit| *limit > 0);
+    (limit.unwrap_or(u64::MAX), own.id)
+}
+
+fn body_limits(place: &RequestPlace<'_>, keys: &mut TomlKeys) {
+    let scope = &place.scope;
+    if let Some(own) = scope.find("client_max_body_size") {
+        scope.report.read(own.id, bytes(own.word(1)));
+    }
+    let (limit, from) = body_limit(place);
+    if limit > own_body_limit(place).0 {
+        let text = "this limit also applies to chunked bodies; for those, nginx uses the lower \
+                    limit of the named location";
+        scope.report.different(from, text);
+    }
+    if limit < u64::MAX {
         keys.set(Key::LimitsBodyBytes, size(limit), from);
     }
     let pauses = ["client_body_timeout", "send_timeout"]

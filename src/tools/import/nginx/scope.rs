@@ -36,6 +36,8 @@ pub(super) struct RequestHistory {
     pub(super) has_error_page: bool,
     /// It has passed the `auth_basic` of an earlier location.
     pub(super) has_password: bool,
+    /// The lowest `client_max_body_size` of the locations that its path has matched, in bytes.
+    pub(super) body_limit: Option<(u64, DirectiveId)>,
 }
 
 /// What the translation finds out about a server as a whole.

@@ -22,6 +22,9 @@ use crate::routes::{ProxyRule, RuleEffect};
 /// Maximum number of rewrites and internal redirects of a request.
 const REDIRECTS_MAX: usize = 4;
 
+/// Maximum number of ways from one named location to another in a server. Each is translated anew.
+const FURTHER_JUMPS_MAX: usize = 256;
+
 /// A directive of nginx's rewrite module, in the order of execution.
 #[derive(Clone, Copy)]
 enum RewriteStep<'a> {
@@ -57,6 +60,7 @@ struct RequestProgress<'a> {
 
 struct ServerRules<'a, 'i> {
     import: &'i mut NginxImport<'a>,
+    jumps_left: usize,
 }
 
 /// Returns the rules for all requests to a server.
@@ -69,7 +73,11 @@ pub(super) fn rules<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>) 
         is_path_final: false,
         redirects: 0,
     };
-    let mut rules = ServerRules { import }.run(&steps(place.server()), progress);
+    let mut server = ServerRules {
+        import,
+        jumps_left: FURTHER_JUMPS_MAX,
+    };
+    let mut rules = server.run(&steps(place.server()), progress);
     if place.scope.server().depends_on_newlines.get() {
         rules.insert(0, newline_rule(import, place));
     }
@@ -340,7 +348,8 @@ impl<'a> ServerRules<'a, '_> {
         choice: &LocationChoice<'a>,
         before: &RequestProgress<'a>,
     ) -> Vec<ProxyRule> {
-        let progress = before.at(choice);
+        let mut progress = before.at(choice);
+        progress.place.scope.history.body_limit = Some(response::body_limit(&progress.place));
         let place = &progress.place;
         let block = choice.location.block;
         for location in choice.parents.iter().chain([&choice.location]) {
@@ -392,6 +401,9 @@ impl<'a> ServerRules<'a, '_> {
         location: LocationBlock<'a>,
         before: &RequestProgress<'a>,
     ) -> Option<Vec<ProxyRule>> {
+        if before.place.is_named() {
+            self.jumps_left = self.jumps_left.checked_sub(1)?;
+        }
         let progress = RequestProgress {
             redirects: before.redirects + 1,
             ..before.clone()
@@ -414,7 +426,12 @@ impl<'a> ServerRules<'a, '_> {
         let history = &mut redirected.place.scope.history;
         history.has_error_page = !place.scope.is_set_to("recursive_error_pages", "on");
         let mut matching = pages.iter().filter(|page| page.has(directive.word(1)));
-        if let Some(page) = matching.next().filter(|_| directive.words.len() == 2)
+        // nginx sends a lower status as it is, and closes the connection for these three.
+        let status = directive.word(1).parse::<u16>().unwrap_or(0);
+        let is_error = status >= 400 && ![408, 444, 499].contains(&status);
+        if let Some(page) = matching
+            .next()
+            .filter(|_| is_error && directive.words.len() == 2)
             && let [.., equals, name] = &page.words[..]
             && equals == "="
             && let Some(location) = LocationBlock::named(place.server(), name)
@@ -545,7 +562,7 @@ impl<'a> ServerRules<'a, '_> {
                     scope.report.different(files.id, text);
                 }
                 rules.extend(self.jump(location, &passed).unwrap_or_else(|| {
-                    let text = format!("redirects to itself; these requests get {CLOSED}");
+                    let text = format!("too many internal redirects; these requests get {CLOSED}");
                     scope.report.missing(files.id, text);
                     vec![ProxyRule::finish(answer(CLOSED, files.id), files.id)]
                 }));

@@ -488,3 +488,23 @@ fn routes(rules: &str) -> Vec<TomlSection> {
     });
     sections
 }
+
+#[test]
+fn test_of_an_environment_variable_is_decided_by_the_import() {
+    let case = Case::of(&with_rules(
+        "acl is_usual env(PORT) -m str 80
+         use_backend c if is_usual
+         use_backend b if { path /b } { env(PORT) -m bool }
+         http-request deny if { path /c } { env(UNSET) -m bool }",
+    ));
+    case.expect("/ => a\n/b => b\n/c => 403");
+    assert_eq!(case.listed("Different"), [5, 7]);
+    assert_eq!(case.listed("Missing"), [8]);
+}
+
+#[test]
+fn method_that_is_compared_without_case_is_reported() {
+    let case = Case::of(&with_rules("http-request deny if { method,lower post }"));
+    case.expect("POST / => 403");
+    assert_eq!(case.listed("Different"), [5]);
+}

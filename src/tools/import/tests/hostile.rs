@@ -63,6 +63,18 @@ fn independent_changes_do_not_multiply_without_bound() {
 }
 
 #[test]
+fn named_locations_that_redirect_to_each_other_do_not_multiply_without_bound() {
+    let steps: String = ('A'..='T')
+        .map(|letter| format!("if ($request_method = M{letter}) {{ return 418; }}"))
+        .collect();
+    let case = Case::of(&format!(
+        "server {{ recursive_error_pages on; error_page 418 = @a; location / {{ return 418; }}
+            location @a {{ {steps} proxy_pass http://app; }} }}"
+    ));
+    case.expect("/ => app\nMG / => 418");
+}
+
+#[test]
 fn text_cannot_break_out_of_a_value_or_a_comment() {
     let case = Case::of("server { location \"/a\n[admin]\" { return 200 \"'\\\"\n[admin]\"; } }");
     assert!(case.imported.config.unwrap().admin.is_none());

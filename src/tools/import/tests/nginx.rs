@@ -3,6 +3,7 @@
 use weir_fixtures::certificates::Authority;
 
 use super::Case;
+use crate::document::size;
 
 pub(super) const LOCATIONS: &str = r"server {
     location / { proxy_pass http://root; }
@@ -508,4 +509,55 @@ fn placeholder_that_no_request_reaches_is_left_out_even_behind_another() {
     );
     let placeholders = case.imported.text().matches("placeholder-").count();
     assert_eq!(placeholders, 1, "{}", case.all());
+}
+
+#[test]
+fn client_cannot_forge_a_header_that_gets_its_value_through_set() {
+    let case = with_service(
+        "location / { auth_request /verify; auth_request_set $user $upstream_http_x_id;
+            try_files /dev/null @app; }
+         location @app { set $copy $user;
+            proxy_set_header X-User $copy; proxy_pass http://app; }",
+    );
+    let text = case.imported.text().to_lowercase();
+    assert!(text.contains("remove_header = [\"x-user\"]"), "{text}");
+    assert!(case.listed("Missing").contains(&6), "{}", case.all());
+}
+
+#[test]
+fn body_limit_of_the_first_location_follows_the_request() {
+    for (bytes, step) in [
+        (2048, "try_files /dev/null @app"),
+        (2048, "error_page 418 = @app; return 418"),
+        (2048, "rewrite ^ /app last"),
+        (7 << 20, "try_files /dev/null @app"),
+    ] {
+        let case = Case::of(&format!(
+            "server {{ location /a/ {{ client_max_body_size {bytes}; {step}; }}
+                location /app {{ proxy_pass http://app; }}
+                location @app {{ proxy_pass http://app; }} }}"
+        ));
+        let text = case.imported.text();
+        let mut routes = text.split("\n\n");
+        let route = routes.find(|route| route.contains("path_prefix = [\"/a/\"]"));
+        assert!(route.unwrap().contains(&size(bytes)), "{text}");
+    }
+}
+
+#[test]
+fn error_page_does_not_catch_a_closed_connection() {
+    Case::of(
+        "server { error_page 304 418 444 = @app; location @app { proxy_pass http://app; }
+            location /a { return 304; } location /b { return 418; } location /c { return 444; } }",
+    )
+    .expect("/a => 304\n/b => app\n/c => 403");
+}
+
+#[test]
+fn expression_can_name_an_unusual_method() {
+    Case::of(
+        "server { if ($request_method ~ ^(PUT|MKCALENDAR)$) { return 403; }
+            location / { proxy_pass http://app; } }",
+    )
+    .expect("PUT / => 403\nMKCALENDAR / => 403\n/ => app");
 }
