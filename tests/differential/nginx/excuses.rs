@@ -58,6 +58,15 @@ pub const EXCUSES: &[Excuse] = &[
         covers: |difference| addresses(difference).is_some_and(|(old, new)| old == new),
     },
     Excuse {
+        note: "a map whose regex matches first replaces or empties $1",
+        covers: |difference| {
+            addresses(difference).is_some_and(|(old, new)| {
+                let mut kept = new.chars();
+                old.chars().all(|one| kept.any(|other| other == one))
+            })
+        },
+    },
+    Excuse {
         note: "nginx drops the query of the request",
         covers: |difference| difference.aspect == Aspect::Target && adds_query(difference),
     },

@@ -102,7 +102,8 @@ pub(super) fn assignments(
     let is_set_per_request = !acls.is_tcp && !lines.all(is_per_connection);
     let initial = match name.split('.').next() {
         Some("proc") => return of_process(acls, writers, rule),
-        Some("req") if is_response => return Vec::new(),
+        // Out of its scope, HAProxy 3.2 gives a variable not even its default.
+        Some("req") if is_response => return unknown(),
         // An earlier request on the connection may have left a value.
         Some("sess") if is_set_per_request => unknown(),
         Some("sess" | "txn" | "req") => Vec::new(),

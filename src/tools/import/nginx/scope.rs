@@ -74,6 +74,7 @@ impl<'a> NginxScope<'a> {
 
     pub(super) fn enter(&self, block: &'a [OldDirective]) -> NginxScope<'a> {
         let mut inner = self.clone();
+        inner.variables.enter(block);
         let settings = block.iter().filter(|directive| {
             !matches!(
                 directive.name(),

@@ -3,7 +3,7 @@
 //! A variable has cases, and the first one whose condition holds gives its value. That describes
 //! `map`, `geo` and a `set` inside an `if` alike.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use super::condition::{self, ValueTest};
@@ -32,6 +32,8 @@ pub(super) struct ScopeVariables<'a> {
     assigned: Rc<HashMap<String, Rc<AssignedValue>>>,
     /// The values of `$1` and so on; `None` if they are unknown.
     groups: Option<Rc<[WordValue]>>,
+    /// Whether a block around this point uses a `map` with a regex, whose match replaces `$1`.
+    has_regex_map: bool,
     /// `$uri`.
     path: WordValue,
     query: QueryState,
@@ -91,9 +93,37 @@ impl<'a> ScopeVariables<'a> {
             maps: Rc::new(maps.collect()),
             assigned: Rc::default(),
             groups: None,
+            has_regex_map: false,
             path: RequestVariable::Path.into(),
             query: QueryState::Original,
         }
+    }
+
+    /// Notes which maps the directives of a block use.
+    pub(super) fn enter(&mut self, block: &[OldDirective]) {
+        let own = block
+            .iter()
+            .filter(|directive| !matches!(directive.name(), "server" | "location" | "map"));
+        self.has_regex_map = self.has_regex_map || self.reach_regex_map(own.collect());
+    }
+
+    fn reach_regex_map<'d>(&'d self, mut directives: Vec<&'d OldDirective>) -> bool {
+        let mut seen = HashSet::new();
+        while let Some(directive) = directives.pop() {
+            directives.extend(&directive.block);
+            for piece in directive.words.iter().flat_map(|word| pieces(word)) {
+                if let WordPiece::Variable(name, _) = piece
+                    && let Some(&map) = self.maps.get(&variable_name(name))
+                    && seen.insert(variable_name(name))
+                {
+                    if map.block.iter().any(|key| key.name().starts_with('~')) {
+                        return true;
+                    }
+                    directives.push(map);
+                }
+            }
+        }
+        false
     }
 
     pub(super) fn path(&self) -> &WordValue {
@@ -292,6 +322,11 @@ impl<'s, 'a> WordEvaluation<'s, 'a> {
             return cases;
         }
         if let Ok(number) = name.parse::<usize>() {
+            if scope.variables.has_regex_map && scope.variables.groups.is_some() {
+                let text = "in nginx, a map whose regex matches first replaces or empties $1 to \
+                            $9; weir keeps the groups of the path";
+                scope.report.different(self.from, text);
+            }
             return match &scope.variables.groups {
                 Some(groups) => only(groups.get(number).cloned().unwrap_or_default()),
                 None => unknown(),

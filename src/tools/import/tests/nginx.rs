@@ -561,3 +561,19 @@ fn expression_can_name_an_unusual_method() {
     )
     .expect("PUT / => 403\nMKCALENDAR / => 403\n/ => app");
 }
+
+#[test]
+fn group_that_a_map_may_overwrite_is_reported() {
+    let is_reported = |condition: &str| {
+        let case = Case::of(&format!(
+            "map $uri $script {{ ~js$ 1; }} map $script $nested {{ 1 1; }}
+            map $uri $root {{ / 1; }}
+            server {{ location ~ ^/a/(.*) {{ if ({condition}) {{ set $x 1; }}
+                return 301 /b/$1; }} }}"
+        ));
+        case.all().contains("replaces or empties $1")
+    };
+    assert!(is_reported("$script"));
+    assert!(is_reported("$nested"));
+    assert!(!is_reported("$root"));
+}
