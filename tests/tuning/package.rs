@@ -28,6 +28,7 @@ fn packages_install_serve_upgrade_and_go_without_a_trace() {
     for file in [
         "/usr/bin/weir",
         "/usr/lib/systemd/system/weir.service",
+        "/usr/share/doc/weir/LICENSE",
         "/usr/share/man/man1/weir.1.gz",
         "/usr/share/zsh/site-functions/_weir",
     ] {

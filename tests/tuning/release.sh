@@ -55,4 +55,13 @@ helm lint --strict "weir-$version.tgz"
 helm template "weir-$version.tgz" --kube-version 1.34 | grep -F "image: \"weir:$version\""
 python3 -c 'import json, sys; assert json.load(sys.stdin)["properties"]["site"]' <"weir-$version-schema.json"
 tar -tf "weir-$version-manual.tar.gz" "weir-$version-manual/index.html"
+
+echo "== licence"
+has_licence() { grep -F "TERMS AND CONDITIONS FOR USE" >/dev/null; }
+for folder in "$work" "$work/rpm/usr/share/doc/weir" "$work/bundle/rootfs/usr/share/doc/weir"; do
+    has_licence <"$folder/LICENSE"
+done
+dpkg-deb --fsys-tarfile "$deb" | tar -xO ./usr/share/doc/weir/LICENSE | has_licence
+tar -xOf "weir-$version.tgz" weir/LICENSE | has_licence
+tar -xOf "weir-$version-manual.tar.gz" "weir-$version-manual/LICENSE" | has_licence
 echo "== passed"
