@@ -48,6 +48,13 @@ def certificate_in(workdir):
     return path
 
 
+def tls_library(command):
+    """Names the library of a peer, on which the cost of a handshake depends more than on the proxy."""
+    output = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
+    found = re.findall(r"(?:OpenSSL|AWS-LC|LibreSSL|wolfSSL) \d[\w.]*|BoringSSL", output)
+    return f" with {found[-1]}" if found else ""
+
+
 def template_of(scenario):
     return "l4" if scenario.kind == "l4" else "l7"
 
@@ -95,7 +102,7 @@ class Haproxy:
     tool = "haproxy"
 
     def version(self):
-        return first_line_of([self.binary, "-v"]).partition(" - ")[0]
+        return first_line_of([self.binary, "-v"]).partition(" - ")[0] + tls_library([self.binary, "-vv"])
 
     def variants(self, scenario):
         """Splicing helps only with some sizes, so both ways run and the better one counts."""
@@ -136,7 +143,8 @@ class Nginx:
     tool = "nginx"
 
     def version(self):
-        return first_line_of([self.binary, "-v"]).removeprefix("nginx version: ")
+        version = first_line_of([self.binary, "-v"]).removeprefix("nginx version: ")
+        return version + tls_library([self.binary, "-V"])
 
     def variants(self, scenario):
         """Large bodies also run with large buffers, and the better result counts."""

@@ -109,10 +109,11 @@ def run_h2load(bench, port, scenario, seconds):
     except subprocess.TimeoutExpired:
         # h2load never ends if a connection is still being opened when the time is over.
         return {"requests": 0, "seconds": seconds, "errors": 0}
-    found = re.search(r"(\d+) succeeded, (\d+) failed", output)
+    found = re.search(r"(\d+) succeeded, (\d+) failed.* (\d+) 3xx.*\((\d+)\) data", output, re.DOTALL)
     if not found or "Application protocol: h2" not in output:
         raise BenchError(f"h2load did not use HTTP/2: {output[-500:]}")
-    return {"requests": int(found[1]), "seconds": seconds, "errors": int(found[2])}
+    requests, errors, redirects, size = map(int, found.groups())
+    return {"requests": requests, "seconds": seconds, "errors": errors, "status_errors": redirects, "bytes": size}
 
 
 def run_http3(bench, port, scenario, seconds):
@@ -134,6 +135,7 @@ def run_weir_bench(bench, options, scenario, seconds):
     return {
         "requests": requests["answered"],
         "seconds": report["seconds"],
+        "bytes": report["bytes"]["received"],
         "p50_us": report["latency_us"].get("p50"),
         "p99_us": report["latency_us"].get("p99"),
         "errors": sum(errors) + (connections["closed_idle"] if scenario.streams == 0 else 0),

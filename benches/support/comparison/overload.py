@@ -31,7 +31,7 @@ def compare(bench, contestants, rounds):
     rows = []
     for label, settings, calm in SCENARIOS:
         served = Row(label, "% of the others served", more_is_better=True)
-        latency = Row(label, "their median latency, ms")
+        latency = Row(label, "median latency of those served, ms")
         useful = Row(label, "useful responses a second", more_is_better=True)
         seconds = 14 * bench.seconds
         for seed in range(rounds):

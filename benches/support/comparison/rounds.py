@@ -122,7 +122,11 @@ def rows_of(scenario, proxies, faults):
     marks = [turn["disturbed"] for own in turns.values() for turn in own]
     # A median withstands a few disturbed turns.
     is_disturbed = 4 * sum(marks) > len(marks)
-    remark = f"other programs disturbed {sum(marks)} of {len(marks)} turns" if is_disturbed else ""
+    remarks = [f"other programs disturbed {sum(marks)} of {len(marks)} turns"] * is_disturbed
+    for name, own in turns.items():
+        if empty := sum(not turn["cpu_us"] for turn in own):
+            remarks.append(f"{name} served nothing in {empty} of {len(own)} turns")
+    remark = "; ".join(remarks)
     if scenario.load == "bulk":
         return [row("ms of CPU", "cpu_us", 1000)]
     rows = [row("µs of CPU per request", "cpu_us")]

@@ -20,7 +20,7 @@ from .proxies import ADMIN_PORT, GROUPS, PORT, TUNNEL_PORT, WAYS
 
 SITES = 5_000
 SINGLE_CHANGES = 3
-# nginx keeps a worker of 150 MB for each.
+# The peers keep a process for each.
 TUNNELS = 20
 REQUESTS_PER_SECOND = 2_000
 LIVE_SECONDS_MAX = 30
@@ -64,7 +64,7 @@ def result_of(traffic):
     result = json.loads(traffic.communicate(timeout=4 * LIVE_SECONDS_MAX)[0])
     requests = result["requests"]
     statuses = (count for code, count in requests["statuses"].items() if code not in ("0", "200"))
-    failed = sum(requests["errors"].values()) + requests["unsent"] + sum(statuses)
+    failed = sum(requests["errors"].values()) + requests["unsent"] + requests["unfinished"] + sum(statuses)
     return result["latency_us"]["p99"] / 1000, failed
 
 
@@ -99,10 +99,16 @@ def memory_with_tunnels(proxy):
             if not client.recv(4096).startswith(b"HTTP/1.1 101"):
                 raise BenchError("it opens no tunnel")
             seconds_to_add(proxy, f"tunnel{number}.example")
-        processes = cpu.process_tree(proxy.process.pid)
-        lines = (Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in processes)
-        kib = sum(int(text.partition("\nPss:")[2].split()[0]) for text in lines if text)
-        return kib / 1024
+        return sum(map(proportional_kib, cpu.process_tree(proxy.process.pid))) / 1024
+
+
+def proportional_kib(pid):
+    """Returns 0 for a process that has just ended, as the old ones of a reload do."""
+    try:
+        text = Path(f"/proc/{pid}/smaps_rollup").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return 0
+    return int(text.partition("\nPss:")[2].split()[0]) if text else 0
 
 
 def compare(bench, contestants, rounds):

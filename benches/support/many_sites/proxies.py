@@ -131,22 +131,25 @@ class HaproxyApi(HaproxyReload):
 
 
 class Nginx(Proxy):
+    """It has a map, like HAProxy. A `server` for each site would take many times the time and memory."""
+
     def command(self):
         return [self.program, "-p", self.folder, "-e", "stderr", "-c", self.file]
 
     def text(self):
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         head = f"""daemon off; worker_processes 1; pid pid; events {{ }}
-http {{ access_log off; server_names_hash_max_size 32768; server_names_hash_bucket_size 128;
+http {{ access_log off; map_hash_max_size 32768; map_hash_bucket_size 128;
 {" ".join(f"{kind}_temp_path {kind};" for kind in kinds)}
 keepalive_requests 1000000; keepalive_min_timeout 1s; proxy_http_version 1.1; proxy_read_timeout 1h;
 proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection;
-server {{ listen 127.0.0.1:{PORT} default_server; return 404; }}
+server {{
+    listen 127.0.0.1:{PORT};
+    if ($group = "") {{ return 404; }}
+    location / {{ proxy_pass http://$group; }}
+}}
 """
-        sites = (
-            f"server {{ listen 127.0.0.1:{PORT}; server_name {host}; location / {{ proxy_pass http://{to}; }} }}\n"
-            for host, to in self.sites.items()
-        )
+        sites = ["map $host $group {\n", *(f"{host} {to};\n" for host, to in self.sites.items()), "}\n"]
         backends = (
             f"upstream {name} {{ {' '.join(f'server {it};' for it in addresses)} keepalive 32; }}\n"
             for name, addresses in self.groups.items()

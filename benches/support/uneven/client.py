@@ -3,7 +3,7 @@
 Run as a program with one JSON argument, {"ports", "begin_port", "rate", "work_ms", "warm",
 "seconds", "seed"}; prints {port: [[response time in ms, status], ...]} of the requests after the
 warm-up. All ports get the same requests at the same moments. A time counts from when the request
-was due, so it includes any wait in the client.
+was due, so it includes any wait in the client; "late_ms" is the mean of that wait.
 """
 
 import asyncio
@@ -21,9 +21,11 @@ class Port:
         self.port = port
         self.free = []
         self.results = []
+        self.waits = []
 
     async def ask(self, due, work, counts):
         loop = asyncio.get_running_loop()
+        self.waits.append(loop.time() - due)
         try:
             status = await asyncio.wait_for(self.exchange(work), TIMEOUT_SECONDS)
         except (OSError, asyncio.TimeoutError, asyncio.IncompleteReadError, ValueError):
@@ -65,7 +67,8 @@ async def run(plan):
             tasks.add(task)
             task.add_done_callback(tasks.discard)
     await asyncio.gather(*tasks)
-    print(json.dumps({port.port: port.results for port in ports}))
+    late_ms = 1000 * sum(ports[-1].waits) / len(ports[-1].waits)
+    print(json.dumps({"late_ms": late_ms} | {port.port: port.results for port in ports}))
 
 
 if __name__ == "__main__":

@@ -22,6 +22,8 @@ SLOTS = 4
 WORK_MS = 50
 FIRST_BACKEND_PORT = 9301
 FOREVER = 1e9
+# A client that is later than this on average hides the differences between the proxies.
+LATE_MS_MAX = WORK_MS / 10
 
 
 def slow_spells():
@@ -50,7 +52,10 @@ def compare(bench, contestants, rounds):
         faults = {}
         mean, tail = (Row(label, unit, faults=faults) for unit in ("mean, ms", "p99, ms"))
         for seed in range(1, rounds + 1):
-            for contestant, results in zip(contestants, run(bench, contestants, load, slow, seed)):
+            late_ms, outcomes = run(bench, contestants, load, slow, seed)
+            if late_ms > LATE_MS_MAX:
+                mean.remark = f"the client was {late_ms:.0f} ms late on average, so this measures the machine"
+            for contestant, results in zip(contestants, outcomes):
                 times = sorted(time for time, status in results if status == 200)
                 if len(times) < len(results):
                     faults[contestant.name] = f"{len(results) - len(times)} requests got no 200"
@@ -62,7 +67,7 @@ def compare(bench, contestants, rounds):
 
 
 def run(bench, contestants, load, slow, seed):
-    """Returns for each proxy the time and the status of each request."""
+    """Returns how late the client was, and for each proxy the time and the status of each request."""
     stage = bench.stage
     ports = [FIRST_PORT + place for place in range(len(contestants))]
     with ExitStack() as running:
@@ -92,4 +97,4 @@ def run(bench, contestants, load, slow, seed):
         }
         argv = [sys.executable, HERE / "client.py", json.dumps(plan)]
         results = json.loads(output_of(bench, argv, plan["warm"] + plan["seconds"]))
-    return [results[str(port)] for port in ports]
+    return results["late_ms"], [results[str(port)] for port in ports]
