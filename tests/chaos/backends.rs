@@ -2,9 +2,11 @@
 //! weir, etcd or the network.
 //!
 //! A response has the name of the backend, the nonce of the request and its body. A WebSocket
-//! returns each message.
+//! returns each message. A POST that arrives twice gets a wrong response the second time.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +16,9 @@ use crate::support::websocket::accept_for;
 
 /// Longer than weir keeps an idle connection, so that a backend never closes one under a request.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
+
+/// The nonces of the POSTs that any backend has received.
+static POSTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Starts a backend that listens until the process exits.
 pub fn start(at: IpAddr, name: String) -> SocketAddr {
@@ -43,6 +48,8 @@ fn serve(mut wire: Wire, name: &str) {
             return;
         }
         let nonce = request.field("x-nonce").unwrap_or_default();
+        let is_repeated = !request.body.is_empty() && !POSTED.lock().unwrap().insert(nonce.into());
+        let name = if is_repeated { "a repeated POST" } else { name };
         let body = [name.as_bytes(), nonce.as_bytes(), &request.body].concat();
         let length = body.len();
         let (framing, end) = if request.body.len() % 2 == 1 {

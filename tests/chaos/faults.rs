@@ -3,6 +3,7 @@
 //! * No response contradicts the epoch it carries, and each has the content for its request.
 //! * Epochs never go back on a node, even across restarts.
 //! * After recovery, every node serves the newest epoch and has the same hash within 2 s.
+//! * No POST reaches the backends twice.
 //! * No acknowledged change is lost.
 //! * A change that is reported as served by all nodes is served by each of them, also while they
 //!   start.
@@ -345,6 +346,12 @@ fn has_skipped(stage: &Stage, told: &str) -> bool {
     nodes.any(|node| node.log().contains(&skipped))
 }
 
+/// Reports whether a quarter of the upgrades succeeded; half of them may find etcd unreachable.
+fn upgrades_succeed(faults: &BTreeMap<String, u64>) -> bool {
+    let count = |fault| faults.get(fault).copied().unwrap_or_default();
+    4 * count(REJECTED_UPGRADE) <= 3 * count("Upgrade")
+}
+
 #[test]
 #[ignore = "needs root"]
 fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
@@ -374,12 +381,13 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
         }
         let between = plan.between_changes;
         let author = Author::new(stage, record, stop, plan.seed);
-        scope.spawn(move || author.write(between));
+        let author = scope.spawn(move || author.write(between));
         for counter in 0..COUNTERS.len() {
             scope.spawn(move || count(stage, record, counter, 10 * between, stop));
         }
         for (number, mut round) in Schedule::new(plan.seed).enumerate() {
-            if number >= ROUNDS && begun.elapsed() >= plan.span {
+            // The author ends early only if one of its checks has failed.
+            if author.is_finished() || number >= ROUNDS && begun.elapsed() >= plan.span {
                 break;
             }
             round.numbers[0] = growth.victim(round.numbers[0], round.to_node.0, begun.elapsed());
@@ -416,7 +424,10 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
     assert!(verdict.lost.is_empty(), "{:#?}", verdict.lost);
     assert!(verdict.answers > 1000 && verdict.epochs > 50, "{verdict:?}");
     assert!(verdict.served.keys().eq(&Transport::ALL), "{verdict:?}");
-    assert!(plan.span.is_zero() || faults.get(REJECTED_UPGRADE) < faults.get("Upgrade"));
+    assert!(
+        plan.span.is_zero() || upgrades_succeed(&faults),
+        "{faults:?}"
+    );
     assert_eq!(growth.leaks(), [""; 0]);
     healing.judge();
 }

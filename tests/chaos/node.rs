@@ -151,6 +151,8 @@ impl Node {
             }
             leaving.0.try_wait().unwrap().is_some()
         });
+        let status = leaving.0.wait().unwrap();
+        assert!(status.code().is_some(), "the new process: {status}");
         self.upgrades.fetch_add(1, Ordering::SeqCst);
         has_taken_over
     }
@@ -225,18 +227,15 @@ impl Node {
             return eprintln!("the clock of a static binary stays as it is");
         }
         self.clock.set(seconds);
-        let ours = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap()
-            .as_secs() as i64;
-        let told = self.page("/v1/status");
-        let theirs = told.map(|told| told["at_ms"].as_i64().unwrap() / 1000);
-        let ahead = theirs.expect("it answers") - ours;
-        assert!(
-            (ahead - seconds).abs() < 10,
-            "{} is {ahead} s ahead",
-            self.name()
-        );
+        let what = format!("{} is {seconds} s ahead", self.name());
+        eventually_within(PATIENCE, &what, || {
+            let told = self.page("/v1/status");
+            let ours = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+            told.is_some_and(|told| {
+                let ahead = told["at_ms"].as_i64().unwrap() / 1000 - ours.as_secs() as i64;
+                (ahead - seconds).abs() < 10
+            })
+        });
     }
 
     /// Sends a request to the admin interface.
