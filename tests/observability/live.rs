@@ -147,6 +147,17 @@ fn status_lists_what_needs_attention_with_commands_that_work() {
 }
 
 #[test]
+fn failed_reload_needs_attention_until_one_succeeds() {
+    let upstream = Upstream::named("ok");
+    let proxy = Settings::http_to(&[&upstream]).start();
+    let is_listed = || proxy.ctl().run("status").contains("the last reload of");
+    proxy.reload_text("nonsense");
+    eventually("the reload is listed", is_listed);
+    proxy.reload_text(&proxy.text());
+    eventually("the reload is no longer listed", || !is_listed());
+}
+
+#[test]
 fn log_level_and_access_log_change_without_a_restart() {
     let upstream = Upstream::named("ok");
     let settings = Settings::http_to(&[&upstream]).with("request_id", "true");

@@ -35,6 +35,8 @@ pub(crate) struct ResponseCounts {
 pub(crate) struct RecentResponses {
     pub(crate) name: Arc<str>,
     pub(crate) counts: ResponseCounts,
+    /// The time that `counts` covers, if it begins after the first errors of the last minute.
+    pub(crate) shorter_span: Option<Duration>,
     /// False if the errors are over.
     pub(crate) is_failing_now: bool,
 }
@@ -97,7 +99,12 @@ impl RecentTraffic {
         let newest = samples.back().into_iter().flat_map(|sample| &sample.sites);
         let each = newest.map(|(name, now)| {
             let earlier = samples.iter().filter_map(|sample| sample.sites.get(name));
-            RecentResponses::between(name, &Vec::from_iter(earlier.copied()), *now)
+            let earlier = Vec::from_iter(earlier.copied());
+            let span = EVERY * (earlier.len() as u32).saturating_sub(1);
+            RecentResponses {
+                shorter_span: (earlier.len() < samples.len()).then_some(span),
+                ..RecentResponses::between(name, &earlier, *now)
+            }
         });
         each.collect()
     }
@@ -116,6 +123,7 @@ impl RecentResponses {
         RecentResponses {
             name: Arc::clone(name),
             counts,
+            shorter_span: None,
             is_failing_now: latest.failed > 0,
         }
     }

@@ -40,6 +40,12 @@ impl ReloadRequests {
         done.borrow().clone()
     }
 
+    /// Returns why the last reload was rejected, if it was.
+    #[must_use]
+    pub fn last_refusal(&self) -> Option<String> {
+        self.done.borrow().as_ref().err().cloned()
+    }
+
     /// Waits for the next request.
     pub async fn requested(&self) {
         self.requested.notified().await;

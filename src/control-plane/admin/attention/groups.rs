@@ -5,6 +5,7 @@ use std::cell::LazyCell;
 use weir_balance::backends::policy::Avoidance;
 use weir_balance::table::{Backend, Group};
 use weir_control::tables::metadata::TableMetadata;
+use weir_document::Family;
 use weir_state::Severity::{Critical, Notice, Warning};
 use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, Status};
 
@@ -31,6 +32,7 @@ pub(super) fn find(
     status: &Status,
 ) {
     let health = sources.node.handle.health();
+    let snapshot = sources.node.handle.snapshot();
     let briefs = LazyCell::new(|| health.briefs());
     for group in view.table.whole_groups().filter(|group| !is_whole(group)) {
         let down = group.backends.iter().filter_map(|backend| {
@@ -41,12 +43,21 @@ pub(super) fn find(
             let is_ejected = backend.standing.word().is_ejected();
             is_ejected.then_some((&*backend.id, "ejected"))
         });
+        let mut down: Vec<_> = down.collect();
+        // The table lacks backends whose names do not resolve.
+        let mut configured = Vec::new();
+        if group.backends.is_empty() {
+            let family = Family::Backends(group.name.clone());
+            configured.extend(snapshot.document.members(&family));
+        }
+        let ids = configured.iter().filter_map(|path| path.name());
+        down.extend(ids.map(|id| (&**id, "its name does not resolve")));
         let backends = group.backends.iter();
         let state = GroupAvailability {
             name: &group.name,
-            backends: group.backends.len(),
+            backends: group.backends.len() + configured.len(),
             in_rotation: backends.filter(|backend| backend.is_in_rotation()).count(),
-            down: down.collect(),
+            down,
             panics: health.is_panicking(group.slot),
         };
         availability(list, &state);
@@ -126,13 +137,19 @@ fn avoided(list: &mut AttentionList, group: &str, id: &str, why: Avoidance) {
 }
 
 /// Finds what keeps requests from the backends of a group: its breaker, its queue and its limit.
-fn limits(list: &mut AttentionList, group: &state::Group) {
+pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
     let name = &group.name;
     let subject = || AttentionSubject::Group(name.clone());
     let list_requests = || format!("weir ctl request list --group {}", quoted(name));
-    if group.breaker == "open" {
-        let text = format!("group {name} gets no requests: its circuit breaker is open");
-        list.add(Critical, Kind::BreakerOpen, text)
+    // A breaker is open only for seconds. For the rest of an outage it is half-open.
+    let breaker = match &*group.breaker {
+        "open" => Some((Critical, "no requests", "open")),
+        "half_open" => Some((Warning, "few requests", "half-open until one is answered")),
+        _ => None,
+    };
+    if let Some((severity, share, state)) = breaker {
+        let text = format!("group {name} gets {share}: its circuit breaker is {state}");
+        list.add(severity, Kind::BreakerOpen, text)
             .about(subject())
             .advise(format!("weir ctl backend list {}", quoted(name)));
     }

@@ -23,6 +23,11 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
             list.add(Critical, Kind::WorkerSilent, text);
         }
     }
+    if let Some(why) = sources.node.reloads.last_refusal() {
+        let text = format!("the last reload of {} failed: {why}", status.node.config);
+        list.add(Warning, Kind::ConfigIgnored, text)
+            .advise("remove the cause, then run weir ctl reload");
+    }
     let snapshot = sources.node.handle.snapshot();
     let now = Duration::from_millis(status.at_ms);
     certificates(list, &snapshot.facts.resolved.tls.files, now);

@@ -1,6 +1,6 @@
 //! Tests of what is reported, and of the order and length of the list.
 
-use weir_state::{Member, Overload, Store, Trial};
+use weir_state::{Group, Member, Overload, Store, Trial};
 
 use super::groups::{GroupAvailability, availability};
 use super::*;
@@ -41,6 +41,21 @@ fn drained_backends_are_reported_only_if_none_is_left() {
         lines(&list.into_items()),
         ["warning: group none: no backend is in service"]
     );
+}
+
+#[test]
+fn breaker_is_reported_until_it_closes() {
+    let severities = ["open", "half_open", "closed"].map(|breaker| {
+        let group = Group {
+            breaker: breaker.into(),
+            ..Group::default()
+        };
+        let mut list = AttentionList::default();
+        groups::limits(&mut list, &group);
+        list.into_items().first().map(|item| item.severity)
+    });
+    let expected = [Some(Severity::Critical), Some(Severity::Warning), None];
+    assert_eq!(severities, expected);
 }
 
 #[test]

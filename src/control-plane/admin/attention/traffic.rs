@@ -76,8 +76,10 @@ pub(super) fn errors<'l>(
     } else {
         (Severity::Warning, "; the errors have stopped")
     };
+    let span = responses.shorter_span;
+    let span = span.map_or("minute".to_owned(), |span| format!("{} s", span.as_secs()));
     let text = format!(
-        "{what} {}: {percent:.1} % of the responses in the last minute are 5xx ({failed} of \
+        "{what} {}: {percent:.1} % of the responses in the last {span} are 5xx ({failed} of \
          {all}){end}",
         responses.name
     );

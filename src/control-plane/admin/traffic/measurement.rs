@@ -243,6 +243,10 @@ impl VertexLoad {
             self.lower(TrafficHealth::Failing, "panic mode");
         } else if self.up == 0 {
             self.lower(TrafficHealth::Failing, "none up");
+        } else if state.breaker == "open" {
+            self.lower(TrafficHealth::Failing, "breaker open");
+        } else if state.breaker == "half_open" {
+            self.lower(TrafficHealth::Degraded, "breaker half-open");
         } else if state.overload.is_some() {
             self.lower(TrafficHealth::Degraded, "overloaded");
         } else if is_any_down {

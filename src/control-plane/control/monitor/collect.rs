@@ -4,6 +4,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
@@ -244,7 +245,8 @@ impl Sampler {
         let figures = if self.idle_at == Some(accepted) && claims.is_empty() {
             NodeStats::default()
         } else {
-            self.measure_backends(book, claims)
+            let passed = self.cpu.map(|(_, then)| now.saturating_sub(then));
+            self.measure_backends(book, claims, passed.unwrap_or_default())
         };
         let is_idle = connections == 0 && claims.is_empty() && figures == NodeStats::default();
         self.idle_at = is_idle.then_some(accepted);
@@ -275,6 +277,7 @@ impl Sampler {
         &mut self,
         book: &mut MonitorHistory,
         claims: &BTreeMap<BackendSlot, ReportedStats>,
+        passed: Duration,
     ) -> NodeStats {
         let mut answers = 0_u64;
         let mut micros = 0.0;
@@ -295,14 +298,14 @@ impl Sampler {
             if let Some((_, backend)) = known.next_if(|(other, _)| *other == key) {
                 let own = &mut backend.own;
                 own.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
-                own.answers = u16::try_from(more).unwrap_or(u16::MAX);
+                own.answers = u16::try_from(rate(more, passed)).unwrap_or(u16::MAX);
                 own.latency_micros = mean(more, took);
                 own.claimed = claims.get(&counted.slot).copied();
             }
         }
         NodeStats {
             in_flight,
-            answers: u32::try_from(answers).unwrap_or(u32::MAX),
+            answers: u32::try_from(rate(answers, passed)).unwrap_or(u32::MAX),
             latency_micros: mean(answers, micros),
             ..NodeStats::default()
         }
@@ -329,6 +332,11 @@ fn permille(share: u64) -> u16 {
     u16::try_from(share).unwrap_or(u16::MAX).min(u16::MAX - 1)
 }
 
+/// Returns responses per second. On a busy machine, measurements are more than a second apart.
+fn rate(answers: u64, passed: Duration) -> u64 {
+    (answers as f64 / passed.as_secs_f64().max(1.0)).ceil() as u64
+}
+
 fn mean(answers: u64, micros: f64) -> u32 {
     match answers {
         0 => 0,
@@ -342,4 +350,16 @@ fn memory_of_machine() -> u64 {
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse::<u64>().ok());
     kib.unwrap_or(0) * 1024
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_measurement_does_not_inflate_the_rate() {
+        let rates = [0, 1002, 5000].map(|millis| rate(100, Duration::from_millis(millis)));
+        assert_eq!(rates, [100, 100, 20]);
+        assert_eq!(rate(1, Duration::from_secs(5)), 1);
+    }
 }
