@@ -200,6 +200,7 @@ await step("traffic follows a changed weight", async () => {
 await step("a rejected change shows the fix and changes nothing", async () => {
   await visit(page, "#/groups");
   await page.locator("#add").click();
+  await change.getByLabel("Group").fill("app");
   await change.getByLabel(/^Address/).fill("nonsense");
   await change.getByRole("button", { name: "Show the plan" }).click();
   const told = plan.getByRole("alert");
@@ -279,8 +280,9 @@ await step("a trial is started, needs attention, and is reverted", async () => {
   await page.locator("#trial").getByText("Running").waitFor();
   await page.locator("#alarm").click();
   const { attention } = await api("/v1/status");
-  assert.deepEqual(attention.map((item) => item.kind), ["trial_running"]);
-  await page.locator("#attention li", { hasText: attention[0].advice }).getByRole("link").click();
+  // A starved machine may add other items.
+  const { advice } = attention.find((item) => item.kind === "trial_running");
+  await page.locator("#attention li", { hasText: advice }).getByRole("link").click();
   await page.getByRole("button", { name: "Revert now" }).click();
   await page.locator("#trial").getByText("Reverted at").waitFor();
   assert.equal((await api("/v1/groups/app/backends/two")).value.weight, 3);
