@@ -707,7 +707,8 @@ fn acl_sample(expression: &str) -> (Sample, MatchMethod) {
         let method = MatchMethod::named(suffix);
         return (Sample::new(call, sample.converters), method);
     }
-    (sample, MatchMethod::Exact)
+    let method = MatchMethod::default_for(&sample);
+    (sample, method)
 }
 
 /// Returns the definition of one of HAProxy's predefined ACLs.

@@ -73,6 +73,15 @@ const ABSOLUTE_TARGETS: &str =
     "weir tests and forwards a target such as http://a.test/b without its scheme and host";
 
 impl MatchMethod {
+    /// Returns the method of an ACL without `-m`.
+    pub(super) fn default_for(sample: &Sample) -> MatchMethod {
+        if sample.fetch == Fetch::ClientAddress && sample.converters.is_empty() {
+            MatchMethod::Address
+        } else {
+            MatchMethod::Exact
+        }
+    }
+
     pub(super) fn named(name: &str) -> MatchMethod {
         match name {
             "str" => MatchMethod::Exact,
@@ -107,7 +116,7 @@ impl AclComparison {
             return self.of_constant(sample).map(Predicate::constant);
         }
         let conversion = sample.conversion()?;
-        self.follow_case(&conversion);
+        self.follow_case(&conversion)?;
         if self.method == MatchMethod::Count {
             let is_present = self.tests_presence()?;
             let found =
@@ -133,6 +142,10 @@ impl AclComparison {
             {
                 let https = vec![Pattern::Exact("https".to_owned())];
                 Some(Predicate::test(Attribute::Scheme, https))
+            }
+            // As a string, no address equals a network.
+            Fetch::ClientAddress if self.method == MatchMethod::Exact && self.has_any(&['/']) => {
+                None
             }
             Fetch::ClientAddress
                 if matches!(self.method, MatchMethod::Exact | MatchMethod::Address) =>
@@ -206,15 +219,22 @@ impl AclComparison {
     }
 
     /// Compares without case if a converter has changed it. Values in the other case never match.
-    fn follow_case(&mut self, conversion: &Conversion) {
-        let Some(case) = conversion.case else { return };
-        if !self.ignores_case && self.method != MatchMethod::Regex {
-            self.values.retain(|value| match case {
-                LetterCase::Lower => !value.contains(char::is_uppercase),
-                LetterCase::Upper => !value.contains(char::is_lowercase),
-            });
+    /// Returns `None` if an expression has letters of that case, which would then match.
+    fn follow_case(&mut self, conversion: &Conversion) -> Option<()> {
+        let is_other = match conversion.case {
+            Some(LetterCase::Lower) => char::is_uppercase,
+            Some(LetterCase::Upper) => char::is_lowercase,
+            None => return Some(()),
+        };
+        if !self.ignores_case {
+            if self.method != MatchMethod::Regex {
+                self.values.retain(|value| !value.contains(is_other));
+            } else if self.values.iter().any(|regex| has_letter(regex, is_other)) {
+                return None;
+            }
         }
         self.ignores_case = true;
+        Some(())
     }
 
     /// Returns whether a count must be at least one or must be zero, or `None` for other tests.
@@ -584,4 +604,18 @@ pub(super) fn is_normal(path: &str) -> bool {
 fn between(value: &str, delimiters: &str) -> String {
     let word = escape(value.trim_matches(|c| delimiters.contains(c)));
     format!("(?:^|[{delimiters}]){word}(?:[{delimiters}]|$)")
+}
+
+/// Returns true if an expression matches some letter only in the case that `is_case` accepts.
+fn has_letter(regex: &str, is_case: fn(char) -> bool) -> bool {
+    let text = regex.replace("a-zA-Z", "").replace("A-Za-z", "");
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        if character == '\\' {
+            characters.next();
+        } else if is_case(character) {
+            return !regex.starts_with("(?i)");
+        }
+    }
+    false
 }

@@ -508,3 +508,20 @@ fn method_that_is_compared_without_case_is_reported() {
     case.expect("POST / => 403");
     assert_eq!(case.listed("Different"), [5]);
 }
+
+#[test]
+fn condition_that_never_matches_in_haproxy_admits_nobody() {
+    for condition in [
+        "src -m str 0.0.0.0/0",
+        "var(txn.client) -m str 0.0.0.0/0",
+        "hdr(x-ok),upper -m reg ^yes$",
+    ] {
+        let rules = format!(
+            "http-request set-var(txn.client) src
+             http-request deny unless {{ {condition} }}"
+        );
+        Case::of(&with_rules(&rules)).expect("/ x-ok:yes => 403");
+    }
+    let rules = r"http-request deny unless { hdr(x-ok),lower -m reg ^y\S[a-zA-Z]$ }";
+    Case::of(&with_rules(rules)).expect("/ x-ok:YES => a\n/ x-ok:no => 403");
+}
