@@ -39,10 +39,10 @@ const WAITING_MAX: usize = 128;
 /// places are taken. Before that there is no limit, because many users may share an address.
 const WAITING_OF_CLIENT_MAX: usize = 2;
 
-/// Hashes with more work than this take over a tenth of a second. SHA-crypt hashes the password in
-/// each round, so a long one takes ten times as long.
-const QUICK_BCRYPT_COST_MAX: u32 = 10;
-const QUICK_SHA_ROUNDS_MAX: u32 = 10_000;
+/// The most work for a hash in each queue but the last: about 0.1 and 0.4 seconds. SHA-crypt hashes
+/// the password in each round, so a long one takes ten times as long.
+const BCRYPT_COSTS_MAX: [u32; PasswordQueues::COUNT - 1] = [10, 12];
+const SHA_ROUNDS_MAX: [u32; PasswordQueues::COUNT - 1] = [10_000, 50_000];
 
 /// How long a password waits if its client has tried many wrong ones.
 const SUSPICION: Duration = Duration::from_secs(1);
@@ -54,12 +54,12 @@ const SUSPECTED_MAX: usize = 1024;
 /// that sent it first, and the result: whether the password is right.
 type WaitingPasswords = BTreeMap<PasswordId, (u64, Arc<OnceCell<bool>>)>;
 
-/// One queue for quick hashes and one for slow ones, so that a site with slow hashes cannot keep
-/// the users of other sites waiting for minutes.
+/// Queues for hashes of similar cost, so that a site with slow hashes cannot keep the users of
+/// other sites waiting for minutes.
 pub(super) struct PasswordQueues([Passwords; PasswordQueues::COUNT]);
 
 impl PasswordQueues {
-    pub(super) const COUNT: usize = 2;
+    pub(super) const COUNT: usize = 3;
 
     pub(super) fn new() -> PasswordQueues {
         PasswordQueues(std::array::from_fn(|_| Passwords::new()))
@@ -67,12 +67,13 @@ impl PasswordQueues {
 
     pub(super) fn for_hash(&self, hash: &str) -> &Passwords {
         let parameter = hash.split('$').nth(2).unwrap_or_default();
-        let exceeds = |text: &str, max| text.parse::<u32>().is_ok_and(|work| work > max);
-        let is_slow = match parameter.strip_prefix("rounds=") {
-            Some(rounds) => exceeds(rounds, QUICK_SHA_ROUNDS_MAX),
-            None => hash.starts_with("$2") && exceeds(parameter, QUICK_BCRYPT_COST_MAX),
+        let (work, limits) = match parameter.strip_prefix("rounds=") {
+            Some(rounds) => (rounds, SHA_ROUNDS_MAX),
+            None if hash.starts_with("$2") => (parameter, BCRYPT_COSTS_MAX),
+            None => return &self.0[0],
         };
-        &self.0[usize::from(is_slow)]
+        let work = work.parse().unwrap_or(u32::MAX);
+        &self.0[limits.partition_point(|max| *max < work)]
     }
 }
 
@@ -376,14 +377,15 @@ mod tests {
     #[test]
     fn slow_hashes_wait_apart_from_quick_ones() {
         let queues = PasswordQueues::new();
-        for (hash, is_quick) in [
-            ("$2y$10$x", true),
-            ("$2y$11$x", false),
-            ("$6$12345678$x", true),
-            ("$6$rounds=656000$x", false),
+        for (hash, queue) in [
+            ("$2y$10$x", 0),
+            ("$2y$12$x", 1),
+            ("$2y$13$x", 2),
+            ("$6$12345678$x", 0),
+            ("$6$rounds=656000$x", 2),
         ] {
-            let is_same = std::ptr::eq(queues.for_hash(hash), queues.for_hash(HASH));
-            assert_eq!(is_same, is_quick, "{hash}");
+            let is_expected = std::ptr::eq(queues.for_hash(hash), &raw const queues.0[queue]);
+            assert!(is_expected, "{hash}");
         }
     }
 

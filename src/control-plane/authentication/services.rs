@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weir_balance::admission::authentication::{AuthResult, AuthRules};
-use weir_config::{AuthProtocol, ForwardAuth, HeaderLine, is_changeable_header};
+use weir_config::{AuthProtocol, ForwardAuth, HeaderLine, HttpUrl, is_changeable_header};
 use weir_http::{
     Body, BodyFraming, BodyLimits, FIELDS_MAX, FieldStorage, Framing, HeadLimits, Method, NoHead,
     parse_response,
@@ -28,7 +28,7 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of a response body. The client gets it if the request may not pass.
 const BODY_BYTES_MAX: u64 = 64 * 1024;
 
-/// Maximum number of requests that wait for responses of one service.
+/// Maximum number of requests that wait for responses from one URL.
 const REQUESTS_MAX: usize = 1024;
 
 /// Maximum number of names that are being looked up.
@@ -53,8 +53,9 @@ const OF_RESPONSE: [&str; 3] = ["date", "server", "set-cookie"];
 pub(super) struct Services {
     /// Idle connections by host and port.
     idle: Mutex<BTreeMap<Arc<str>, Vec<TcpStream>>>,
-    /// The places for requests to each service, by host and port.
-    places: Mutex<BTreeMap<Arc<str>, Arc<Semaphore>>>,
+    /// The places for requests to each URL. If a service had one set, a route that names a slow
+    /// path of it could stop all other routes that use it.
+    places: Mutex<BTreeMap<[Arc<str>; 2], Arc<Semaphore>>>,
     lookups: Arc<Semaphore>,
     /// The last addresses of each name. They are used while no lookup can begin, so that names
     /// whose servers do not answer cannot stop the other services.
@@ -97,7 +98,7 @@ impl Services {
         request: &[u8],
     ) -> AuthResult {
         let service = &forward.url.authority;
-        let places = self.places_of(service);
+        let places = self.places_of(&forward.url);
         let Ok(_place) = places.try_acquire() else {
             return AuthResult::Failed;
         };
@@ -111,11 +112,11 @@ impl Services {
         }
     }
 
-    /// Returns the places for requests to a service, and forgets services that nothing waits for.
-    fn places_of(&self, service: &Arc<str>) -> Arc<Semaphore> {
+    /// Returns the places for requests to a URL, and forgets those that nothing waits for.
+    fn places_of(&self, url: &HttpUrl) -> Arc<Semaphore> {
         let mut all = self.places.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, places| Arc::strong_count(places) > 1);
-        let places = all.entry(Arc::clone(service));
+        let places = all.entry([&url.authority, &url.path].map(Arc::clone));
         Arc::clone(places.or_insert_with(|| Arc::new(Semaphore::new(REQUESTS_MAX))))
     }
 
@@ -351,7 +352,7 @@ mod tests {
     use super::*;
     use weir_balance::admission::client_limits::ClientLimits;
     use weir_balance::rules::{Variables, edit_request};
-    use weir_config::{Authentication, CopiedHeader, HttpUrl};
+    use weir_config::{Authentication, CopiedHeader};
 
     #[test]
     fn header_of_the_service_can_be_renamed() {
@@ -428,17 +429,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn service_that_hangs_takes_no_places_of_another() {
+    async fn url_that_hangs_takes_no_places_of_another() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let service = |authority: String| ForwardAuth {
+        let service = |path: &str| ForwardAuth {
             url: HttpUrl {
-                authority: authority.into(),
-                path: "/".into(),
+                authority: listener.local_addr().unwrap().to_string().into(),
+                path: path.into(),
             },
             ..ForwardAuth::default()
         };
-        let answers = service(listener.local_addr().unwrap().to_string());
-        let hangs = service("192.0.2.1:80".to_owned());
+        let answers = service("/verify");
+        let hangs = service("/slow");
         let limits = Arc::new(ClientLimits::new(1));
         let rules = AuthRules::new(&Authentication::Forward(answers.clone()), &limits);
         tokio::spawn(async move {
@@ -447,7 +448,7 @@ mod tests {
             stream.write_all(answer).await.unwrap();
         });
         let services = Services::new();
-        let places = services.places_of(&hangs.url.authority);
+        let places = services.places_of(&hangs.url);
         let _waiting = places.try_acquire_many(REQUESTS_MAX as u32).unwrap();
         let result = services.ask(&rules, &hangs, b"").await;
         assert!(matches!(result, AuthResult::Failed));
