@@ -80,8 +80,15 @@ pub(crate) struct Ledger {
 #[derive(Default)]
 struct NamespaceAccount {
     used: Usage,
-    /// The number of routes that need each of the shared objects.
-    users: HashMap<ObjectPath, usize>,
+    shared: HashMap<ObjectPath, SharedCharge>,
+}
+
+/// The charge for an object that several routes need.
+#[derive(Default)]
+struct SharedCharge {
+    users: usize,
+    /// The most that it has cost. A certificate can change while routes use it.
+    paid: Usage,
 }
 
 /// Returns the part of a limit that one namespace may take.
@@ -210,9 +217,11 @@ impl Ledger {
         let account = self.accounts.get(namespace);
         let mut increase = cost.own;
         for (path, usage) in &cost.shared {
-            if !account.is_some_and(|account| account.users.contains_key(path)) {
-                increase += *usage;
+            let mut unpaid = *usage;
+            if let Some(charge) = account.and_then(|account| account.shared.get(path)) {
+                unpaid -= charge.paid;
             }
+            increase += unpaid;
         }
         increase
     }
@@ -238,8 +247,12 @@ impl Ledger {
     pub(crate) fn charge(&mut self, namespace: &Arc<str>, cost: &RouteCost) {
         let increase = self.increase(namespace, cost);
         let account = self.accounts.entry(Arc::clone(namespace)).or_default();
-        for path in cost.shared.keys() {
-            *account.users.entry(path.clone()).or_default() += 1;
+        for (path, usage) in &cost.shared {
+            let charge = account.shared.entry(path.clone()).or_default();
+            let mut unpaid = *usage;
+            unpaid -= charge.paid;
+            charge.paid += unpaid;
+            charge.users += 1;
         }
         account.used += increase;
         self.total += increase;
@@ -250,13 +263,14 @@ impl Ledger {
             return;
         };
         let mut decrease = cost.own;
-        for (path, usage) in &cost.shared {
-            match account.users.get_mut(path) {
-                Some(users @ 2..) => *users -= 1,
-                _ => {
-                    account.users.remove(path);
-                    decrease += *usage;
-                }
+        for path in cost.shared.keys() {
+            let Some(charge) = account.shared.get_mut(path) else {
+                continue;
+            };
+            charge.users -= 1;
+            if charge.users == 0 {
+                decrease += charge.paid;
+                account.shared.remove(path);
             }
         }
         account.used -= decrease;
@@ -264,5 +278,30 @@ impl Ledger {
         if account.used == Usage::default() {
             self.accounts.remove(namespace);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_object_that_grows_is_charged_and_refunded_in_full() {
+        let config = weir_config::load("[kubernetes]", "weir.toml").unwrap();
+        let mut ledger = Ledger::new(&config.kubernetes.unwrap());
+        let namespace = Arc::from("a");
+        let [small, large] = [1, 1000].map(|bytes| {
+            let path = ObjectPath::Certificate("c".into());
+            RouteCost {
+                own: Usage::of(Commodity::Bytes, 10),
+                shared: [(path, Usage::of(Commodity::Bytes, bytes))].into(),
+            }
+        });
+        ledger.charge(&namespace, &small);
+        ledger.charge(&namespace, &large);
+        assert_eq!(ledger.total[Commodity::Bytes], 1020);
+        ledger.refund(&namespace, &large);
+        ledger.refund(&namespace, &small);
+        assert_eq!(ledger.total, Usage::default());
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct StatusWriter {
     wanted: WantedStatuses,
     /// The resources whose status may differ from the wanted one.
     due: BTreeSet<ResourceId>,
+    /// Where the search in `due` begins. Namespaces take turns, so none can starve the others.
+    turn: Option<ResourceId>,
     /// The resources whose last write has failed.
     failed: BTreeSet<ResourceId>,
     /// True if writes pause until [`StatusWriter::retry`], because the API server is in trouble.
@@ -39,6 +41,7 @@ impl StatusWriter {
             leads: false,
             wanted: WantedStatuses::new(),
             due: BTreeSet::new(),
+            turn: None,
             failed: BTreeSet::new(),
             is_paused: false,
             idle: (0..WRITES_MAX)
@@ -91,7 +94,7 @@ impl StatusWriter {
         let now = time_text(unix_time());
         while !self.is_paused
             && !self.idle.is_empty()
-            && let Some(id) = self.due.pop_first()
+            && let Some(id) = self.take_due()
         {
             if let (Some(record), Some(wanted)) = (known.record(&id), self.wanted.get(&id))
                 && !record.version.is_empty()
@@ -107,6 +110,14 @@ impl StatusWriter {
                 });
             }
         }
+    }
+
+    fn take_due(&mut self) -> Option<ResourceId> {
+        let later = (self.turn.as_ref()).and_then(|turn| self.due.range(turn..).next());
+        let id = later.or(self.due.first())?.clone();
+        // This sorts after all resources of the same kind and namespace.
+        self.turn = Some(id.kind.id(&format!("{}\0", id.namespace), ""));
+        self.due.take(&id)
     }
 
     /// Waits until a write has ended; returns `None` at once if there is none.
@@ -136,19 +147,34 @@ mod tests {
     use super::*;
     use crate::kinds::ResourceKind;
 
-    #[test]
-    fn failed_write_is_repeated_after_all_others() {
-        let [bad, good] = ["a", "b"].map(|name| ResourceKind::HttpRoute.id(name, name));
-        let mut writer = StatusWriter {
+    fn paused_writer(due: &ResourceId, failed: &ResourceId) -> StatusWriter {
+        StatusWriter {
             controller: "own".into(),
             leads: true,
-            wanted: WantedStatuses::from([(bad.clone(), Arc::default())]),
-            due: BTreeSet::from([good.clone()]),
-            failed: BTreeSet::from([bad.clone()]),
+            wanted: WantedStatuses::from([(failed.clone(), Arc::default())]),
+            due: BTreeSet::from([due.clone()]),
+            turn: None,
+            failed: BTreeSet::from([failed.clone()]),
             is_paused: true,
             idle: Vec::new(),
             writes: JoinSet::new(),
-        };
+        }
+    }
+
+    #[test]
+    fn namespace_that_keeps_changing_does_not_starve_the_next() {
+        let [busy, quiet] = ["a", "a-b"].map(|name| ResourceKind::HttpRoute.id(name, name));
+        let mut writer = paused_writer(&quiet, &busy);
+        for next in [&busy, &quiet, &busy] {
+            writer.check(&busy);
+            assert_eq!(writer.take_due().as_ref(), Some(next));
+        }
+    }
+
+    #[test]
+    fn failed_write_is_repeated_after_all_others() {
+        let [bad, good] = ["a", "b"].map(|name| ResourceKind::HttpRoute.id(name, name));
+        let mut writer = paused_writer(&good, &bad);
         for next in [good, bad] {
             writer.retry();
             assert!(!writer.is_paused);

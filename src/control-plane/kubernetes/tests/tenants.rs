@@ -522,3 +522,41 @@ fn long_hosts_and_paths_pay_for_their_lookups() {
         assert_eq!(served_by(&cluster, "b.test"), expected);
     }
 }
+
+#[test]
+fn previous_versions_stay_within_the_budget() {
+    // Room for 335 KB.
+    let mut cluster = cluster("namespace_share = 1");
+    let padding = format!("tls: [{{hosts: [{}]}}], rules:", "a".repeat(200_000));
+    for (name, expected) in [("a/first", "Rejected"), ("a/second", "Closed")] {
+        let host = format!("{}.test", &name[2..]);
+        cluster.apply(&ingress(name, &host, &["/"], &[]).replace("rules:", &padding));
+        let target = format!("rewrite-target: '/{}'", "$1".repeat(65));
+        let invalid = ingress(name, &host, &["/(.*)"], &[&target]);
+        cluster.apply(&invalid.replace("rules:", "tls: [{}], rules:"));
+        let reasons = reasons_of(&cluster, &format!("Ingress {name}"));
+        assert_eq!(reasons[0], expected, "{:?}", cluster.warnings);
+    }
+}
+
+#[test]
+fn secret_that_is_listed_for_each_host_is_charged_once() {
+    // Room for 335 KB.
+    let mut cluster = cluster("namespace_share = 1");
+    let tls = "{secretName: s}, ".repeat(500);
+    let rules = format!("tls: [{tls}], rules: [{}", "{host: a.test}, ".repeat(500));
+    cluster.apply(&ingress("a/i", "a.test", &["/"], &[]).replace("rules: [", &rules));
+    assert!(!reasons_of(&cluster, "Ingress a/i").contains(&"Closed"));
+}
+
+#[test]
+fn host_cannot_be_snatched_just_after_a_start() {
+    let mut cluster = cluster("");
+    let config = weir_config::load("[kubernetes]", "weir.toml").unwrap();
+    cluster.translator = Translator::new(config.kubernetes.unwrap());
+    cluster.translator.set_time(Duration::from_secs(3600));
+    cluster.apply(&(BASE.to_owned() + &ingress("a/own", "a.test", &["/"], &[])));
+    cluster.apply("Ingress a/own: null");
+    cluster.apply(&ingress("b/quick", "a.test", &["/"], &[]));
+    assert_eq!(reasons_of(&cluster, "Ingress b/quick")[0], "HostConflict");
+}

@@ -28,9 +28,9 @@ use crate::status::Objection;
 /// limits the previous versions that are kept.
 const FREE_TEXT_BYTES: usize = 4096;
 
-/// What an item of `tls` counts as, alone and for each host that it is compared with.
+/// What an item of `tls` counts as, and a Secret for each host that it is compared with.
 const TLS_ITEM_BYTES: usize = 256;
-const TLS_COMPARISON_BYTES: usize = 16;
+const TLS_COMPARISON_BYTES: usize = 4;
 
 /// Number of resources that are validated together. Even an empty configuration takes as long as
 /// several routes, so they are validated one by one only if one of them has an error.
@@ -524,5 +524,7 @@ fn copied_bytes(inputs: TranslationInputs<'_>, ingress: &ApiResource<IngressSpec
     let references = ingresses::annotated_references(ingress);
     let copied: usize = references.map(|id| inputs.resources.bytes_of(&id)).sum();
     let spec = &ingress.spec;
-    copied + spec.tls.len() * (TLS_ITEM_BYTES + spec.rules.len() * TLS_COMPARISON_BYTES)
+    let secrets: BTreeSet<_> = spec.tls.iter().map(|item| &item.secret_name).collect();
+    let comparisons = secrets.len() * spec.rules.len();
+    copied + spec.tls.len() * TLS_ITEM_BYTES + comparisons * TLS_COMPARISON_BYTES
 }

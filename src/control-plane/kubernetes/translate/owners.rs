@@ -385,10 +385,12 @@ impl HostOwners {
         let before = before.filter(|holding| *holding.owner == *claim.claimant());
         let since = before.and_then(|holding| holding.host_since);
         let is_host = matches!(claim.claimed, Claimed::Host(_));
+        // The hosts that a replica finds at its start may be of any age.
+        let now = Some(self.now).filter(|_| self.round > 1);
         let holding = Holding {
             owner: claim.claimant().into(),
             round: self.round,
-            host_since: since.or(is_host.then_some(self.now)),
+            host_since: since.or(is_host.then(|| now.unwrap_or_default())),
             ..Holding::default()
         };
         self.held.insert(key.into(), holding);
