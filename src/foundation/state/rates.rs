@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{ObjectChange, Word, is_default};
+use crate::{ObjectChange, Word};
 
 /// The response of `/v1/traffic`.
 #[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
@@ -119,7 +119,6 @@ pub struct MapLink {
     pub requests: f64,
     pub failures: f64,
     /// True if only the sums at both ends are known: sites do not count by listener.
-    #[serde(skip_serializing_if = "is_default")]
     pub estimated: bool,
 }
 
