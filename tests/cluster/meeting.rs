@@ -1,5 +1,7 @@
 //! Nodes without configured peers find each other through leases in etcd.
 
+use std::time::Duration;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -39,7 +41,10 @@ fn registered_node_of_another_cluster_is_named_and_both_warn() {
     // A node that shuts down cleanly removes its registration, so that no other node waits for it.
     nodes[1].signal(Signal::TERM);
     nodes[1].wait_for_exit(PATIENCE);
-    assert_eq!(etcd.keys(0, "/weir/node/"), ["/weir/node/n0"]);
+    // It does not wait for etcd to write that to a slow disk. The lease alone would last 27 s.
+    eventually_within(Duration::from_secs(20), "the registration is gone", || {
+        etcd.keys(0, "/weir/node/") == ["/weir/node/n0"]
+    });
 }
 
 #[test]
