@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::node::kubernetes::KUBERNETES_PREFIX;
 use super::shard::{ShardKey, ShardKeySource};
 use crate::reader::address::Network;
 use crate::reader::fields::{DAY, SECOND};
@@ -46,6 +47,16 @@ impl RateLimit {
     pub(crate) fn counts_like(&self, other: &RateLimit) -> bool {
         (self.requests, self.per, self.burst) == (other.requests, other.per, other.burst)
             && self.key == other.key
+    }
+
+    /// Returns the Kubernetes namespace that the limit comes from, with which its zone begins. The
+    /// string is empty for the operator's own limits.
+    #[must_use]
+    pub fn tenant(&self) -> &str {
+        let zone = self.zone.as_deref().unwrap_or_default();
+        let name = zone.strip_prefix(KUBERNETES_PREFIX).unwrap_or_default();
+        name.split_once('.')
+            .map_or(name, |(namespace, _)| namespace)
     }
 
     /// Returns the key of the limit in words, such as "header x-api-key".

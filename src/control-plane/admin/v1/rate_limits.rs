@@ -184,7 +184,7 @@ impl<'t> ClientCounters<'t> {
                 client: found.client.map(client_name),
                 key_hash: found
                     .is_keyed()
-                    .then(|| format!("{:08x}", found.counter.hash >> 32)),
+                    .then(|| format!("{:08x}", found.counter.fingerprint())),
                 limit: found.rate.name.to_string(),
                 rule: found.rate.rule.to_string(),
                 own_rule: own.map(|OwnRate { rule, .. }| {
@@ -194,14 +194,14 @@ impl<'t> ClientCounters<'t> {
                 own_until_ms: own.map(|own| own.until_micros / 1000),
                 remaining,
                 wait_ms: u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX),
-                refused: found.refused,
+                rejected: found.refused,
             }
         });
         let mut items: Vec<ClientRateState> = states.collect();
         items.sort_by_key(|state| {
             (
                 state.own_rule.is_none(),
-                Reverse(state.refused),
+                Reverse(state.rejected),
                 state.remaining,
             )
         });

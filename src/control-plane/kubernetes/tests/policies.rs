@@ -40,6 +40,9 @@ fn route_is_sharded_by_the_map_of_its_policy_and_then_by_a_hash() {
     cluster.apply(&(route("r", "a.test, b.test", BOTH) + &policy("p", target, keys)));
     let route = &cluster.site(80, "a.test")["route"][0];
     assert_eq!(route["rate_limit"][0]["key"], json!({"path_segment": 1}));
+    // The rate table takes the tenant from the zone.
+    let zone = route["rate_limit"][0]["zone"].as_str().unwrap();
+    assert!(zone.starts_with("k8s.a.p."), "{zone}");
     let map = cluster.destination(route);
     assert_eq!(map["map"].as_array().unwrap().len(), 1);
     assert_eq!(service_of(&map["map"][0]["group"]), "two");

@@ -15,7 +15,7 @@ use weir_hashing::hash_key;
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
 use super::network_set::NetworkSet;
 use super::own_rates::RateCounter;
-use super::rate_table::Pace;
+use super::rate_table::{Owner, Pace};
 use crate::backends::limit::LimitReached;
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
@@ -147,6 +147,7 @@ pub struct ClientRate {
     key: Option<KeySource>,
     exempt: NetworkSet,
     seed: u64,
+    owner: Owner,
     pace: Pace,
     limits: Arc<ClientLimits>,
 }
@@ -162,12 +163,14 @@ impl ClientRate {
     ) -> ClientRate {
         // The memory is allocated now and not by the first request.
         limits.rates();
+        let seed = limits.seed_of(name);
         ClientRate {
             name: name.into(),
             rule: limit.to_string().into(),
             key: key.filter(|key| *key != KeySource::ClientAddress),
             exempt: NetworkSet::new(&limit.exempt),
-            seed: limits.seed_of(name),
+            seed,
+            owner: Owner::new(limits.seed_of(limit.tenant()), seed),
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
@@ -203,8 +206,10 @@ impl ClientRate {
     }
 
     fn counter(&self, hash: u64) -> RateCounter {
-        let limit = self.seed;
-        RateCounter { limit, hash }
+        RateCounter {
+            limit: self.seed,
+            hash: self.owner.claim(hash),
+        }
     }
 
     /// Returns the counter for the requests of a client that have no key.
@@ -282,7 +287,8 @@ impl ClientRate {
 
     fn hash_of_attempt(&self, client: IpAddr, user: Option<&str>) -> u64 {
         let hash = hash_of_client(self.seed, client);
-        user.map_or(hash, |user| hash_key(hash, user.as_bytes()))
+        let hash = user.map_or(hash, |user| hash_key(hash, user.as_bytes()));
+        self.owner.claim(hash)
     }
 }
 
@@ -411,6 +417,22 @@ mod tests {
         assert_eq!((passed(one, 5), passed(other, 5)), (10, 0));
         rate.clear(counter);
         assert_eq!(passed(one, 100), 3);
+    }
+
+    #[test]
+    fn limits_of_one_namespace_have_one_tenant() {
+        let limits = Arc::new(ClientLimits::new(1));
+        let tenant = |zone: &str| {
+            let limit = RateLimit {
+                zone: Some(zone.into()),
+                ..RateLimit::default()
+            };
+            let rate = ClientRate::new(&limit, None, zone, &limits);
+            Owner::of(rate.counter_of_client([10, 0, 0, 1].into()).hash).tenant()
+        };
+        assert_eq!(tenant("k8s.shop.a.01"), tenant("k8s.shop.b.c.02"));
+        assert_ne!(tenant("k8s.shop.a.01"), tenant("k8s.blog.a.01"));
+        assert_ne!(tenant("k8s.shop.a.01"), tenant("shop.a"));
     }
 
     #[test]

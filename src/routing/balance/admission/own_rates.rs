@@ -22,6 +22,14 @@ pub struct RateCounter {
     pub hash: u64,
 }
 
+impl RateCounter {
+    /// Returns a number by which operators can tell keys apart without seeing them.
+    #[must_use]
+    pub fn fingerprint(self) -> u32 {
+        (self.hash ^ self.hash >> 32) as u32
+    }
+}
+
 /// The rate of one client, which replaces that of the limit.
 #[derive(Clone, Debug)]
 pub struct OwnRate {

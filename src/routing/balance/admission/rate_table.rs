@@ -7,18 +7,23 @@
 //! client may take it, so there is nothing to clean up.
 //!
 //! The hash of a client selects a set of 16 words, in which its own word is marked with 12 further
-//! bits of the hash. So a client is limited because of another client in at most 0.4 % of all
-//! cases. If all words of a set are in use, the one that would be free first is taken from its
-//! client, which then gets a little more than its share. With 1,000,000 clients at once that
-//! happens in one of 150 sets. Rejected: one word for each hash, without a mark; with so many
-//! clients, most would share their limit with others.
+//! bits of the hash. So a client is limited because of another client of the same limit in at most
+//! 0.4 % of all cases. Rejected: one word for each hash, without a mark; with 1,000,000 clients,
+//! most would share their limit with others.
+//!
+//! With that many clients, one set in 150 is full. A new client then evicts another, which gets a
+//! little more than its share. The word is taken from the tenant that holds the most of the set,
+//! and from its limit that holds the most, so a flood of invented keys evicts only its own.
+//! Rejected: always the word that would be free first; a limit that lasts a day would displace
+//! all shorter ones.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::cmp::Reverse;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use weir_base::counted_request::CountedRequest;
 
-/// Number of sets of [`WAYS`] words: 16 MB in total.
+/// Number of sets of [`WAYS`] words: 24 MiB in total.
 const SETS: usize = 1 << 17;
 const WAYS: usize = 16;
 
@@ -43,8 +48,50 @@ pub(super) struct RateTable {
 }
 
 #[derive(Default)]
-#[repr(align(128))]
-struct Set([AtomicU64; WAYS]);
+#[repr(align(64))]
+struct Set {
+    words: [AtomicU64; WAYS],
+    /// The [`Owner`] of each word that is in use.
+    owners: [AtomicU32; WAYS],
+}
+
+/// The limit that a word belongs to: 16 bits for its tenant, and 16 for the limit.
+///
+/// It is carried in those bits of a client's hash that neither select the set nor mark the word,
+/// and so reaches the other nodes with each report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Owner(u32);
+
+impl Owner {
+    /// The position in a hash.
+    const SHIFT: u32 = 20;
+
+    /// Creates an owner from two hashes that tenants cannot predict.
+    pub(super) fn new(tenant: u64, limit: u64) -> Owner {
+        Owner(u32::from(tenant as u16) << 16 | u32::from(limit as u16))
+    }
+
+    /// Returns the hash of a client as one of this owner.
+    pub(super) fn claim(self, hash: u64) -> u64 {
+        hash & !(u64::from(u32::MAX) << Owner::SHIFT) | u64::from(self.0) << Owner::SHIFT
+    }
+
+    pub(super) fn of(hash: u64) -> Owner {
+        Owner((hash >> Owner::SHIFT) as u32)
+    }
+
+    pub(super) fn tenant(self) -> u32 {
+        self.0 >> 16
+    }
+}
+
+/// The word of a client, or the one that it can have.
+struct Slot {
+    way: usize,
+    value: u64,
+    /// How far the client's time is ahead; 0 if the word is not yet its own.
+    ahead: u64,
+}
 
 /// A rate and a burst, in units of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +153,15 @@ impl Pace {
         }
     }
 
+    /// Returns how far a client's time is ahead after one more request.
+    fn advance(self, ahead: u64) -> u64 {
+        if ahead > self.ceiling + SKEW_MAX {
+            self.interval
+        } else {
+            ahead + self.interval
+        }
+    }
+
     /// Returns `ahead` if a request may bring a client's time this far ahead; otherwise, the time
     /// until it may.
     fn admit(self, ahead: u64) -> Result<u64, Duration> {
@@ -154,21 +210,22 @@ impl RateTable {
     /// # Errors
     /// As [`RateTable::take`].
     pub(super) fn check(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
-        let (.., next) = self.next(hash, pace, time_of(now_micros));
-        pace.admit(next).map(drop)
+        let slot = self.set_of(hash).find(hash, time_of(now_micros));
+        pace.admit(pace.advance(slot.ahead)).map(drop)
     }
 
     /// Returns how many requests the client with this hash may send at once.
     pub(super) fn remaining(&self, hash: u64, pace: Pace, now_micros: u64) -> u64 {
-        let (.., next) = self.next(hash, pace, time_of(now_micros));
-        (pace.tolerance + pace.interval).saturating_sub(next) / pace.interval
+        let slot = self.set_of(hash).find(hash, time_of(now_micros));
+        (pace.tolerance + pace.interval).saturating_sub(pace.advance(slot.ahead)) / pace.interval
     }
 
     /// Forgets the requests of the client with this hash.
     pub(super) fn clear(&self, hash: u64) {
-        for word in &self.sets[hash as usize % SETS].0 {
-            let _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
-                (value & !TIME == hash & !TIME).then_some(0)
+        let set = self.set_of(hash);
+        for (way, word) in set.words.iter().enumerate() {
+            let _ = word.fetch_update(Ordering::Release, Ordering::Acquire, |value| {
+                set.belongs_to(hash, way, value).then_some(0)
             });
         }
     }
@@ -183,53 +240,85 @@ impl RateTable {
         now_micros: u64,
         decide: impl Fn(u64) -> Result<u64, Duration>,
     ) -> Result<(), Duration> {
-        let now = time_of(now_micros);
-        // `compare_exchange` fails only if another worker has changed the word, so some worker
-        // always makes progress.
+        let (set, now) = (self.set_of(hash), time_of(now_micros));
+        // `replace` fails only if another worker has changed the word, so some worker always makes
+        // progress.
         loop {
-            let (word, before, next) = self.next(hash, pace, now);
-            let after = (hash & !TIME) | ((now + decide(next)?) & TIME);
-            if word
-                .compare_exchange(before, after, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
-            {
+            let slot = set.find(hash, now);
+            let ahead = decide(pace.advance(slot.ahead))?;
+            if set.replace(&slot, hash, now + ahead) {
                 return Ok(());
             }
         }
     }
 
-    /// Returns the word of a client, its value, and how far its time is ahead after one more
-    /// request.
-    fn next(&self, hash: u64, pace: Pace, now: u64) -> (&AtomicU64, u64, u64) {
-        let (word, before, ahead) = find(&self.sets[hash as usize % SETS].0, hash & !TIME, now);
-        let ahead = if ahead > pace.ceiling + SKEW_MAX {
-            0
-        } else {
-            ahead
+    fn set_of(&self, hash: u64) -> &Set {
+        &self.sets[hash as usize % SETS]
+    }
+}
+
+impl Set {
+    fn find(&self, hash: u64, now: u64) -> Slot {
+        let mut values = [0; WAYS];
+        let mut free = None;
+        for (way, word) in self.words.iter().enumerate() {
+            let value = word.load(Ordering::Acquire);
+            let ahead = ahead_of(value, now);
+            if ahead == 0 {
+                free = free.or(Some(way));
+            } else if self.belongs_to(hash, way, value) {
+                return Slot { way, value, ahead };
+            }
+            values[way] = value;
+        }
+        let way = free.unwrap_or_else(|| self.way_to_evict(&values, now));
+        Slot {
+            way,
+            value: values[way],
+            ahead: 0,
+        }
+    }
+
+    fn belongs_to(&self, hash: u64, way: usize, value: u64) -> bool {
+        value & !TIME == hash & !TIME && self.owner(way) == Owner::of(hash)
+    }
+
+    fn owner(&self, way: usize) -> Owner {
+        Owner(self.owners[way].load(Ordering::Relaxed))
+    }
+
+    /// Of the largest limit of the largest tenant, returns the word that would be free first.
+    #[cold]
+    fn way_to_evict(&self, values: &[u64; WAYS], now: u64) -> usize {
+        let owners: [Owner; WAYS] = std::array::from_fn(|way| self.owner(way));
+        let rank = |&way: &usize| {
+            let owner = owners[way];
+            let of_tenant = owners
+                .iter()
+                .filter(|other| other.tenant() == owner.tenant());
+            let of_limit = owners.iter().filter(|other| **other == owner);
+            let ahead = ahead_of(values[way], now);
+            (of_tenant.count(), of_limit.count(), Reverse(ahead))
         };
-        (word, before, ahead + pace.interval)
+        (0..WAYS).max_by_key(rank).unwrap_or(0)
+    }
+
+    /// Writes the time of a client. Returns `false` if the word has changed since it was found.
+    fn replace(&self, slot: &Slot, hash: u64, time: u64) -> bool {
+        // The owner comes first, so that another worker with the same client recognises the word.
+        // If clients of two limits race for it, the winner can lose its count.
+        if slot.ahead == 0 {
+            self.owners[slot.way].store(Owner::of(hash).0, Ordering::Relaxed);
+        }
+        let value = (hash & !TIME) | (time & TIME);
+        self.words[slot.way]
+            .compare_exchange(slot.value, value, Ordering::Release, Ordering::Relaxed)
+            .is_ok()
     }
 }
 
 fn time_of(micros: u64) -> u64 {
     micros.wrapping_mul(UNITS) & TIME
-}
-
-/// Returns the word of a client with its value, and how far its time is ahead. If the client has
-/// none, returns the word that it can have.
-fn find(set: &[AtomicU64; WAYS], mark: u64, now: u64) -> (&AtomicU64, u64, u64) {
-    let mut free = (&set[0], 0, u64::MAX);
-    for word in set {
-        let value = word.load(Ordering::Relaxed);
-        let ahead = ahead_of(value, now);
-        if ahead > 0 && value & !TIME == mark {
-            return (word, value, ahead);
-        }
-        if ahead < free.2 {
-            free = (word, value, ahead);
-        }
-    }
-    (free.0, free.1, 0)
 }
 
 fn ahead_of(value: u64, now: u64) -> u64 {
@@ -310,7 +399,7 @@ mod tests {
     fn limit_of_one_client_among_a_million_is_exact() {
         const CLIENTS: u64 = 1_000_000;
         let table = RateTable::new();
-        let hash_of = |client: u64| hash_key(1, &client.to_le_bytes());
+        let hash_of = |client: u64| Owner::new(1, 1).claim(hash_key(1, &client.to_le_bytes()));
         let (slow, fast) = (pace(1, 2), pace(200, 20));
         let greedy: Vec<u64> = (0..100).map(|client| hash_of(CLIENTS + client)).collect();
         let mut passed = vec![0_u64; greedy.len()];
@@ -337,6 +426,36 @@ mod tests {
         );
         assert!(refused.len() as u64 <= CLIENTS / 100);
         assert!(inexact <= 2, "{passed:?}");
+    }
+
+    #[test]
+    fn flood_of_keys_evicts_no_client_of_another_tenant_or_limit() {
+        let hours = |hours: u64| Pace::new(1, Duration::from_secs(hours * 3600), 1);
+        // All in one set. The flood uses the marks of the victims, too.
+        let client = |owner: Owner, mark: u64| owner.claim(mark << 52);
+        let floods: [fn(u64) -> Owner; 3] = [
+            |_| Owner::new(2, 1),
+            |key| Owner::new(2, key),
+            |_| Owner::new(1, 2),
+        ];
+        let table = RateTable::new();
+        for (set, owner_of) in (0..).zip(floods) {
+            let flood = || {
+                for key in 0..100 {
+                    let _ = table.take(client(owner_of(key), key) | set, hours(24), NOW);
+                }
+            };
+            let passed = || {
+                let victims = (0..7).map(|mark| client(Owner::new(1, 1), mark) | set);
+                victims
+                    .filter(|hash| table.take(*hash, hours(1), NOW).is_ok())
+                    .count()
+            };
+            flood();
+            assert_eq!(passed(), 7, "flood {set}");
+            flood();
+            assert_eq!(passed(), 0, "flood {set}");
+        }
     }
 
     #[test]
