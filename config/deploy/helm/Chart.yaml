@@ -2,7 +2,7 @@ apiVersion: v2
 name: weir
 description: A load balancer for the Gateway API and Ingresses
 type: application
-version: 0.1.0
-appVersion: "0.1.0"
+version: 0.9.0
+appVersion: "0.9.0"
 # For the sleep action of preStop.
 kubeVersion: ">=1.30.0-0"
