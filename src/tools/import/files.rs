@@ -122,10 +122,5 @@ pub(crate) fn check_revocations(path: &Path) -> Result<(), String> {
 
 /// Returns random bytes, for salts and the keys of cookies.
 pub(crate) fn random() -> Option<[u8; 16]> {
-    let mut bytes = [0; 16];
-    File::open("/dev/urandom")
-        .ok()?
-        .read_exact(&mut bytes)
-        .ok()?;
-    Some(bytes)
+    weir_runtime::random::bytes().ok()
 }
