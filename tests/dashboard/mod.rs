@@ -67,7 +67,7 @@ fn every_dashboard_action_affects_traffic() {
         "backends": {"three": three.address().to_string()},
     });
     let output = run_within(
-        Duration::from_secs(900),
+        Duration::from_secs(400),
         "node",
         &[&script("drive.mjs"), &told.to_string()],
     );
