@@ -233,10 +233,12 @@ impl ImportReport {
     ) -> fmt::Result {
         let directives = self.directives.borrow();
         let mut listed = listed(&directives, fidelity);
+        let count = listed.len();
+        writeln!(f, "{title} ({count})")?;
         if fidelity == Fidelity::Delegated {
             listed.retain(|directive| !directive.notes.is_empty());
         }
-        writeln!(f, "{title} ({})", listed.len())?;
+        let omitted = count - listed.len();
         let mut groups: Vec<Vec<&ReportedDirective>> = Vec::new();
         let mut positions = HashMap::new();
         for directive in listed {
@@ -259,6 +261,9 @@ impl ImportReport {
             for note in &group[0].notes {
                 writeln!(f, "      {note}")?;
             }
+        }
+        if omitted > 0 {
+            writeln!(f, "  {omitted} not listed here; see the file for nginx")?;
         }
         let general = self.general.borrow();
         if fidelity == Fidelity::Different && !general.is_empty() {
