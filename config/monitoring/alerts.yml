@@ -68,14 +68,14 @@ groups:
           summary: "requests to group {{ $labels.group }} on {{ $labels.instance }} are queued"
           action: "The backends are at their limit: requests_max or capacity is too low, or backends are missing."
       - alert: WeirGroupOverloaded
-        expr: max by (instance, group) (weir_group_queue_newest_first) == 1 or sum by (instance, group) (rate(weir_group_queue_refused_total{priority!="low"}[1m])) > 0
+        expr: max by (instance, group) (weir_group_queue_newest_first) == 1 or sum by (instance, group) (rate(weir_group_queue_rejected_total{priority!="low"}[1m])) > 0
         for: 2m
         labels: {severity: page}
         annotations:
           summary: "group {{ $labels.group }} on {{ $labels.instance }} is overloaded and loses requests"
           action: "weir ctl status names the key with the most waiting requests. Limit that client, or add backends."
-      - alert: WeirRetriesRefused
-        expr: sum by (instance, group) (rate(weir_backend_retries_refused_total[5m])) > 0
+      - alert: WeirRetriesRejected
+        expr: sum by (instance, group) (rate(weir_backend_retries_rejected_total[5m])) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -173,8 +173,8 @@ groups:
         annotations:
           summary: "the upgrade of {{ $labels.instance }} failed; the old process continues"
           action: "Its log shows why the new process did not start to serve."
-      - alert: WeirReloadRefused
-        expr: increase(weir_reloads_total{result="refused"}[15m]) > 0
+      - alert: WeirReloadRejected
+        expr: increase(weir_reloads_total{result="rejected"}[15m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} rejected a configuration"
@@ -196,7 +196,7 @@ groups:
         expr: >-
           increase(weir_resolve_failures_total[15m]) > 3
           or increase(weir_backends_file_failures_total[15m]) > 0
-          or increase(weir_backends_refused_total[15m]) > 0
+          or increase(weir_backends_rejected_total[15m]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} cannot resolve backend names, read a backends file or use a discovered backend"
@@ -226,7 +226,7 @@ groups:
       - alert: WeirSpansLost
         expr: >-
           increase(weir_trace_spans_dropped_total[15m]) > 0
-          or increase(weir_trace_spans_refused_total[15m]) > 0
+          or increase(weir_trace_spans_rejected_total[15m]) > 0
         for: 15m
         labels: {severity: ticket}
         annotations:

@@ -60,8 +60,8 @@ pub use sections::listener::http3::{AltSvc, CongestionControl, Http3};
 pub use sections::listener::tls::{ListenerCertificate, ListenerTls};
 pub use sections::listener::unix_socket::{FileMode, SocketFile};
 pub use sections::listener::{
-    DestinationRef, FORMER_NAMES_MAX, ForwardedHeaders, ListenerConfig, ListenerLimits,
-    ListenerTimeouts, NodeAddress, Protocol, Steering, TcpKeepalive,
+    DestinationRef, ForwardedHeaders, ListenerConfig, ListenerLimits, ListenerTimeouts,
+    NodeAddress, PREVIOUS_NAMES_MAX, Protocol, Steering, TcpKeepalive,
 };
 pub use sections::node::access_log::{
     AccessLog, AccessLogFormat, Facility, LogDestination, LogReceiver,

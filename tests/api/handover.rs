@@ -131,7 +131,7 @@ fn handover_holds_behind_another_rule_which_protects_it_from_removal() {
     // The new owner is not running, so the former one responds.
     assert_eq!(world.owner("x"), "old");
     let progress = api.get("/v1/shards/tenants/handover").expect(200);
-    assert_eq!(progress["requests_to_former"], 1, "{progress}");
+    assert_eq!(progress["requests_to_previous"], 1, "{progress}");
     let explain = ["explain", "http://test/", "-H", "X-Key: x"];
     let explained = world.proxy.ctl().weir(&explain).out;
     let second = "second choice: group old, until the handover of shard rule tenants ends\n";

@@ -73,7 +73,7 @@ fn any_node_reports_all_nodes_and_backends_with_their_history() {
             // Both nodes know the second one's traffic and the metrics that the backends export.
             seen("n0")
                 && seen("n1")
-                && first["answers_per_second"].as_u64() > Some(0)
+                && first["responses_per_second"].as_u64() > Some(0)
                 && first["latency_ms"].as_f64() >= Some(15.0)
                 && (&first["active"], &first["capacity"]) == (&json!(7), &json!(40))
                 && first["memory_mib"] == 100
@@ -112,7 +112,7 @@ fn any_node_reports_all_nodes_and_backends_with_their_history() {
         let page = monitor(&started[0]);
         let silent = of(&page, "nodes", "node", "n1")["heard_ms"].as_u64();
         let first = of(&page, "backends", "id", "one");
-        silent > Some(3000) && first["answers_per_second"].as_u64() > Some(0)
+        silent > Some(3000) && first["responses_per_second"].as_u64() > Some(0)
     });
 }
 

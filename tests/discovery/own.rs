@@ -11,7 +11,7 @@ use crate::support::{Dns, Nodes, Proxy, Settings, Upstream, eventually};
 const NAME: &str = "_http._tcp.test";
 
 fn refused(proxy: &Proxy) -> serde_json::Value {
-    proxy.api().get("/v1/status").json()["backends_refused"].clone()
+    proxy.api().get("/v1/status").json()["backends_rejected"].clone()
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn srv_records_that_point_to_the_admin_interface_are_not_used() {
         "problem": "is weir's own [admin] interface; write the address of the application",
     }]);
     assert_eq!(refused(&proxy), expected);
-    let counted = proxy.metrics().count("weir_backends_refused_total", &[]);
+    let counted = proxy.metrics().count("weir_backends_rejected_total", &[]);
     assert_eq!(counted, 1.0);
     let warning = format!("group app: backend {NAME} at {admin} is not used");
     assert!(proxy.stderr().contains(&warning), "{}", proxy.stderr());

@@ -51,7 +51,7 @@ fn backend_without_heartbeats_is_down_until_the_next_one() {
     let epoch = api.get("/v1/status").json()["epoch"]["published"].clone();
     let answer = beat(&api, claim(1, json!({}))).expect(200);
     assert_eq!(
-        (&answer["backends"], &answer["discounted"]),
+        (&answer["backends"], &answer["load_ignored"]),
         (&json!(1), &json!(false))
     );
     let thought = thought_of(&proxy, "one");
@@ -284,19 +284,19 @@ fn heartbeat_that_contradicts_measured_load_only_proves_liveness() {
         // capacity that weir would enforce if it trusted the report.
         let idle = |sequence| claim(sequence, json!({"active": 1, "capacity": 2}));
         let discounted: Vec<Value> = (1..=3)
-            .map(|sequence| beat(&api, idle(sequence)).expect(200)["discounted"].clone())
+            .map(|sequence| beat(&api, idle(sequence)).expect(200)["load_ignored"].clone())
             .collect();
         assert_eq!(discounted, [json!(false), json!(false), json!(true)]);
         let thought = thought_of(&proxy, "one");
-        assert_eq!(thought["heartbeat"]["discounted"], true);
+        assert_eq!(thought["heartbeat"]["load_ignored"], true);
         assert_eq!(thought["status"], "up", "it still proves liveness");
-        let counted = [("result", "discounted")];
+        let counted = [("result", "without_load")];
         let metrics = proxy.metrics();
         assert_eq!(metrics.count("weir_heartbeats_total", &counted), 1.0);
         hold.store(false, Relaxed);
     });
     let honest = claim(4, json!({"active": 0}));
-    assert_eq!(beat(&api, honest).expect(200)["discounted"], false);
+    assert_eq!(beat(&api, honest).expect(200)["load_ignored"], false);
 }
 
 #[test]

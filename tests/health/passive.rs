@@ -163,7 +163,7 @@ fn backend_with_truncated_or_malformed_responses_is_ejected() {
         assert!((5..=12).contains(&failures), "{failures}: {text}");
         assert_eq!(ejections(&proxy), 1.0);
         let metrics = proxy.metrics();
-        let cause = [("cause", "consecutive_broken_answers")];
+        let cause = [("cause", "consecutive_broken_responses")];
         assert_eq!(metrics.count("weir_backend_ejections_total", &cause), 1.0);
     }
 }

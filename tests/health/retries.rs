@@ -218,7 +218,7 @@ fn total_outage_retries_at_most_a_fifth_of_the_requests() {
     );
     let refused = proxy
         .metrics()
-        .count("weir_backend_retries_refused_total", &[]);
+        .count("weir_backend_retries_rejected_total", &[]);
     assert_eq!(refused, (2 * REQUESTS - attempts) as f64);
 }
 

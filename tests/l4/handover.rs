@@ -111,7 +111,7 @@ fn client_addresses_follow_a_handover_and_its_abort() {
         ("old", "old"),
         "the new group is not running yet"
     );
-    assert_eq!(world.progress()["requests_to_former"], 1);
+    assert_eq!(world.progress()["requests_to_previous"], 1);
     let new = Upstream::scripted_at(world.place.clone(), named("new", 2));
     eventually("the new group gets its keys", || ask(5) == "new");
     assert_eq!(ask(6), "old");

@@ -89,7 +89,7 @@ fn load_probes_steer_requests_away_from_a_busy_backend() {
     let proxy = settings.group_with("probe", "{ timeout = \"2s\" }").start();
     let answered = |proxy: &crate::support::Proxy| {
         let metrics = proxy.metrics();
-        metrics.count("weir_load_probes_total", &[("result", "answered")])
+        metrics.count("weir_load_probes_total", &[("result", "ok")])
     };
     // Without traffic there are ten probes a second.
     eventually("all backends were probed", || answered(&proxy) >= 6.0);

@@ -109,7 +109,7 @@ fn hedges_count_against_the_retry_budget() {
     assert!(won <= hedges);
     assert!(waited >= 9, "without budget, requests wait: {waited} of 15");
     let metrics = proxy.metrics();
-    assert!(metrics.count("weir_backend_retries_refused_total", &[]) >= 1.0);
+    assert!(metrics.count("weir_backend_retries_rejected_total", &[]) >= 1.0);
 }
 
 #[test]

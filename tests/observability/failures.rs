@@ -60,7 +60,7 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
     let line = &proxy.wait_for_log_lines(1)[0];
     let line: serde_json::Value = serde_json::from_str(line).unwrap();
     for (key, value) in [
-        ("refusal", "length-and-chunked"),
+        ("rejection", "length-and-chunked"),
         ("method", "POST"),
         ("target", "/\"old\"?a=b"),
         ("host", "shop"),

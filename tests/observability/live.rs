@@ -52,7 +52,7 @@ fn client_that_is_limited_by_its_key_is_found_by_its_address_cleared_and_given_m
     );
     let state = &ctl.json("rate-limit show 127.0.0.1")["items"][0];
     assert_eq!(
-        (&state["refused"], &state["remaining"]),
+        (&state["rejected"], &state["remaining"]),
         (&6.into(), &0.into())
     );
     assert!(ctl.run("rate-limit list").contains("2 requests per 1h"));

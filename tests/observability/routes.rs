@@ -99,7 +99,7 @@ fn debug_connections_lists_clients_and_backends_by_worker() {
     let page: Value = serde_json::from_str(&proxy.admin("/v1/debug/connections").text()).unwrap();
     let worker = &page["workers"][0];
     assert_eq!(
-        (&worker["answered"], &worker["total"]),
+        (&worker["responded"], &worker["total"]),
         (&Value::from(true), &Value::from(2))
     );
     let rows = worker["connections"].as_array().unwrap();

@@ -217,7 +217,10 @@ fn unreachable_collector_loses_spans_but_no_request() {
         ask(&proxy, "");
     }
     eventually("spans are counted as refused", || {
-        proxy.metrics().count("weir_trace_spans_refused_total", &[]) >= 30.0
+        proxy
+            .metrics()
+            .count("weir_trace_spans_rejected_total", &[])
+            >= 30.0
     });
     assert_eq!(upstream.request_count(), 10);
 }

@@ -107,7 +107,7 @@ fn new_clients_get_503_then_resets_while_others_are_served() {
     assert_eq!(answer.field("connection"), Some("close"));
     assert_eq!(answer.field("retry-after"), Some("1"));
     refused.into_wire().expect_closed();
-    assert_eq!(shed(&proxy, "answered"), 1.0);
+    assert_eq!(shed(&proxy, "rejected"), 1.0);
     assert!(is_served(&mut served), "existing clients are served");
     // Clients that get a 503 count as connections too. From half-way between `reject_at` and the
     // limit on, new connections are reset instead.

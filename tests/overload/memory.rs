@@ -50,7 +50,7 @@ fn fill_and_drain(proxy: &Proxy) {
                 filling.push(wire);
             }
         }
-        shed(proxy, "answered") + shed(proxy, "reset") >= 1.0
+        shed(proxy, "rejected") + shed(proxy, "reset") >= 1.0
             || proxy
                 .metrics()
                 .count("weir_overload_actions_total", &[("action", "reject")])

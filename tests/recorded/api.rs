@@ -15,7 +15,7 @@ const REQUESTS: &str = r#"
 GET /v1/status?backends&sites
 GET /v1/certificates
 GET /v1/requests
-GET /v1/refusals
+GET /v1/errors
 GET /v1/rate_limits
 GET /v1/log_level
 GET /v1/settings

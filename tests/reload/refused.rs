@@ -5,7 +5,7 @@ use crate::support::{Proxy, Settings, Upstream, eventually};
 fn refusals(proxy: &Proxy) -> f64 {
     proxy
         .metrics()
-        .count("weir_reloads_total", &[("result", "refused")])
+        .count("weir_reloads_total", &[("result", "rejected")])
 }
 
 #[test]

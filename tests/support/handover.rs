@@ -48,7 +48,7 @@ impl World {
             (
                 &progress["open"],
                 &progress["requests_moved"],
-                &progress["requests_to_former"]
+                &progress["requests_to_previous"]
             ),
             (&json!(true), &json!(1), &json!(1)),
             "{progress}"

@@ -172,7 +172,7 @@ fn failed_handshake_is_logged_with_its_client_name_and_reason() {
         ];
         for ((line, (reason, name)), client) in lines.iter().zip(expected).zip(&clients) {
             let line: serde_json::Value = serde_json::from_str(line).unwrap();
-            assert_eq!(line["refusal"], reason, "{line}");
+            assert_eq!(line["rejection"], reason, "{line}");
             assert_eq!(line["fault"], "tls_failed");
             assert_eq!(line["client"], client.to_string());
             assert_eq!(line["host"].as_str(), name, "{line}");

@@ -242,7 +242,7 @@ fn backends_file_cannot_name_a_unix_socket_of_a_listener() {
         .group_with("backends_file", &format!("{file:?}"))
         .section(&listener("").replace("unix:DIRECTORY/local.sock", &address))
         .start();
-    let refused = &proxy.api().get("/v1/status").json()["backends_refused"][0];
+    let refused = &proxy.api().get("/v1/status").json()["backends_rejected"][0];
     assert_eq!(
         (&refused["interface"], &refused["address"]),
         (&json!("listener"), &json!(address))

@@ -52,7 +52,7 @@ fn position_of(name: &Arc<str>, config: &Config) -> Option<usize> {
     named.or_else(|| {
         listeners.position(|listener| {
             let mut addresses = config.node_addresses.iter();
-            listener.former_names.contains(name)
+            listener.previous_names.contains(name)
                 && addresses.all(|own| own.listener != listener.name)
         })
     })

@@ -61,7 +61,7 @@ pub use file_places::{FileVersion, FileVersions, SetKey, keys_set_by};
 pub use handover::HANDOVER_KEY;
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, ObjectPath, is_name};
-pub use renames::FORMER_NAMES_KEY;
+pub use renames::PREVIOUS_NAMES_KEY;
 pub use render::{to_movable_toml, to_toml};
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};

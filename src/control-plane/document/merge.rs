@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
 use super::difference::changed_keys;
 use super::handover::placing;
-use super::renames::{FORMER_NAMES_KEY, Renames};
+use super::renames::{PREVIOUS_NAMES_KEY, Renames};
 use super::{
     DRAIN_KEYS, Document, Entry, Family, HANDOVER_KEY, HEALTH_KEY, ObjectPath, Section, Split,
     moved_keys, unnamed,
@@ -246,7 +246,7 @@ pub(super) fn merged(
                 keep(&mut value, old, DRAIN_KEYS);
             }
         }
-        ObjectPath::Listener(_) => keep(&mut value, old, [FORMER_NAMES_KEY]),
+        ObjectPath::Listener(_) => keep(&mut value, old, [PREVIOUS_NAMES_KEY]),
         ObjectPath::Settings => {
             if !prune {
                 keep(&mut value, old, old.keys().map(String::as_str));

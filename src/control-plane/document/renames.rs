@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weir_config::FORMER_NAMES_MAX;
+use weir_config::PREVIOUS_NAMES_MAX;
 use weir_planner::renames;
 
 use super::apply::{OperationError, misshapen};
@@ -16,7 +16,7 @@ use super::merge::merged;
 use super::{Document, Entry, Family, ObjectPath, Section};
 
 /// The key of a listener that lists the names it had, oldest first.
-pub const FORMER_NAMES_KEY: &str = "former_names";
+pub const PREVIOUS_NAMES_KEY: &str = "previous_names";
 
 /// The objects that a change renames, each by its old path.
 #[derive(Default)]
@@ -106,9 +106,9 @@ pub(super) fn with_state_of(mut document: Document, before: &Document) -> Docume
     }
     for (old, new) in &renames.listeners {
         if let Some(entry) = document.entries.get_mut(new) {
-            let names = former_names(before, old, new);
+            let names = previous_names(before, old, new);
             let value = &mut Arc::make_mut(entry).value;
-            value.insert(FORMER_NAMES_KEY.to_owned(), names.into());
+            value.insert(PREVIOUS_NAMES_KEY.to_owned(), names.into());
         }
     }
     document
@@ -122,9 +122,9 @@ pub(super) fn check_new_names(after: &Document, before: &Document) -> Result<(),
             let taker = Family::Listeners.member(name);
             if taker != *path && after.contains(&taker) && !before.contains(&taker) {
                 let problem = format!("has {name:?}, which is the name of a new listener");
-                let fix = "choose another name, or set former_names = [] once no node has that \
+                let fix = "choose another name, or set previous_names = [] once no node has that \
                            name in `listen`";
-                return misshapen(path, FORMER_NAMES_KEY, &problem, fix);
+                return misshapen(path, PREVIOUS_NAMES_KEY, &problem, fix);
             }
         }
     }
@@ -132,7 +132,7 @@ pub(super) fn check_new_names(after: &Document, before: &Document) -> Result<(),
 }
 
 fn listed_names(listener: &Section) -> impl Iterator<Item = &str> {
-    let listed = match listener.get(FORMER_NAMES_KEY) {
+    let listed = match listener.get(PREVIOUS_NAMES_KEY) {
         Some(Value::Array(names)) => &names[..],
         Some(name) => std::slice::from_ref(name),
         None => &[],
@@ -141,7 +141,7 @@ fn listed_names(listener: &Section) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the former names of the listener that had the path `old`.
-fn former_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<String> {
+fn previous_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<String> {
     let mut names: Vec<String> = before
         .value(old)
         .into_iter()
@@ -154,7 +154,7 @@ fn former_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<St
         .chain(old.name().map(|name| &**name))
         .map(str::to_owned)
         .collect();
-    if names.len() > FORMER_NAMES_MAX {
+    if names.len() > PREVIOUS_NAMES_MAX {
         // A file that was never updated has the first name.
         names.remove(1);
     }

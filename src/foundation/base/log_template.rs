@@ -66,8 +66,8 @@ values! {
     /// The version of HTTP.
     Protocol = "protocol",
     QueueMillis = "queue_ms",
-    /// Why the request, the response or the connection was refused.
-    Refusal = "refusal",
+    /// Why the request, the response or the connection was rejected.
+    Rejection = "rejection",
     /// The first line of the request.
     Request = "request",
     RequestId = "request_id",

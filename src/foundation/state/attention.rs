@@ -60,7 +60,7 @@ pub enum AttentionKind {
     GroupOverloaded,
     RequestsHang,
     BackendAvoided,
-    BackendRefused,
+    BackendRejected,
     Certificate,
     SiteErrors,
     ListenerErrors,

@@ -240,7 +240,7 @@ pub struct Heartbeat {
     pub sequence: u64,
     pub healthy: bool,
     /// True if its load figures are ignored.
-    pub discounted: bool,
+    pub load_ignored: bool,
     #[serde(flatten)]
     pub load: LoadFigures,
 }

@@ -29,9 +29,9 @@ pub struct Explanation {
     /// `ambiguous`, `denied`, `group`, `local`, `misdirected`, `no_route` or `rejected`.
     pub outcome: Word,
     /// The group that is the second choice during a handover.
-    pub former: Option<FormerOwner>,
+    pub previous: Option<FormerOwner>,
     /// The response of weir itself, if the outcome is `local`.
-    pub answer: Option<Answer>,
+    pub response: Option<Answer>,
     /// What rules change, in the order in which they apply to the request.
     pub changes: Vec<RuleLines>,
     /// Sentences about the mirror, retries, clients that leave and the age of connections.

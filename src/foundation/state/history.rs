@@ -63,7 +63,7 @@ pub struct NodeSample {
     /// Maximum number of client connections.
     pub capacity: u32,
     pub in_flight: u32,
-    pub answers_per_second: u32,
+    pub responses_per_second: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<f64>,
 }
@@ -72,7 +72,7 @@ pub struct NodeSample {
 pub struct BackendSample {
     /// Requests in flight from all nodes.
     pub in_flight: u32,
-    pub answers_per_second: u32,
+    pub responses_per_second: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<f64>,
     /// The following figures are those that the backend last reported about itself.

@@ -39,7 +39,7 @@ pub use explanation::{
 pub use history::{BackendHistory, BackendSample, History, NodeHistory, NodeSample, Samples};
 pub use live::{
     Busiest, ClientRateState, ClientRates, ClosedConnections, CurrentLogLevel, RankBy, RankedName,
-    RefusedMessage, RefusedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,
+    RejectedMessage, RejectedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,
 };
 pub use node::{
     AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
@@ -104,7 +104,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         "PlannedChange" => Plan,
         "RebalanceProposal" => RebalanceProposal,
         "RecentChanges" => RecentChanges,
-        "RefusedMessages" => RefusedMessages,
+        "RejectedMessages" => RejectedMessages,
         "Reload" => Reload,
         "RequestList" => RequestList,
         "ShardTop" => ShardTop,

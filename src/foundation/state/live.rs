@@ -210,16 +210,16 @@ pub struct RankedName {
 
 /// The last messages that were rejected as invalid or too large.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-pub struct RefusedMessages {
+pub struct RejectedMessages {
     /// The newest first.
-    pub items: Vec<RefusedMessage>,
+    pub items: Vec<RejectedMessage>,
     /// Workers that did not respond.
     pub silent_workers: Vec<usize>,
 }
 
 /// A request that a listener has rejected, or a response that a group has.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-pub struct RefusedMessage {
+pub struct RejectedMessage {
     pub at_ms: u64,
     pub listener: String,
     /// The group, if the message is a response.
@@ -238,10 +238,10 @@ pub struct RefusedMessage {
     pub faulty_byte: Option<usize>,
 }
 
-impl RefusedMessage {
+impl RejectedMessage {
     /// Reports whether both are requests to one listener, or responses of one group.
     #[must_use]
-    pub fn has_origin_of(&self, other: &RefusedMessage) -> bool {
+    pub fn has_origin_of(&self, other: &RejectedMessage) -> bool {
         self.group == other.group && (self.group.is_some() || self.listener == other.listener)
     }
 }
@@ -273,7 +273,7 @@ pub struct ClientRateState {
     /// Time until it may send a request; 0 if it may now.
     pub wait_ms: u64,
     /// The number of its requests that this limit has rejected in the last five minutes.
-    pub refused: u64,
+    pub rejected: u64,
 }
 
 /// The level of weir's own log.

@@ -41,7 +41,7 @@ pub struct Status {
     /// Recent changes of the health of backends, the newest first.
     pub events: Vec<HealthEvent>,
     /// Backends that are left out because of their addresses.
-    pub backends_refused: Vec<RefusedBackend>,
+    pub backends_rejected: Vec<RefusedBackend>,
     /// The change on trial, or the last one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<super::Trial>,
@@ -65,7 +65,7 @@ pub struct Node {
     /// True if the file has settings that are not in effect, because `[store]` is in use.
     pub config_ignored: bool,
     pub reloads: u64,
-    pub reloads_refused: u64,
+    pub reloads_rejected: u64,
     pub upgrades_failed: u64,
     pub resolve_failures: u64,
     pub backends_file_failures: u64,

@@ -166,7 +166,7 @@ pub struct Handover {
     /// Requests for moved keys at this node.
     pub requests_moved: u64,
     /// Those of them that the previous owner got, because the new one could not take them.
-    pub requests_to_former: u64,
+    pub requests_to_previous: u64,
     pub groups: Vec<Share>,
     pub moves: Vec<MovedKeys>,
 }

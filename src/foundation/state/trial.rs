@@ -50,7 +50,7 @@ pub struct TrialFigures {
     /// The share of responses with a status from 500 or that broke off, from 0 to 1.
     pub errors: f64,
     /// The share of responses with a status from 400 to 498, from 0 to 1.
-    pub refusals: f64,
+    pub rejections: f64,
     /// The typical time until a response begins (geometric mean).
     pub latency_micros: f64,
 }

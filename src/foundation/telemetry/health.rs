@@ -60,12 +60,12 @@ pub struct HealthStats {
 impl Default for HealthStats {
     fn default() -> Self {
         HealthStats {
-            agents: LabelledCounters::new(["answered", "not_understood", "unreachable"]),
+            agents: LabelledCounters::new(["ok", "not_understood", "unreachable"]),
             checks: LabelledCounters::new(["failed", "passed"]),
             scrapes: LabelledCounters::new(["read", "unreachable"]),
-            load_probes: LabelledCounters::new(["answered", "not_understood", "unreachable"]),
+            load_probes: LabelledCounters::new(["ok", "not_understood", "unreachable"]),
             breakers: LabelledCounters::new(["closed", "half_open", "open"]),
-            heartbeats: LabelledCounters::new(["believed", "discounted"]),
+            heartbeats: LabelledCounters::new(["full", "without_load"]),
             rejected: LabelledCounters::new([
                 "contradictory",
                 "future",
@@ -102,7 +102,7 @@ impl Default for EjectionStats {
         EjectionStats {
             by_cause: LabelledCounters::new([
                 "consecutive_5xx",
-                "consecutive_broken_answers",
+                "consecutive_broken_responses",
                 "consecutive_connect_failures",
                 "consecutive_gateway_failure",
                 "consecutive_no_response",
@@ -120,7 +120,7 @@ impl Default for EjectionStats {
 impl HealthStats {
     /// Counts an accepted heartbeat; `discounted` means that the load it reports was not believed.
     pub fn count_heartbeat(&self, discounted: bool) {
-        let word = if discounted { "discounted" } else { "believed" };
+        let word = if discounted { "without_load" } else { "full" };
         self.heartbeats.inc(word);
     }
 }

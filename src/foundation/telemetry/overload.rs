@@ -123,7 +123,7 @@ impl Shed {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Shed::Answered => "answered",
+            Shed::Answered => "rejected",
             Shed::ClosedClient => "closed_client",
             Shed::ClosedRelay => "closed_relay",
             Shed::ClosedUpstream => "closed_upstream",

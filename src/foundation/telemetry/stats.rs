@@ -183,7 +183,7 @@ pub struct BackendStats {
     pub retries: Counter,
     /// Retries and hedges to this backend that the retry budget or the group's limit on retries did
     /// not allow.
-    pub retries_refused: Counter,
+    pub retries_rejected: Counter,
     /// Hedges sent to this backend because another one was slow.
     pub hedges: Counter,
     /// Hedges that this backend answered before the other one.
@@ -371,7 +371,7 @@ pub struct LogStats {
     /// Spans accepted by a collector. The control thread counts them.
     pub spans_exported: Counter,
     /// Spans rejected by the collector. The control thread counts them.
-    pub spans_refused: Counter,
+    pub spans_rejected: Counter,
 }
 
 /// Counters for a store that nodes share.

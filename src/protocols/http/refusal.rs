@@ -45,7 +45,7 @@ macro_rules! reasons {
 reasons! {
     BareLf = "bare-lf",
     /// An earlier part of the body was refused.
-    BodyRefused = "body-refused",
+    BodyRefused = "body-rejected",
     BodyTooLarge = "body-too-large",
     BodyTruncated = "body-truncated",
     ChunkEnd = "chunk-end",

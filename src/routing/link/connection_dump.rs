@@ -19,7 +19,7 @@ use weir_base::id::{BackendSlot, ListenerSlot, WorkerId};
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_base::slab::Key;
 use weir_runtime::kick::Kick;
-use weir_state::{RefusedMessage, RequestInProgress, RequestPhase};
+use weir_state::{RejectedMessage, RequestInProgress, RequestPhase};
 use weir_telemetry::top::TakenCounts;
 use weir_telemetry::top::shard_keys::{ShardRuleId, TakenKeys};
 
@@ -39,7 +39,7 @@ pub enum Inquiry {
     /// Hand over the counts of shard keys, and go on to count those of these rules with this seed.
     ShardKeys(Vec<ShardRuleId>, u64, SyncSender<TakenKeys>),
     /// List the last refused messages.
-    Refused(SyncSender<Vec<RefusedMessage>>),
+    Refused(SyncSender<Vec<RejectedMessage>>),
 }
 
 /// Selects requests and connections: those that meet every condition.

@@ -24,7 +24,7 @@ section! {
         consecutive_gateway_failure: u32 = 0, in 0..=100_000;
         /// Consecutive responses that were aborted, or became invalid, after they had begun; a
         /// complete response resets the count.
-        consecutive_broken_answers: u32 = 5, in 0..=100_000;
+        consecutive_broken_responses: u32 = 5, in 0..=100_000;
         /// Consecutive failures to connect.
         consecutive_connect_failures: u32 = 3, in 0..=100_000;
         /// Number of clients that must see failures. Those of the others, which saw most, do not

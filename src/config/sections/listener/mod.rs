@@ -30,8 +30,8 @@ use unix_socket::SocketFile;
 /// KiB.
 pub(super) const HEAD_BYTES: std::ops::RangeInclusive<u64> = KIB..=64 * KIB;
 
-/// Maximum length of `former_names`.
-pub const FORMER_NAMES_MAX: usize = 16;
+/// Maximum length of `previous_names`.
+pub const PREVIOUS_NAMES_MAX: usize = 16;
 
 /// Default of `timeouts.idle` for HTTP, as in nginx.
 pub(crate) const IDLE: Duration = Duration::from_secs(75);
@@ -45,7 +45,7 @@ section! {
         /// Names that the listener had. `listen` also finds it by these, so a node keeps its own
         /// address through a rename. weir writes this key when a listener is renamed by the API or
         /// `weir ctl apply`.
-        former_names: Vec<Arc<str>>, as text::name, distinct 16, like ["www"];
+        previous_names: Vec<Arc<str>>, as text::name, distinct 16, like ["www"];
         /// IP address and port, the path of a unix socket such as "unix:/run/web.sock", or a list
         /// of up to 16. "0.0.0.0:80" is every IPv4 address, "[::]:80" every IPv6 address; neither
         /// includes the other. A reload opens sockets for new addresses and leaves the others open.
@@ -132,7 +132,7 @@ section! {
 section! {
     /// The address of a listener on one node.
     pub struct NodeAddress (inline) {
-        /// Name of the listener, or one of its former_names.
+        /// Name of the listener, or one of its previous_names.
         listener: Arc<str>, as text::name, like "web";
         /// Replaces all addresses of the listener.
         addresses["address"]: Vec<Address>, distinct 16, like "10.0.0.2:80";

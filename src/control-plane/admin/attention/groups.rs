@@ -71,10 +71,10 @@ pub(super) fn find(
     for group in &status.groups {
         limits(list, group);
     }
-    for refused in &status.backends_refused {
+    for refused in &status.backends_rejected {
         let name = format!("{}/{}", refused.group, refused.backend);
         let text = format!("backend {name} is left out: {}", refused.problem);
-        list.add(Warning, Kind::BackendRefused, text)
+        list.add(Warning, Kind::BackendRejected, text)
             .about(AttentionSubject::Group(refused.group.clone()))
             .advise(format!("give it another address than {}", refused.address));
     }

@@ -148,7 +148,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
             "weir ctl request list",
         ),
         Kind::BackendAvoided => ("backends are avoided", "weir ctl backend list"),
-        Kind::BackendRefused => (
+        Kind::BackendRejected => (
             "backends are left out because of their addresses",
             "weir ctl status --json",
         ),

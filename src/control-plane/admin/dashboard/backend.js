@@ -11,7 +11,7 @@ import { card, facts, figure, heading, healthOf, marked, quiet, scopeOf } from "
 import { table } from "./table.js";
 
 /** The charts that backends and nodes have in common. */
-export const RESPONSES = { title: "Backend responses per second", format: count, series: [{ label: "responses", value: (sample) => sample.answers_per_second }] };
+export const RESPONSES = { title: "Backend responses per second", format: count, series: [{ label: "responses", value: (sample) => sample.responses_per_second }] };
 export const LATENCY = { title: "Backend latency", format: time, log: true, series: [{ label: "mean", value: (sample) => sample.latency_ms && 1000 * sample.latency_ms }] };
 export const LOAD = { title: "CPU and memory in use", format: percent, least: 0.1, series: [
   { label: "CPU", value: (sample) => sample.cpu },

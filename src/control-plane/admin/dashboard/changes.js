@@ -23,7 +23,7 @@ const SIDES = [
   { title: "Number", kind: "number rare", show: (row) => count(row.clients) },
   { title: "Requests", kind: "number rare", show: (row) => count(row.requests) },
   { title: "Errors", kind: "number", show: (row) => el("span", { class: row.errors > 0 && "bad" }, percent(row.errors)) },
-  { title: "Rejected", kind: "number rare", show: (row) => percent(row.refusals) },
+  { title: "Rejected", kind: "number rare", show: (row) => percent(row.rejections) },
   { title: "Latency", kind: "number", show: (row) => time(row.requests ? row.latency_micros : null) },
 ];
 
@@ -68,7 +68,7 @@ export class Changes {
   show({ items }, { at_ms: now, epoch, events, node, trial }) {
     const late = epoch.stragglers.length;
     patch(this.epoch, marked(late > 0 ? "degraded" : "good", `Epoch ${epoch.published} ${late > 0 ? `is not yet on ${late} of the workers` : "is on every worker"}`),
-      node.reloads_refused > 0 && quiet(` \u00b7 rejected reloads: ${node.reloads_refused}`));
+      node.reloads_rejected > 0 && quiet(` \u00b7 rejected reloads: ${node.reloads_rejected}`));
     this.showTrial(trial, now);
     const changes = items.map((item) => ({ ...item, onTrial: item.at_ms >= trial?.since_ms && trial.changes.join(", ") }));
     patch(this.changes, table(CHANGES, changes, { empty: "The configuration has not changed." }));

@@ -103,14 +103,14 @@ function stepsOf(found) {
     found.changes.map(({ by, request, response }) => step("Rules", by, lines("request", request), lines("response", response))),
     found.group && step("Group", link("group", found.group),
       el("span", {}, listed([found.policy, ...found.require.map((label) => `requires ${label}`)])),
-      found.panics && "in panic mode", found.former && `second choice during the handover: ${found.former.group}`, found.handling),
+      found.panics && "in panic mode", found.previous && `second choice during the handover: ${found.previous.group}`, found.handling),
     found.group ? step("Backend", found.pick ? link("backend", `${found.group}/${found.pick.id}`, found.pick.id) : marked("failing", "none"), found.why)
-      : step("Response", resultOf(found), found.answer?.location && `Location: ${found.answer.location}`),
+      : step("Response", resultOf(found), found.response?.location && `Location: ${found.response.location}`),
   ];
 }
 
-function resultOf({ outcome, answer, denied_by: by }) {
-  if (outcome === "local") return `${answer?.status ?? "A response"} from weir itself`;
+function resultOf({ outcome, response, denied_by: by }) {
+  if (outcome === "local") return `${response?.status ?? "A response"} from weir itself`;
   return marked("failing", outcome === "denied" ? `Denied by ${by}` : REJECTIONS[outcome] ?? outcome);
 }
 

@@ -96,7 +96,7 @@ pub(super) async fn status(
         sites,
         sites_found,
         events: health.events(EVENTS_MAX),
-        backends_refused: view
+        backends_rejected: view
             .map(|view| view.refused.iter().map(refused_backend).collect())
             .unwrap_or_default(),
         trial: snapshot

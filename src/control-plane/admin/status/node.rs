@@ -32,7 +32,7 @@ pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::N
         config: sources.node.config_path.display().to_string(),
         config_ignored: control.file_ignored.read() > 0,
         reloads: control.reloads.read(),
-        reloads_refused: control.reload_failures.read(),
+        reloads_rejected: control.reload_failures.read(),
         upgrades_failed: control.upgrade_failures.read(),
         resolve_failures: control.resolve_failures.read(),
         backends_file_failures: control.file_failures.read(),

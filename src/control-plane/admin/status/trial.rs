@@ -71,7 +71,7 @@ fn figures(figures: ClientFigures) -> state::TrialFigures {
         clients: figures.clients,
         requests: figures.requests,
         errors: figures.errors,
-        refusals: figures.refusals,
+        rejections: figures.refusals,
         latency_micros: figures.latency_micros,
     }
 }

@@ -178,7 +178,7 @@ pub(super) async fn heartbeat(
     });
     match authentic.and_then(|()| health.accept_heartbeat(&claim, sender)) {
         Ok(believed) => {
-            let body = json!({"backends": believed.backends, "discounted": believed.discounted});
+            let body = json!({"backends": believed.backends, "load_ignored": believed.discounted});
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
         }
         Err(rejection) => {

@@ -1,5 +1,5 @@
 //! `/v1/debug/connections`: the connections of each worker. A worker that does not report in time
-//! is listed with `"answered": false`.
+//! is listed with `"responded": false`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ pub(super) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
     let found = WorkerReplies::to(&sources, Inquiry::Connections).await.0;
     let view = sources.node.view.load();
     let workers = found.iter().enumerate().map(|(worker, dump)| match dump {
-        None => json!({"worker": worker, "answered": false}),
+        None => json!({"worker": worker, "responded": false}),
         Some(dump) => {
             let rows = dump.rows.iter().map(|facts| row(facts, view.as_deref()));
             json!({
                 "worker": worker,
-                "answered": true,
+                "responded": true,
                 "total": dump.total,
                 "connections": rows.collect::<Vec<_>>(),
             })

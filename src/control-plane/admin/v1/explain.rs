@@ -229,11 +229,11 @@ fn shown(
             RouteOutcome::NoRoute => "no_route".into(),
             RouteOutcome::Rejected(_) => "rejected".into(),
         },
-        former: former.map(|former| state::FormerOwner {
+        previous: former.map(|former| state::FormerOwner {
             group: table.group(former.group).name.to_string(),
             shard: table.shard(former.rule).name.to_string(),
         }),
-        answer: explanation
+        response: explanation
             .answer
             .as_ref()
             .map(|(status, location)| state::Answer {

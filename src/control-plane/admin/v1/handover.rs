@@ -90,7 +90,7 @@ fn progress(table: &Table, name: &str, now: Duration) -> Option<Handover> {
         left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
         keys_moved: change.moved,
         requests_moved: handover.stats.sum(|worker| worker.moved.read()),
-        requests_to_former: handover.stats.sum(|worker| worker.former.read()),
+        requests_to_previous: handover.stats.sum(|worker| worker.former.read()),
         groups: change.groups.iter().map(share).collect(),
         moves: change.moves.iter().map(moved_keys).collect(),
         ..Handover::default()

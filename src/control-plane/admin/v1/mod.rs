@@ -67,7 +67,7 @@ endpoints! {
     get "/v1/debug/connections" => connections::show,
     get "/v1/requests" => requests::list,
     post "/v1/connections/close" => requests::close,
-    get "/v1/refusals" => requests::refusals,
+    get "/v1/errors" => requests::errors,
     get "/v1/top" => top::show,
     get "/v1/traffic" => traffic::show,
     get "/v1/traffic/history" => traffic::history,

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use weir_base::epoch::Epoch;
 use weir_control::changes::request::{ChangeError, Snapshot};
-use weir_document::{FORMER_NAMES_KEY, Family, ObjectPath, Operation, Whole};
+use weir_document::{Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
 use weir_health::status::OperatorState;
 use weir_runtime::yield_cpu::YieldingWriter;
 
@@ -165,10 +165,10 @@ fn node_address<'s>(snapshot: &'s Snapshot, path: &ObjectPath) -> Option<&'s Val
         .clone()
         .find(|own| own["listener"].as_str() == Some(&**name));
     let own = named.or_else(|| {
-        let former_names = document.value(path)?.get(FORMER_NAMES_KEY)?.as_array()?;
+        let previous_names = document.value(path)?.get(PREVIOUS_NAMES_KEY)?.as_array()?;
         addresses.rfind(|own| {
             let name = own["listener"].as_str().unwrap_or_default();
-            former_names.contains(&own["listener"])
+            previous_names.contains(&own["listener"])
                 && !document.contains(&Family::Listeners.member(name))
         })
     })?;

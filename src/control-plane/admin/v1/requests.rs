@@ -1,5 +1,5 @@
-//! `/v1/requests`, `/v1/connections/close` and `/v1/refusals`: the requests in progress on this
-//! node, and the last messages that it has refused.
+//! `/v1/requests`, `/v1/connections/close` and `/v1/errors`: the requests in progress on this
+//! node, and the last messages that it has rejected.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_base::limits::REFUSED_KEPT_MAX;
 use weir_link::connection_dump::{Inquiry, RequestFilter};
-use weir_state::{ClosedConnections, RefusedMessage, RefusedMessages, RequestList, RequestPhase};
+use weir_state::{ClosedConnections, RejectedMessage, RejectedMessages, RequestList, RequestPhase};
 
 use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
@@ -147,13 +147,13 @@ pub(super) struct RefusalParams {
     group: Option<String>,
 }
 
-pub(super) async fn refusals(
+pub(super) async fn errors(
     State(sources): State<Arc<ApiContext>>,
     QueryParams(params): QueryParams<RefusalParams>,
 ) -> Response {
     let replies = WorkerReplies::to(&sources, Inquiry::Refused).await;
     let silent_workers = replies.silent();
-    let mut all: Vec<RefusedMessage> = replies.received().flatten().collect();
+    let mut all: Vec<RejectedMessage> = replies.received().flatten().collect();
     all.retain(|message| {
         params
             .listener
@@ -162,14 +162,14 @@ pub(super) async fn refusals(
     });
     all.retain(|message| params.group.is_none() || params.group == message.group);
     all.sort_by_key(|message| Reverse(message.at_ms));
-    let mut items: Vec<RefusedMessage> = Vec::new();
+    let mut items: Vec<RejectedMessage> = Vec::new();
     for message in all {
         let same_origin = items.iter().filter(|kept| kept.has_origin_of(&message));
         if same_origin.count() < REFUSED_KEPT_MAX {
             items.push(message);
         }
     }
-    json(&RefusedMessages {
+    json(&RejectedMessages {
         items,
         silent_workers,
     })

@@ -217,7 +217,7 @@ impl LoadProber {
             Ok(Ok(text)) => match parse(&text) {
                 Ok(report) => {
                     self.record_report(&due, report, took);
-                    "answered"
+                    "ok"
                 }
                 Err(_) => "not_understood",
             },

@@ -96,7 +96,7 @@ fn heartbeat(last: &AcceptedHeartbeat, origin: Duration) -> Heartbeat {
         incarnation: report.incarnation,
         sequence: report.sequence,
         healthy: report.healthy,
-        discounted: last.discounted,
+        load_ignored: last.discounted,
         load: load(&report.load),
     }
 }

@@ -55,7 +55,7 @@ pub(crate) async fn collect(mut collecting: SpanExporter) {
                 }
             }
             Some(problem) => {
-                collecting.stats.spans_refused.add(spans);
+                collecting.stats.spans_rejected.add(spans);
                 if outages.failed(Instant::now()) {
                     tracing::warn!(collector = to, problem, spans, "trace spans dropped");
                 }

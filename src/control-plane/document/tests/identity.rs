@@ -81,9 +81,9 @@ fn new_listener_cannot_take_the_address_that_nodes_keep_under_a_former_name() {
     let renamed = changed(&file().document, &[delete("listeners/web"), www]);
     let other = [listener("listeners/web", "127.0.0.1:81")];
     let error = renamed.changed(&other, Duration::ZERO).unwrap_err();
-    assert!(error.to_string().contains("former_names"), "{error}");
+    assert!(error.to_string().contains("previous_names"), "{error}");
 
-    let forget = patch("listeners/www", json!({"former_names": []}));
+    let forget = patch("listeners/www", json!({"previous_names": []}));
     changed(&changed(&renamed, &[forget]), &other);
     let back = listener("listeners/web", "127.0.0.1:8080");
     changed(&renamed, &[delete("listeners/www"), back]);

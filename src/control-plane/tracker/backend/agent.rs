@@ -105,7 +105,7 @@ impl PolledAgent {
     ) -> bool {
         self.is_in_flight = false;
         let (result, poll, line) = match reply.map(|bytes| parse(&bytes)) {
-            Ok(Ok(line)) => ("answered", AgentPoll::Answered, Some(line)),
+            Ok(Ok(line)) => ("ok", AgentPoll::Answered, Some(line)),
             Ok(Err(_)) => (
                 "not_understood",
                 AgentPoll::Failed("invalid response".into()),

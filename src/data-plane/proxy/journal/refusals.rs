@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::limits::REFUSED_KEPT_MAX;
 use weir_http::{MaskedHead, masked_target};
-use weir_state::RefusedMessage;
+use weir_state::RejectedMessage;
 
 use crate::exchange::{Exchange, RefusalCause};
 use crate::transport::clock::LoopTime;
@@ -20,7 +20,7 @@ const FLOOD_MS: u64 = 100;
 
 /// Refused messages, the newest first.
 #[derive(Default)]
-pub(crate) struct RecentRefusals(VecDeque<RefusedMessage>);
+pub(crate) struct RecentRefusals(VecDeque<RejectedMessage>);
 
 impl RecentRefusals {
     /// Reports whether all requests that are kept for a listener were refused a moment ago.
@@ -46,7 +46,7 @@ impl RecentRefusals {
         let listener = exchange
             .listener()
             .map(|listener| listener.config.name.to_string());
-        let message = RefusedMessage {
+        let message = RejectedMessage {
             at_ms: now.unix_micros() / 1000,
             listener: listener.unwrap_or_default(),
             group: placement.and_then(|placement| Some(placement.group()?.name.to_string())),
@@ -63,7 +63,7 @@ impl RecentRefusals {
         self.0.push_front(message);
     }
 
-    pub(crate) fn to_vec(&self) -> Vec<RefusedMessage> {
+    pub(crate) fn to_vec(&self) -> Vec<RejectedMessage> {
         self.0.iter().cloned().collect()
     }
 }

@@ -171,7 +171,7 @@ impl LineWriter {
         if let Some(fault) = record.fault {
             json_text(out, b",\"fault\":\"", fault.name().as_bytes());
         }
-        json_text(out, b",\"refusal\":\"", texts.refusal);
+        json_text(out, b",\"rejection\":\"", texts.refusal);
         let id = record.request_id(texts, &mut digits);
         json_text(out, b",\"request_id\":\"", id);
         json_text(out, b",\"user\":\"", texts.user);

@@ -114,7 +114,7 @@ fn text_of(
         LogValue::Listener => names.listener(record.listener),
         LogValue::Method => Some(texts.method),
         LogValue::Protocol => Some(record.protocol().as_bytes()),
-        LogValue::Refusal => Some(texts.refusal),
+        LogValue::Rejection => Some(texts.refusal),
         LogValue::Route => Some(texts.route),
         LogValue::Shard => Some(texts.shard),
         LogValue::Target => Some(texts.target),

@@ -163,7 +163,7 @@ fn line_of_a_refused_client_has_the_reason_and_what_it_has_sent() {
         let json = line(LineFormat::Json, record, texts);
         for part in [
             r#""method":"GET","target":"/\"","host":"example.org","tls_version":"TLSv1.3","#,
-            r#""fault":"client_bad_request","refusal":"host-repeated","#,
+            r#""fault":"client_bad_request","rejection":"host-repeated","#,
         ] {
             assert!(json.contains(part), "{json}");
         }

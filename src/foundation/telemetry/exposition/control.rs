@@ -116,7 +116,7 @@ fn reloads(page: &mut MetricsWriter, control: &ControlStats) {
         "Configuration reloads, by result.",
     );
     page.sample_by("", "result", "ok", control.reloads.read());
-    page.sample_by("", "result", "refused", control.reload_failures.read());
+    page.sample_by("", "result", "rejected", control.reload_failures.read());
     page.family(
         "weir_config_file_ignored",
         MetricKind::Gauge,
@@ -140,7 +140,7 @@ fn discovery(page: &mut MetricsWriter, control: &ControlStats) {
             &control.file_failures,
         ),
         (
-            "weir_backends_refused_total",
+            "weir_backends_rejected_total",
             "Backends left out because of their addresses: those of weir's own interfaces, and \
              unix sockets that a shared store or a backends file lists.",
             &control.refused_backends,

@@ -338,9 +338,9 @@ fn connections(all: &mut Families<'_, BackendFacts<'_>>) {
         |facts| facts.backend.retries,
     );
     all.counter(
-        "weir_backend_retries_refused_total",
+        "weir_backend_retries_rejected_total",
         "Retries and hedges to this backend that the limits on retries did not allow.",
-        |facts| facts.stats.sum(|worker| worker.retries_refused.read()),
+        |facts| facts.stats.sum(|worker| worker.retries_rejected.read()),
     );
     all.counter(
         "weir_backend_hedges_total",

@@ -97,7 +97,7 @@ fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         page.sample(&labels_of(facts), u64::from(is_newest_first));
     }
     page.family(
-        "weir_group_queue_refused_total",
+        "weir_group_queue_rejected_total",
         MetricKind::Counter,
         "Requests and connections that found no room in the queue or waited too long, by priority.",
     );

@@ -334,10 +334,10 @@ fn access_log(page: &mut MetricsWriter, log: &LogStats) {
         log.spans_dropped.read(),
     );
     page.single(
-        "weir_trace_spans_refused_total",
+        "weir_trace_spans_rejected_total",
         MetricKind::Counter,
         "Spans not accepted by the trace collector.",
-        log.spans_refused.read(),
+        log.spans_rejected.read(),
     );
 }
 

@@ -508,7 +508,7 @@ impl Attempts {
             && (permit.is_some() || group.breaker.take_retry().map(|new| *permit = new).is_ok());
         if !permitted {
             let stats = &group.backends[backend.index()].stats;
-            stats.of(local.worker).retries_refused.inc();
+            stats.of(local.worker).retries_rejected.inc();
         }
         permitted
     }

@@ -25,7 +25,7 @@ impl From<&Outlier> for ConsecutiveLimits {
             server: outlier.consecutive_5xx,
             gateway: outlier.consecutive_gateway_failure,
             connect: outlier.consecutive_connect_failures,
-            broken: outlier.consecutive_broken_answers,
+            broken: outlier.consecutive_broken_responses,
             few_clients: outlier.clients_min as usize - 1,
         }
     }

@@ -37,7 +37,7 @@ pub(super) struct LogEntry<'l> {
     #[serde(borrow)]
     pub(super) fault: Cow<'l, str>,
     #[serde(borrow)]
-    refusal: Cow<'l, str>,
+    rejection: Cow<'l, str>,
     #[serde(borrow)]
     request_id: Cow<'l, str>,
     pub(super) status: u16,
@@ -325,7 +325,7 @@ impl LogEntry<'_> {
             0 => String::new(),
             count => format!("retries {count}"),
         };
-        let notes: Vec<&str> = [&*self.fault, &*self.refusal, &*retries]
+        let notes: Vec<&str> = [&*self.fault, &*self.rejection, &*retries]
             .into_iter()
             .filter(|note| !note.is_empty())
             .collect();

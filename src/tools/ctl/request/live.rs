@@ -30,7 +30,7 @@ pub(super) fn of(command: &LiveCommand) -> RequestParts {
         }
         LiveCommand::Errors { listener, group } => {
             let query = json!({"listener": listener, "group": group});
-            get("/v1/refusals", query, LiveFormat::Refusals)
+            get("/v1/errors", query, LiveFormat::Refusals)
         }
         LiveCommand::LogLevel { level } => {
             let method = if level.is_some() {

@@ -9,7 +9,7 @@ use weir_cli::TopList;
 use weir_config::duration_text;
 use weir_state::{
     Busiest, ClientRateState, ClientRates, ClosedConnections, CurrentLogLevel, RankBy, RankedName,
-    RefusedMessage, RefusedMessages, RequestInProgress, RequestList, RequestPhase,
+    RejectedMessage, RejectedMessages, RequestInProgress, RequestList, RequestPhase,
 };
 
 use super::table::{Table, in_one_line};
@@ -35,7 +35,7 @@ pub(super) fn render(format: LiveFormat, body: &Value) -> Result<String, serde_j
         LiveFormat::Closed => closed(&ClosedConnections::deserialize(body)?),
         LiveFormat::LogLevel => CurrentLogLevel::deserialize(body)?.level + "\n",
         LiveFormat::Rates => rates(&ClientRates::deserialize(body)?.items),
-        LiveFormat::Refusals => refusals(&RefusedMessages::deserialize(body)?),
+        LiveFormat::Refusals => refusals(&RejectedMessages::deserialize(body)?),
         LiveFormat::Requests => requests(&RequestList::deserialize(body)?),
         LiveFormat::Top(list) => top(&Busiest::deserialize(body)?, list),
     })
@@ -185,7 +185,7 @@ fn top(top: &Busiest, list: TopList) -> String {
     table.render() + &ranking_scope(top) + "\n"
 }
 
-fn refusals(refused: &RefusedMessages) -> String {
+fn refusals(refused: &RejectedMessages) -> String {
     let mut texts: Vec<String> = refused.items.iter().map(refusal).collect();
     if texts.is_empty() {
         texts.push("no request or response was rejected as invalid\n".to_owned());
@@ -193,9 +193,9 @@ fn refusals(refused: &RefusedMessages) -> String {
     texts.join("\n") + &silent(&refused.silent_workers)
 }
 
-fn refusal(message: &RefusedMessage) -> String {
+fn refusal(message: &RejectedMessage) -> String {
     let time = time_text(Duration::from_millis(message.at_ms));
-    let RefusedMessage {
+    let RejectedMessage {
         listener,
         client,
         reason,
@@ -246,7 +246,7 @@ fn rates(states: &[ClientRateState]) -> String {
         table.row([
             client.join(", "),
             in_one_line(&state.limit),
-            state.refused.to_string(),
+            state.rejected.to_string(),
             state.remaining.to_string(),
             or_dash(wait),
             in_one_line(&rate),
@@ -256,7 +256,7 @@ fn rates(states: &[ClientRateState]) -> String {
         ELSEWHERE.to_owned()
     } else if states
         .iter()
-        .all(|state| state.refused == 0 && state.own_rule.is_none())
+        .all(|state| state.rejected == 0 && state.own_rule.is_none())
     {
         table.render() + ELSEWHERE
     } else {

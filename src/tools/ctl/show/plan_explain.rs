@@ -257,7 +257,7 @@ pub(super) fn handover(handover: &Handover) -> String {
         in_one_line(&handover.shard),
         handover.until,
         handover.requests_moved,
-        handover.requests_to_former
+        handover.requests_to_previous
     );
     out.push_str(&shares("GROUP", &handover.groups, "rejected"));
     out.push_str(&moves(&handover.moves));
@@ -298,7 +298,7 @@ pub(super) fn explain(explanation: &Explanation) -> String {
         out.push_str(&format!("the client must pass {method}{effect}\n"));
     }
     out.extend(explanation.shards.iter().map(shard_step));
-    if let Some(former) = &explanation.former {
+    if let Some(former) = &explanation.previous {
         let [group, shard] = [&former.group, &former.shard].map(|name| in_one_line(name));
         out.push_str(&format!(
             "second choice: group {group}, until the handover of shard rule {shard} ends\n"
@@ -314,7 +314,7 @@ pub(super) fn explain(explanation: &Explanation) -> String {
             or_dash(explanation.denied_by.as_deref())
         )),
         "group" => out.extend(explanation.choice.as_ref().map(choice)),
-        "local" => out.extend(explanation.answer.as_ref().map(answer)),
+        "local" => out.extend(explanation.response.as_ref().map(answer)),
         "no_route" => out.push_str("no site or route matches: 404\n"),
         _ => out.push_str("the shard rule rejects the request\n"),
     }

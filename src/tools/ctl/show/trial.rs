@@ -70,7 +70,7 @@ fn comparisons(comparisons: &[TrialComparison]) -> String {
                 figures.clients.to_string(),
                 figures.requests.to_string(),
                 format!("{:.1} %", 100.0 * figures.errors),
-                format!("{:.1} %", 100.0 * figures.refusals),
+                format!("{:.1} %", 100.0 * figures.rejections),
                 micros((figures.requests > 0).then_some(figures.latency_micros)),
                 note.to_owned(),
             ]);

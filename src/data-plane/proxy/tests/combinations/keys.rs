@@ -20,7 +20,7 @@ const OUTSIDE: [(&str, &str); 7] = [
     (
         "they configure sockets",
         "listener.unix_socket listener.backlog listener.share_port listener.steering \
-         listener.former_names listener.timeouts.tcp_keepalive group.timeouts.tcp_keepalive \
+         listener.previous_names listener.timeouts.tcp_keepalive group.timeouts.tcp_keepalive \
          group.source",
     ),
     (

@@ -449,7 +449,7 @@ fn exhausted_retries_are_noticed_before_any_permit_is_taken() {
     case.group.retries_max = 0;
     case.send_in_vain();
     assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
-    assert_eq!(case.sum(|stats| stats.retries_refused.read()), 0);
+    assert_eq!(case.sum(|stats| stats.retries_rejected.read()), 0);
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn retry_is_charged_once_when_it_is_sent() {
     case.begin();
     case.send_in_vain();
     assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
-    assert_eq!(case.sum(|stats| stats.retries_refused.read()), 1);
+    assert_eq!(case.sum(|stats| stats.retries_rejected.read()), 1);
 }
 
 #[test]
@@ -594,7 +594,7 @@ fn hedge_goes_to_another_backend_and_is_charged_when_sent() {
     case.begin();
     case.send();
     assert!(case.hedge().is_none());
-    assert_eq!(case.sum(|stats| stats.retries_refused.read()), 1);
+    assert_eq!(case.sum(|stats| stats.retries_rejected.read()), 1);
 }
 
 #[test]

@@ -270,7 +270,7 @@ impl EjectionCause {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            EjectionCause::BrokenAnswers => "consecutive_broken_answers",
+            EjectionCause::BrokenAnswers => "consecutive_broken_responses",
             EjectionCause::ConnectFailures => "consecutive_connect_failures",
             EjectionCause::GatewayFailures => "consecutive_gateway_failure",
             EjectionCause::NoAnswers => "consecutive_no_response",
