@@ -360,6 +360,7 @@ fn not_established(file: &Path, error: &InitialConfigError, claim: Option<Takeov
     stderr::print_line(format_args!("{}: {error}", file.display()));
     if let Some(claim) = claim {
         claim.give_up(&error.to_string());
+        return Exit::Takeover;
     }
     exit_of(error)
 }

@@ -163,6 +163,24 @@ fn impossible_takeover_reports_its_cause() {
 }
 
 #[test]
+fn unusable_store_is_a_failed_takeover() {
+    let upstream = Upstream::named("b");
+    let proxy = Settings::http_to(&[&upstream])
+        .section("[upgrade]\nsocket = \"DIRECTORY/up.sock\"")
+        .start();
+    let file = proxy.directory().join("other.toml");
+    let text = format!("{}\n[store]\npath = \"/dev/null/store\"\n", proxy.text());
+    fs::write(&file, text).unwrap();
+    let mut command = Command::new(BINARY);
+    command.args(["run", "--takeover", "-c"]).arg(&file);
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(6), "{said}");
+    assert!(said.contains("store /dev/null/store"), "{said}");
+    assert_eq!(proxy.client().get("/").status(), 200);
+}
+
+#[test]
 fn takeover_without_an_old_process_is_a_normal_start() {
     let upstream = Upstream::named("b");
     let settings =
