@@ -8,9 +8,11 @@ use crate::reader::declare::Section as _;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
 use crate::sections::listener::{ListenerConfig, Protocol};
+use crate::sections::site::replies::Scheme;
 use crate::sections::site::route::RouteAction;
 use crate::sections::site::tls::SiteTls;
 use crate::sections::site::{SiteConfig, SiteTimeouts};
+use crate::sections::tls::ClientAuthMode;
 
 /// Checks the listeners of a site: whether they can do what its `tls` says, and whether all of them
 /// relay connections, or none.
@@ -83,6 +85,52 @@ fn mistake(
         )),
         _ => None,
     }
+}
+
+/// Warns if all listeners of a site that have TLS require client certificates, but another one has
+/// no TLS. The automatic redirect to https is no protection: it needs a certificate for the host.
+pub(super) fn check_client_auth(
+    site: &SiteConfig,
+    config: &Config,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let mut plain = None;
+    let mut is_required = false;
+    for (_, listener) in config.listeners_of(site) {
+        let Some(tls) = &listener.tls else {
+            plain = Some(listener);
+            continue;
+        };
+        let auth = tls.client_auth.as_ref();
+        if auth.is_none_or(|auth| auth.mode != ClientAuthMode::Required) {
+            return;
+        }
+        is_required = true;
+    }
+    if let Some(plain) = plain
+        && is_required
+        && !redirects_plain_requests(site)
+    {
+        let place = keys.get("listeners").map_or(keys.place, |list| list.place);
+        let what = format!(
+            "listener {} has no TLS, so clients could evade client_auth there",
+            plain.name
+        );
+        let fix = "name only listeners with TLS in listeners, or write client_auth in [site.tls]";
+        reader.warning(place, what, fix);
+    }
+}
+
+/// Reports whether a site only redirects, or its first route redirects everything to https.
+fn redirects_plain_requests(site: &SiteConfig) -> bool {
+    let Some(first) = site.routes.first() else {
+        return matches!(site.action, Some(RouteAction::Redirect(_)));
+    };
+    let Some(RouteAction::Redirect(redirect)) = site.action_of(first) else {
+        return false;
+    };
+    first.takes_all() && redirect.scheme == Some(Scheme::Https)
 }
 
 /// Reports whether the connections of a site are relayed.

@@ -48,6 +48,29 @@ fn site_with_client_auth_is_served_by_listeners_with_tls_only() {
 }
 
 #[test]
+fn plain_listener_that_evades_client_auth_of_another_is_a_warning() {
+    let to_https = "[[site.route]]\nredirect = { scheme = 'https' }";
+    let one_path = format!("{to_https}\npath = '/a'");
+    for (mode, keys, is_warned) in [
+        ("required", "", true),
+        ("required", "listeners = ['http', 'https']", true),
+        ("required", one_path.as_str(), true),
+        ("required", to_https, false),
+        ("required", "listeners = 'https'", false),
+        ("required", "listeners = 'http'", false),
+        ("required", "tls.client_auth.ca_file = 'b.pem'", false),
+        ("optional", "", false),
+    ] {
+        let auth = format!("tls.client_auth = {{ mode = '{mode}', ca_file = 'ca.pem' }}");
+        let text = with_site(&format!("group = 'app'\n{keys}"));
+        let config = sound(&text.replacen("tls = {}", &auth, 1));
+        let mut warnings = config.warnings.iter();
+        let found = warnings.any(|it| it.what.starts_with("listener http has no TLS"));
+        assert_eq!(found, is_warned, "{mode}: {keys}");
+    }
+}
+
+#[test]
 fn site_names_only_listeners_that_can_serve_it() {
     for (listeners, tls, expected) in [
         ("'tcp'", "", None),
