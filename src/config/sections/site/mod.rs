@@ -221,11 +221,16 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     let destination = ["group", "shard", "redirect", "return"]
         .iter()
         .find_map(|key| keys.get(key));
+    // A redirect leaves the requests that are already at its target to the site.
+    let leaves_nothing = |route: &RouteConfig| match &route.action {
+        Some(RouteAction::Redirect(redirect)) => redirect.always && route.takes_all(),
+        _ => route.takes_all(),
+    };
     match destination {
         None if keys.get("route").is_none() => {
             reader.missing(keys.place, "group", "add group = \"app\"");
         }
-        Some(destination) if site.routes.iter().any(RouteConfig::takes_all) => {
+        Some(destination) if site.routes.iter().any(leaves_nothing) => {
             let what = "is never used: a route without conditions matches all";
             let fix = "remove it, or give that route a condition";
             reader.warning(destination.place, what, fix);

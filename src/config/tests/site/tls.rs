@@ -65,8 +65,20 @@ fn plain_listener_that_evades_client_auth_of_another_is_a_warning() {
         let text = with_site(&format!("group = 'app'\n{keys}"));
         let config = sound(&text.replacen("tls = {}", &auth, 1));
         let mut warnings = config.warnings.iter();
-        let found = warnings.any(|it| it.what.starts_with("listener http has no TLS"));
+        let found = warnings.any(|warning| warning.what.starts_with("listener http has no TLS"));
         assert_eq!(found, is_warned, "{mode}: {keys}");
+    }
+}
+
+#[test]
+fn group_behind_a_redirect_to_https_is_not_reported_as_unused() {
+    for (always, is_warned) in [(false, false), (true, true)] {
+        let redirect = format!("redirect = {{ scheme = 'https', always = {always} }}");
+        let text = with_site(&format!("group = 'app'\n[[site.route]]\n{redirect}"));
+        let warnings = sound(&text).warnings;
+        let mut texts = warnings.iter().map(|warning| &warning.what);
+        let found = texts.any(|what| what.starts_with("is never used"));
+        assert_eq!(found, is_warned, "always = {always}");
     }
 }
 
