@@ -35,10 +35,11 @@ mod run;
 mod settings;
 mod table;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
+use std::thread;
 
 use weir_fixtures::simulated::for_seeds;
 
@@ -97,18 +98,30 @@ impl Report {
     }
 }
 
-#[test]
-fn simulated_combinations_have_all_properties() {
-    let report = RefCell::new(Report::default());
+/// Runs the even seeds if `remainder` is 0, and the odd ones if it is 1.
+fn run_half(remainder: u64, report: &Mutex<Report>) {
     for_seeds("simulated_combinations", table::rows_count(), |seed| {
+        if seed % 2 != remainder {
+            return;
+        }
         let row = Row::of_seed(seed);
         // The simulated network and the worker have assertions of their own.
         let outcome = catch_unwind(AssertUnwindSafe(|| run::run(seed, &row)));
         for violation in outcome.unwrap_or_else(|panic| vec![Violation::of_panic(&*panic)]) {
-            report.borrow_mut().add(seed, &row, violation);
+            report.lock().unwrap().add(seed, &row, violation);
         }
     });
-    let text = report.borrow().text();
+}
+
+#[test]
+fn simulated_combinations_have_all_properties() {
+    let report = Mutex::new(Report::default());
+    // Two threads, because this is by far the longest test of the crate.
+    thread::scope(|scope| {
+        scope.spawn(|| run_half(0, &report));
+        run_half(1, &report);
+    });
+    let text = report.lock().unwrap().text();
     assert!(
         text.is_empty(),
         "\n{text}\nThe table has {} rows. To repeat a seed: \
