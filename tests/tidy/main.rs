@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 mod source;
 mod wording;
@@ -264,7 +265,13 @@ fn relative(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
+/// Reads the sources once for all tests, because blanking them takes longer than any rule.
 fn sources() -> Vec<Source> {
+    static SOURCES: OnceLock<Vec<Source>> = OnceLock::new();
+    SOURCES.get_or_init(read_sources).clone()
+}
+
+fn read_sources() -> Vec<Source> {
     let folders = ["src", "tests", "benches"];
     let files = folders.iter().flat_map(|folder| files_below(folder, "rs"));
     let read = |path: PathBuf| {

@@ -2,6 +2,7 @@
 //! names, function lengths. Not a parser: it relies on rustfmt having run.
 
 /// One source file.
+#[derive(Clone)]
 pub(crate) struct Source {
     /// Path relative to the package, with `/`.
     pub(crate) path: String,

@@ -15,7 +15,12 @@ fn packages_install_serve_upgrade_and_go_without_a_trace() {
     tool::needs("rpmbuild");
     let package = concat!(env!("CARGO_MANIFEST_DIR"), "/config/deploy/package");
     let output = folder.path().to_str().unwrap();
-    tool::run(package, &[env!("CARGO_BIN_EXE_weir"), output]);
+    // The usual level of compression takes ten times as long, and this binary is large.
+    let macros = folder.path().join(".rpmmacros");
+    fs::write(macros, "%_binary_payload w1.gzdio\n").unwrap();
+    let script = r#"HOME="$2" DPKG_DEB_COMPRESSOR_LEVEL=1 "$0" "$1" "$2""#;
+    let weir = env!("CARGO_BIN_EXE_weir");
+    tool::run("sh", &["-c", script, package, weir, output]);
     let named = |end: &str| {
         let files = fs::read_dir(folder.path()).unwrap();
         let mut paths = files.map(|file| file.unwrap().path());
