@@ -14,7 +14,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
+use sha2::{Digest, Sha256};
 use weir_config::{Authentication, HeaderLine, Login, RateLimit, Template, users_in};
 use weir_hashing::hash_key;
 
@@ -101,7 +101,7 @@ impl AuthRules {
         if let Authentication::Basic(basic) = method {
             let users = users_in(&basic.users.0).map(|(name, hash)| (name.into(), hash.into()));
             rules.users = users.collect();
-            rules.id = hash_key(0, basic.users.0.as_bytes());
+            rules.id = id_of_users(&basic.users.0);
             // Routes with the same users share the limits.
             let name = format!("passwords/{}", rules.id);
             rules.attempts = Some(per_minute(basic.attempts_max, &name, limits));
@@ -258,6 +258,15 @@ pub fn with_headers(question: &[u8], lines: &[HeaderLine], variables: &Variables
     edit_request(question, &[&changes], variables)
 }
 
+/// The hash is cryptographic: a tenant who could give its own users the id of another's would get
+/// its cached passwords accepted there.
+fn id_of_users(users: &str) -> u64 {
+    let digest = <Sha256 as Digest>::digest(users);
+    digest
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
 /// Maximum number of cache misses in a minute for one user name from one address. That is about as
 /// many guesses as one CPU can hash with bcrypt.
 const CACHE_MISSES_MAX: u32 = 600;
@@ -301,8 +310,13 @@ const PASSWORDS_MAX: usize = 10_000;
 /// A cache of correct passwords.
 pub struct PasswordCache {
     key: [u8; 8],
-    /// When each password must be verified again, in microseconds.
-    known: BTreeMap<PasswordId, u64>,
+    known: BTreeMap<PasswordId, KnownPassword>,
+}
+
+/// When a password was last used, and when it must be verified again, in microseconds.
+struct KnownPassword {
+    used: u64,
+    until: u64,
 }
 
 /// A keyed hash of a name and a password, with or without the address of a client.
@@ -363,27 +377,34 @@ impl PasswordCache {
     /// again. Verifying the password again could not give another result: `id` changes with the
     /// users.
     pub fn recall(&mut self, rules: &AuthRules, id: PasswordId, now_micros: u64) -> bool {
-        let is_known = self.known.get(&id).is_some_and(|until| *until > now_micros);
+        let known = self.known.get(&id);
+        let is_known = known.is_some_and(|known| known.until > now_micros);
         if is_known {
             self.insert(rules, id, now_micros);
         }
         is_known
     }
 
-    /// Caches a correct password for the time that `cache` of its route sets.
+    /// Caches a correct password for the time that `cache` of its route sets. A full cache drops
+    /// the least recently used one, so that logins at one site do not displace the active users of
+    /// another.
     pub fn insert(&mut self, rules: &AuthRules, id: PasswordId, now_micros: u64) {
         let Authentication::Basic(basic) = &rules.method else {
             return;
         };
         let is_new = !self.known.contains_key(&id);
         if is_new && self.known.len() >= PASSWORDS_MAX {
-            self.known.retain(|_, until| *until > now_micros);
+            self.known.retain(|_, known| known.until > now_micros);
         }
         if is_new && self.known.len() >= PASSWORDS_MAX {
-            self.known.pop_first();
+            let oldest = self.known.iter().min_by_key(|(_, known)| known.used);
+            if let Some(oldest) = oldest.map(|(id, _)| *id) {
+                self.known.remove(&oldest);
+            }
         }
         let time = u64::try_from(basic.cache.as_micros()).unwrap_or(u64::MAX);
-        self.known.insert(id, now_micros.saturating_add(time));
+        let (used, until) = (now_micros, now_micros.saturating_add(time));
+        self.known.insert(id, KnownPassword { used, until });
     }
 }
 
@@ -522,5 +543,26 @@ mod tests {
             cache.insert(&before, id, 1000);
         }
         assert_eq!(cache.known.len(), PASSWORDS_MAX);
+    }
+
+    #[test]
+    fn flood_of_logins_does_not_displace_a_password_that_is_in_use() {
+        let rules = rules("a:$5$x", 3);
+        let mut cache = PasswordCache::new(7);
+        let in_use = [0; 32];
+        cache.insert(&rules, in_use, 0);
+        for now in 1..PASSWORDS_MAX as u64 + 100 {
+            let mut id = [1; 32];
+            id[..8].copy_from_slice(&now.to_be_bytes());
+            cache.insert(&rules, id, now);
+            if now.is_multiple_of(50) {
+                assert!(cache.recall(&rules, in_use, now), "{now}");
+            }
+        }
+    }
+
+    #[test]
+    fn id_of_users_is_the_start_of_their_sha_256() {
+        assert_eq!(rules("abc", 3).id, 0xba78_16bf_8f01_cfea);
     }
 }
