@@ -98,16 +98,16 @@ class Haproxy:
     name: str
     binary: str
     descriptors: int
-    splices: bool = False
+    is_tuned_for_size: bool = False
     tool = "haproxy"
 
     def version(self):
         return first_line_of([self.binary, "-v"]).partition(" - ")[0] + tls_library([self.binary, "-vv"])
 
     def variants(self, scenario):
-        """Splicing helps only with some sizes, so both ways run and the better one counts."""
-        if scenario.has_large_bodies and not scenario.is_encrypted:
-            return [self, Haproxy(self.name, self.binary, self.descriptors, splices=True)]
+        """Large bodies also run with splicing or, if encrypted, large buffers; the better result counts."""
+        if scenario.has_large_bodies:
+            return [self, Haproxy(self.name, self.binary, self.descriptors, is_tuned_for_size=True)]
         return [self]
 
     def command(self, config):
@@ -115,6 +115,11 @@ class Haproxy:
 
     def launch(self, scenario, workdir, port):
         tls = f"ssl crt {certificate_in(workdir)}" if scenario.is_encrypted else ""
+        splice = sizes = ""
+        if self.is_tuned_for_size and tls:
+            sizes = "tune.bufsize 131072"
+        elif self.is_tuned_for_size:
+            splice, sizes = "option splice-response", "tune.pipesize 524288"
         config = fill_template(
             f"haproxy-{template_of(scenario)}.cfg",
             workdir,
@@ -122,8 +127,8 @@ class Haproxy:
             backend_port=BACKEND_PORT,
             # An idle HTTP connection has no backend connection.
             connections_max=(self.descriptors - 600) * 2 // (4 if scenario.kind == "l4" else 3),
-            splice="option splice-response" if self.splices else "",
-            pipe_size="tune.pipesize 524288" if self.splices else "",
+            splice=splice,
+            sizes=sizes,
             scheme="https" if tls else "http",
             tls=tls and f"{tls} alpn h2,http/1.1",
             quic=f"bind quic4@127.0.0.1:{port} {tls} alpn h3" if scenario.kind == "quic" else "",
@@ -188,7 +193,7 @@ def add_proxy_arguments(parser):
     add("--weir", metavar="PATH", default=str(REPOSITORY / "target/production/weir"))
     add("--baseline", metavar="PATH", help="another build of weir, to compare with as well")
     add("--haproxy", metavar="PATH", help="default: the installed one")
-    add("--nginx", metavar="PATH", help="1.25 or newer, also the backend; default: the installed one")
+    add("--nginx", metavar="PATH", help="1.28 or newer, also the backend; default: the installed one")
     add("--nginx-stream-module", metavar="PATH", type=Path, default=NGINX_STREAM_MODULE)
     host.add_congestion_argument(parser)
 

@@ -13,7 +13,6 @@ import resource
 import shutil
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -119,14 +118,10 @@ def machine_facts():
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return {
         "date": datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds"),
-        "command": " ".join(sys.argv),
         "cpu": cpu_model(),
         "cores": os.cpu_count(),
         "memory_gib": round(memory_bytes / 2**30, 1),
         "kernel": platform.release(),
         "congestion_control": congestion_control(),
         "load_average_before": round(os.getloadavg()[0], 2),
-        "revision": first_line_of(
-            ["git", "-C", str(REPOSITORY), "describe", "--always", "--dirty"]
-        ),
     }

@@ -103,7 +103,9 @@ def parse_wrk(output, complaint):
 def run_h2load(bench, port, scenario, seconds):
     command = ["h2load", "--clients", scenario.connections, "--max-concurrent-streams"]
     command += [scenario.streams, "--duration", f"{round(seconds * 1000)}ms"]
-    command += ["--groups", "X25519", f"https://127.0.0.1:{port}{scenario.path}"]
+    # The cipher that the other clients prefer. Given a choice, only HAProxy would take it.
+    command += ["--groups", "X25519", "--tls13-ciphers", "TLS_AES_256_GCM_SHA384"]
+    command.append(f"https://127.0.0.1:{port}{scenario.path}")
     try:
         output = output_of(bench, command, seconds, grace=3)
     except subprocess.TimeoutExpired:

@@ -21,6 +21,7 @@ FLOOD_PER_SECOND, OTHERS_PER_SECOND = 140, 20
 
 # The label, the settings, and the length of the calm before the flood in turns.
 SCENARIOS = (
+    ("no limit", Settings(), 0),
     ("a limit of 4", Settings(requests_max=4), 0),
     ("a limit of 4; peers allow each client 3", Settings(requests_max=4, client_max=3), 0),
     ("capacity unknown; peers allow each client 10", Settings(finds_limit=True, client_max=10), 20),
@@ -44,7 +45,7 @@ def compare(bench, contestants, rounds):
                 served.add(contestant.name, 100 * len(good) / len(others))
                 latency.add(contestant.name, 1000 * statistics.median(good) if good else None)
                 useful.add(contestant.name, sum(took is not None for _, took in counted) / seconds)
-        rows += [served, latency, useful]
+        rows += [row for row in (served, latency, useful) if any(map(row.middle, row.values))]
     return rows
 
 

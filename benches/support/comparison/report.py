@@ -120,7 +120,7 @@ def figure(title, proxies, rows):
 def facts_text(document):
     facts = document["facts"]
     return (
-        f"{'; '.join(document['proxies'].values())}. Revision {facts['revision']}, {facts['date'][:10]}. "
+        f"{'; '.join(document['proxies'].values())}. {facts['date'][:10]}, "
         f"{facts['cpu']}, {facts['cores']} cores, Linux {facts['kernel']}, {facts['congestion_control']}; "
         f"load average before the run: {facts['load_average_before']}.\n"
     )

@@ -7,6 +7,7 @@ start a new process for each round, because freed memory may stay allocated.
 If a proxy fails, its row says why, and the others are still measured.
 """
 
+import os
 import subprocess
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
@@ -53,7 +54,9 @@ def proxy_on_stage(bench, contestant, scenario, place=0):
     port = FIRST_PORT + place
     launch = contestant.launch(scenario, bench.stage.folder(f"proxy-{place}"), port)
     launch.access_log.unlink(missing_ok=True)
-    process = bench.stage.start_listening(launch.argv, PROXY_CORE, launch.output, port)
+    # openssl.cnf is for clients. It would spare the peers the post-quantum key exchange of HTTP/3.
+    environment = {"OPENSSL_CONF": os.devnull}
+    process = bench.stage.start_listening(launch.argv, PROXY_CORE, launch.output, port, environment)
     try:
         probe_answer(port, scenario)
         yield Proxy(contestant.name, process, port, launch.output, launch.access_log)

@@ -20,6 +20,8 @@ from .proxies import ADMIN_PORT, GROUPS, PORT, TUNNEL_PORT, WAYS
 
 SITES = 5_000
 SINGLE_CHANGES = 3
+# Before a single change, so that the previous one has ended: a reload of nginx sleeps for 0.1 s.
+PAUSE_SECONDS = 0.3
 # The peers keep a process for each.
 TUNNELS = 20
 REQUESTS_PER_SECOND = 2_000
@@ -60,12 +62,12 @@ def start_traffic(stage, weir, seconds):
 
 
 def result_of(traffic):
-    """Returns the p99 in milliseconds, and the number of requests that failed."""
+    """Returns the p99 in milliseconds, the requests that failed, and those still unsent at the end."""
     result = json.loads(traffic.communicate(timeout=4 * LIVE_SECONDS_MAX)[0])
     requests = result["requests"]
     statuses = (count for code, count in requests["statuses"].items() if code not in ("0", "200"))
-    failed = sum(requests["errors"].values()) + requests["unsent"] + requests["unfinished"] + sum(statuses)
-    return result["latency_us"]["p99"] / 1000, failed
+    failed = sum(requests["errors"].values()) + requests["unfinished"] + sum(statuses)
+    return result["latency_us"]["p99"] / 1000, failed, requests["unsent"]
 
 
 def add_at_rate(proxy, per_second, seconds):
@@ -137,10 +139,14 @@ def change_sites(proxy, weir, seconds):
         began = time.monotonic()
         proxy.load(SITES)
         loaded = wait_until_live("last.example") - began
-        single = [seconds_to_add(proxy, f"single{n}.example") for n in range(SINGLE_CHANGES)]
+        single = []
+        for number in range(SINGLE_CHANGES):
+            time.sleep(PAUSE_SECONDS)
+            single.append(seconds_to_add(proxy, f"single{number}.example"))
         traffic = start_traffic(proxy.stage, weir, seconds)
         delays = add_at_rate(proxy, 100, seconds)
-        p99, failed = result_of(traffic)
+        # A request that is still unsent is late, which the p99 shows, but it has not failed.
+        p99, failed, _ = result_of(traffic)
         mib = memory_with_tunnels(proxy)
     finally:
         proxy.stop()
@@ -149,7 +155,7 @@ def change_sites(proxy, weir, seconds):
         ("one more site", "ms until live", statistics.median(single) * 1000),
         ("100 sites a second", "ms until live", statistics.median(delays) * 1000),
         ("100 sites a second", "p99 of traffic, ms", p99),
-        ("100 sites a second", f"requests failed or not sent, of {REQUESTS_PER_SECOND * seconds:,}", failed),
+        ("100 sites a second", f"failed requests, of {REQUESTS_PER_SECOND * seconds:,}", failed),
         (f"{TUNNELS} changes with open WebSockets", "MiB", mib),
     ]
 
@@ -193,13 +199,13 @@ def high_rate(proxy, weir, seconds=60):
     proxy.start()
     try:
         wait_until_live("127.0.0.1")
-        at_rest, _ = result_of(start_traffic(proxy.stage, weir, 10))
+        at_rest, *_ = result_of(start_traffic(proxy.stage, weir, 10))
         asyncio.run(send_changes(1_000, 5))
         before = cpu.read_memory(proxy.process.pid).resident
         traffic = start_traffic(proxy.stage, weir, seconds)
         answers = asyncio.run(send_changes(1_000, seconds))
         growth = cpu.read_memory(proxy.process.pid).resident - before
-        meanwhile, failed = result_of(traffic)
+        meanwhile, failed, unsent = result_of(traffic)
     finally:
         proxy.stop()
     centiles = statistics.quantiles((delay * 1000 for delay, _ in answers), n=100)
@@ -208,7 +214,7 @@ def high_rate(proxy, weir, seconds=60):
         {"what": "ms until the answer at 1,000 changes a second, median", "value": centiles[49], "limit": 20},
         {"what": "the same, p99", "value": centiles[98], "limit": 100},
         {"what": "changes refused or not sent", "value": refused, "limit": 0},
-        {"what": "failed requests", "value": failed, "limit": 0},
+        {"what": "requests failed or not sent", "value": failed + unsent, "limit": 0},
         {"what": "p99 ms of traffic at rest", "value": at_rest},
         {"what": "p99 meanwhile, against that at rest", "value": meanwhile / at_rest, "limit": 1.2},
         {"what": "growth of resident MiB", "value": growth / 2**20},

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from comparison import simple
 from comparison.contestants import FIRST_PORT
-from comparison.host import LOAD_CORE
+from comparison.host import PROXY_CORE
 from comparison.load import output_of
 from comparison.report import Row
 
@@ -80,7 +80,8 @@ def run(bench, contestants, load, slow, seed):
         }
         argv = [sys.executable, HERE / "backends.py", json.dumps(plan)]
         last = FIRST_BACKEND_PORT + BACKENDS * len(contestants) - 1
-        backends = stage.start_listening(argv, LOAD_CORE, stage.workdir / "backends.out", last)
+        # The proxies have little to do, whereas client and backends together would fill a core.
+        backends = stage.start_listening(argv, PROXY_CORE, stage.workdir / "backends.out", last)
         running.callback(stage.stop, backends)
         for place, contestant in enumerate(contestants):
             first = FIRST_BACKEND_PORT + place * BACKENDS
