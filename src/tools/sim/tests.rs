@@ -1,8 +1,7 @@
 //! Whole runs: they are reproducible and agree with queueing theory.
 //!
 //! The runs are short, because tests are built without optimisation; the tolerances are what so few
-//! requests allow. The long runs are `weir sim benches/scenarios/*.toml`, with their results in
-//! `benches/results/sim.md`.
+//! requests allow. The long runs are `weir sim benches/scenarios/*.toml`.
 
 mod auto_limit;
 mod breaker;
