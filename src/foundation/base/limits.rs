@@ -1,5 +1,5 @@
-//! Every fixed limit of weir in one place, with the reason for its size. Limits that an operator
-//! may want to change are configuration; these are not.
+//! Fixed limits, each with the reason for its size. Others are beside their code. Limits that an
+//! operator may want to change are configuration; these are not.
 
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use weir_hashing::hash_key;
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
 use super::network_set::NetworkSet;
 use super::own_rates::RateCounter;
-use super::rate_table::{Owner, Pace};
+use super::rate_table::{Pace, RateOwner};
 use crate::backends::limit::LimitReached;
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
@@ -147,7 +147,7 @@ pub struct ClientRate {
     key: Option<KeySource>,
     exempt: NetworkSet,
     seed: u64,
-    owner: Owner,
+    owner: RateOwner,
     pace: Pace,
     limits: Arc<ClientLimits>,
 }
@@ -170,7 +170,7 @@ impl ClientRate {
             key: key.filter(|key| *key != KeySource::ClientAddress),
             exempt: NetworkSet::new(&limit.exempt),
             seed,
-            owner: Owner::new(limits.seed_of(limit.tenant()), seed),
+            owner: RateOwner::new(limits.seed_of(limit.tenant()), seed),
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
@@ -428,7 +428,7 @@ mod tests {
                 ..RateLimit::default()
             };
             let rate = ClientRate::new(&limit, None, zone, &limits);
-            Owner::of(rate.counter_of_client([10, 0, 0, 1].into()).hash).tenant()
+            RateOwner::of(rate.counter_of_client([10, 0, 0, 1].into()).hash).tenant()
         };
         assert_eq!(tenant("k8s.shop.a.01"), tenant("k8s.shop.b.c.02"));
         assert_ne!(tenant("k8s.shop.a.01"), tenant("k8s.blog.a.01"));

@@ -51,7 +51,7 @@ pub(super) struct RateTable {
 #[repr(align(64))]
 struct Set {
     words: [AtomicU64; WAYS],
-    /// The [`Owner`] of each word that is in use.
+    /// The [`RateOwner`] of each word that is in use.
     owners: [AtomicU32; WAYS],
 }
 
@@ -60,24 +60,24 @@ struct Set {
 /// It is carried in those bits of a client's hash that neither select the set nor mark the word,
 /// and so reaches the other nodes with each report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Owner(u32);
+pub(super) struct RateOwner(u32);
 
-impl Owner {
+impl RateOwner {
     /// The position in a hash.
     const SHIFT: u32 = 20;
 
     /// Creates an owner from two hashes that tenants cannot predict.
-    pub(super) fn new(tenant: u64, limit: u64) -> Owner {
-        Owner(u32::from(tenant as u16) << 16 | u32::from(limit as u16))
+    pub(super) fn new(tenant: u64, limit: u64) -> RateOwner {
+        RateOwner(u32::from(tenant as u16) << 16 | u32::from(limit as u16))
     }
 
     /// Returns the hash of a client as one of this owner.
     pub(super) fn claim(self, hash: u64) -> u64 {
-        hash & !(u64::from(u32::MAX) << Owner::SHIFT) | u64::from(self.0) << Owner::SHIFT
+        hash & !(u64::from(u32::MAX) << RateOwner::SHIFT) | u64::from(self.0) << RateOwner::SHIFT
     }
 
-    pub(super) fn of(hash: u64) -> Owner {
-        Owner((hash >> Owner::SHIFT) as u32)
+    pub(super) fn of(hash: u64) -> RateOwner {
+        RateOwner((hash >> RateOwner::SHIFT) as u32)
     }
 
     pub(super) fn tenant(self) -> u32 {
@@ -86,7 +86,7 @@ impl Owner {
 }
 
 /// The word of a client, or the one that it can have.
-struct Slot {
+struct FoundWord {
     way: usize,
     value: u64,
     /// How far the client's time is ahead; 0 if the word is not yet its own.
@@ -210,14 +210,14 @@ impl RateTable {
     /// # Errors
     /// As [`RateTable::take`].
     pub(super) fn check(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
-        let slot = self.set_of(hash).find(hash, time_of(now_micros));
-        pace.admit(pace.advance(slot.ahead)).map(drop)
+        let found = self.set_of(hash).find(hash, time_of(now_micros));
+        pace.admit(pace.advance(found.ahead)).map(drop)
     }
 
     /// Returns how many requests the client with this hash may send at once.
     pub(super) fn remaining(&self, hash: u64, pace: Pace, now_micros: u64) -> u64 {
-        let slot = self.set_of(hash).find(hash, time_of(now_micros));
-        (pace.tolerance + pace.interval).saturating_sub(pace.advance(slot.ahead)) / pace.interval
+        let found = self.set_of(hash).find(hash, time_of(now_micros));
+        (pace.tolerance + pace.interval).saturating_sub(pace.advance(found.ahead)) / pace.interval
     }
 
     /// Forgets the requests of the client with this hash.
@@ -244,9 +244,9 @@ impl RateTable {
         // `replace` fails only if another worker has changed the word, so some worker always makes
         // progress.
         loop {
-            let slot = set.find(hash, now);
-            let ahead = decide(pace.advance(slot.ahead))?;
-            if set.replace(&slot, hash, now + ahead) {
+            let found = set.find(hash, now);
+            let ahead = decide(pace.advance(found.ahead))?;
+            if set.replace(&found, hash, now + ahead) {
                 return Ok(());
             }
         }
@@ -258,7 +258,7 @@ impl RateTable {
 }
 
 impl Set {
-    fn find(&self, hash: u64, now: u64) -> Slot {
+    fn find(&self, hash: u64, now: u64) -> FoundWord {
         let mut values = [0; WAYS];
         let mut free = None;
         for (way, word) in self.words.iter().enumerate() {
@@ -267,12 +267,12 @@ impl Set {
             if ahead == 0 {
                 free = free.or(Some(way));
             } else if self.belongs_to(hash, way, value) {
-                return Slot { way, value, ahead };
+                return FoundWord { way, value, ahead };
             }
             values[way] = value;
         }
         let way = free.unwrap_or_else(|| self.way_to_evict(&values, now));
-        Slot {
+        FoundWord {
             way,
             value: values[way],
             ahead: 0,
@@ -280,17 +280,17 @@ impl Set {
     }
 
     fn belongs_to(&self, hash: u64, way: usize, value: u64) -> bool {
-        value & !TIME == hash & !TIME && self.owner(way) == Owner::of(hash)
+        value & !TIME == hash & !TIME && self.owner(way) == RateOwner::of(hash)
     }
 
-    fn owner(&self, way: usize) -> Owner {
-        Owner(self.owners[way].load(Ordering::Relaxed))
+    fn owner(&self, way: usize) -> RateOwner {
+        RateOwner(self.owners[way].load(Ordering::Relaxed))
     }
 
     /// Of the largest limit of the largest tenant, returns the word that would be free first.
     #[cold]
     fn way_to_evict(&self, values: &[u64; WAYS], now: u64) -> usize {
-        let owners: [Owner; WAYS] = std::array::from_fn(|way| self.owner(way));
+        let owners: [RateOwner; WAYS] = std::array::from_fn(|way| self.owner(way));
         let rank = |&way: &usize| {
             let owner = owners[way];
             let of_tenant = owners
@@ -304,15 +304,15 @@ impl Set {
     }
 
     /// Writes the time of a client. Returns `false` if the word has changed since it was found.
-    fn replace(&self, slot: &Slot, hash: u64, time: u64) -> bool {
+    fn replace(&self, found: &FoundWord, hash: u64, time: u64) -> bool {
         // The owner comes first, so that another worker with the same client recognises the word.
         // If clients of two limits race for it, the winner can lose its count.
-        if slot.ahead == 0 {
-            self.owners[slot.way].store(Owner::of(hash).0, Ordering::Relaxed);
+        if found.ahead == 0 {
+            self.owners[found.way].store(RateOwner::of(hash).0, Ordering::Relaxed);
         }
         let value = (hash & !TIME) | (time & TIME);
-        self.words[slot.way]
-            .compare_exchange(slot.value, value, Ordering::Release, Ordering::Relaxed)
+        self.words[found.way]
+            .compare_exchange(found.value, value, Ordering::Release, Ordering::Relaxed)
             .is_ok()
     }
 }
@@ -399,7 +399,7 @@ mod tests {
     fn limit_of_one_client_among_a_million_is_exact() {
         const CLIENTS: u64 = 1_000_000;
         let table = RateTable::new();
-        let hash_of = |client: u64| Owner::new(1, 1).claim(hash_key(1, &client.to_le_bytes()));
+        let hash_of = |client: u64| RateOwner::new(1, 1).claim(hash_key(1, &client.to_le_bytes()));
         let (slow, fast) = (pace(1, 2), pace(200, 20));
         let greedy: Vec<u64> = (0..100).map(|client| hash_of(CLIENTS + client)).collect();
         let mut passed = vec![0_u64; greedy.len()];
@@ -432,11 +432,11 @@ mod tests {
     fn flood_of_keys_evicts_no_client_of_another_tenant_or_limit() {
         let hours = |hours: u64| Pace::new(1, Duration::from_secs(hours * 3600), 1);
         // All in one set. The flood uses the marks of the victims, too.
-        let client = |owner: Owner, mark: u64| owner.claim(mark << 52);
-        let floods: [fn(u64) -> Owner; 3] = [
-            |_| Owner::new(2, 1),
-            |key| Owner::new(2, key),
-            |_| Owner::new(1, 2),
+        let client = |owner: RateOwner, mark: u64| owner.claim(mark << 52);
+        let floods: [fn(u64) -> RateOwner; 3] = [
+            |_| RateOwner::new(2, 1),
+            |key| RateOwner::new(2, key),
+            |_| RateOwner::new(1, 2),
         ];
         let table = RateTable::new();
         for (set, owner_of) in (0..).zip(floods) {
@@ -446,7 +446,7 @@ mod tests {
                 }
             };
             let passed = || {
-                let victims = (0..7).map(|mark| client(Owner::new(1, 1), mark) | set);
+                let victims = (0..7).map(|mark| client(RateOwner::new(1, 1), mark) | set);
                 victims
                     .filter(|hash| table.take(*hash, hours(1), NOW).is_ok())
                     .count()
