@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{EnvFilter, reload};
-use weir_authentication::AuthService;
+use weir_authentication::{AuthService, LookUp};
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
@@ -596,7 +596,7 @@ fn serve(
     let kick = Kick::new()?;
     let gauges = Arc::new(ResourceSampler::open());
     let logs = logs::start(&initial.config, cpus.len())?;
-    let mut started = Started::default();
+    let mut started = Started::new();
     let busy_poll_micros = u64::from(initial.config.busy_poll_us);
     let buffer = &initial.config.buffer;
     let disk = buffer_files::spawn(buffer.directory.clone())?;
@@ -659,7 +659,6 @@ struct WorkerEnvironment<'a> {
 }
 
 /// The workers started so far, and their control-plane endpoints.
-#[derive(Default)]
 struct Started {
     workers: Vec<JoinHandle<()>>,
     ends: Vec<ControlEnd>,
@@ -670,6 +669,18 @@ struct Started {
 }
 
 impl Started {
+    fn new() -> Started {
+        let look_up: LookUp = |service| Box::pin(weir_control::discovery::look_up(service));
+        Started {
+            workers: Vec::new(),
+            ends: Vec::new(),
+            dump_requesters: Vec::new(),
+            stats: Vec::new(),
+            shared_pool: Arc::default(),
+            authenticator: Arc::new(AuthService::new(look_up)),
+        }
+    }
+
     fn spawn_all(
         &mut self,
         cpus: &[usize],

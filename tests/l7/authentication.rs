@@ -62,7 +62,7 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
         Some("good") => Answer::new(200, "Remote-User: alice\r\nSet-Cookie: s=2\r\n", b""),
         _ => Answer::new(302, "Location: /login\r\n", b"please log in"),
     });
-    let route = |path: &str, address: std::net::SocketAddr| {
+    let route = |path: &str, address: &str| {
         format!(
             "path_prefix = \"{path}\"\ngroup = \"app\"\n\
              response.remove_header = \"cache-control\"\n\
@@ -70,11 +70,12 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
              set_header = \"remote-user\" }}"
         )
     };
+    let by_name = format!("localhost:{}", judge.address().port());
     let gone = closed_port();
     let proxy = Settings::http_to(&[&upstream])
         .with("trusted_proxies", "\"127.0.0.1\"")
-        .route(&route("/app", judge.address()))
-        .route(&route("/gone", gone.address()))
+        .route(&route("/app", &by_name))
+        .route(&route("/gone", &gone.address().to_string()))
         .start();
     let mut client = proxy.client();
     for _ in 0..3 {

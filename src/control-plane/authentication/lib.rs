@@ -24,37 +24,48 @@ use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
 use weir_runtime::priority::lower_priority;
 
 use self::passwords::{HASHES_MAX, PasswordQueues};
-use self::services::{LOOKUPS_MAX, Services};
+pub use self::services::LookUp;
+use self::services::Services;
 
 /// Maximum number of questions that wait for the thread.
 const QUESTIONS_MAX: usize = 1024;
 
 /// Answers the questions of the workers.
-#[derive(Default)]
 pub struct AuthService {
+    look_up: LookUp,
     /// `None` if the thread could not be started.
     questions: OnceLock<Option<mpsc::Sender<AuthQuestion>>>,
 }
 
+impl AuthService {
+    /// Creates a service that finds the hosts in the URLs of `forward_auth` with `look_up`.
+    #[must_use]
+    pub fn new(look_up: LookUp) -> AuthService {
+        AuthService {
+            look_up,
+            questions: OnceLock::new(),
+        }
+    }
+}
+
 impl Authenticator for AuthService {
     fn ask(&self, question: AuthQuestion) -> bool {
-        let questions =
-            self.questions
-                .get_or_init(|| {
-                    let started = start();
-                    started.inspect_err(|error| {
-                    tracing::error!(%error, "cannot authenticate clients: no thread for it");
-                }).ok()
-                })
-                .as_ref();
+        let questions = self.questions.get_or_init(|| match start(self.look_up) {
+            Ok(questions) => Some(questions),
+            Err(error) => {
+                tracing::error!(%error, "cannot authenticate clients: no thread for it");
+                None
+            }
+        });
+        let questions = questions.as_ref();
         questions.is_some_and(|questions| questions.try_send(question).is_ok())
     }
 }
 
-fn start() -> io::Result<mpsc::Sender<AuthQuestion>> {
+fn start(look_up: LookUp) -> io::Result<mpsc::Sender<AuthQuestion>> {
     let runtime = Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(PasswordQueues::COUNT * HASHES_MAX + LOOKUPS_MAX)
+        .max_blocking_threads(PasswordQueues::COUNT * HASHES_MAX)
         .thread_name("weir-auth-slow")
         .on_thread_start(|| {
             let _ = lower_priority();
@@ -67,13 +78,13 @@ fn start() -> io::Result<mpsc::Sender<AuthQuestion>> {
         // Give it the CPUs of the main thread instead.
         let cpus = sched_getaffinity(Some(getpid()));
         let _ = cpus.and_then(|cpus| sched_setaffinity(None, &cpus));
-        runtime.block_on(answer_all(questions));
+        runtime.block_on(answer_all(questions, look_up));
     })?;
     Ok(sender)
 }
 
-async fn answer_all(mut questions: mpsc::Receiver<AuthQuestion>) {
-    let answering = Arc::new((PasswordQueues::new(), Services::new()));
+async fn answer_all(mut questions: mpsc::Receiver<AuthQuestion>, look_up: LookUp) {
+    let answering = Arc::new((PasswordQueues::new(), Services::new(look_up)));
     while let Some(question) = questions.recv().await {
         let answering = Arc::clone(&answering);
         tokio::spawn(async move {
@@ -153,7 +164,7 @@ mod tests {
             let is_allowed = |cpu: &usize| all.is_set(*cpu);
             first.set((0..CpuSet::MAX_CPU).find(is_allowed).unwrap());
             sched_setaffinity(None, &first).unwrap();
-            let service = AuthService::default();
+            let service = AuthService::new(|_| Box::pin(std::future::pending()));
             assert!(service.ask(question));
             let began = Instant::now();
             while replies.is_empty() {

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weir_balance::admission::authentication::{AuthResult, AuthRules};
 use weir_config::{AuthProtocol, ForwardAuth, HeaderLine, HttpUrl, is_changeable_header};
@@ -31,12 +31,6 @@ const BODY_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum number of requests that wait for responses from one URL.
 const REQUESTS_MAX: usize = 1024;
 
-/// Maximum number of names that are being looked up.
-pub(super) const LOOKUPS_MAX: usize = 8;
-
-/// Maximum number of names whose addresses are remembered.
-const NAMES_MAX: usize = 16_384;
-
 /// Maximum number of idle connections kept to each service.
 const IDLE_MAX: usize = 64;
 
@@ -49,6 +43,13 @@ const PASSED_ON: [&str; 4] = ["location", "set-cookie", "www-authenticate", "x-r
 /// Headers that describe a response itself, besides those that begin with `Content-`.
 const OF_RESPONSE: [&str; 3] = ["date", "server", "set-cookie"];
 
+/// Looks up the addresses of a `host:port`.
+///
+/// Lookups must not wait for each other, or a tenant could stop the services of others with names
+/// that resolve slowly. Rejected: the last known address as a fallback, because it may have passed
+/// to that tenant, who would then decide about the requests.
+pub type LookUp = fn(Arc<str>) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+
 /// The services that decide whether a request may pass.
 pub(super) struct Services {
     /// Idle connections by host and port.
@@ -56,10 +57,7 @@ pub(super) struct Services {
     /// The places for requests to each URL. If a service had one set, a route that names a slow
     /// path of it could stop all other routes that use it.
     places: Mutex<BTreeMap<[Arc<str>; 2], Arc<Semaphore>>>,
-    lookups: Arc<Semaphore>,
-    /// The last addresses of each name. They are used while no lookup can begin, so that names
-    /// whose servers do not answer cannot stop the other services.
-    found: Mutex<BTreeMap<Arc<str>, Vec<SocketAddr>>>,
+    look_up: LookUp,
     /// Time of the last warning, and the number of failures since.
     warned: Mutex<(Option<Instant>, u64)>,
 }
@@ -80,12 +78,11 @@ struct ResponseStart {
 }
 
 impl Services {
-    pub(super) fn new() -> Services {
+    pub(super) fn new(look_up: LookUp) -> Services {
         Services {
             idle: Mutex::default(),
             places: Mutex::default(),
-            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
-            found: Mutex::default(),
+            look_up,
             warned: Mutex::default(),
         }
     }
@@ -159,31 +156,8 @@ impl Services {
         if let Ok(address) = service.parse::<SocketAddr>() {
             return TcpStream::connect(address).await;
         }
-        TcpStream::connect(&self.look_up(service).await?[..]).await
-    }
-
-    async fn look_up(&self, service: &Arc<str>) -> io::Result<Vec<SocketAddr>> {
-        let found = || self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.lookups.available_permits() == 0
-            && let Some(addresses) = found().get(service)
-        {
-            return Ok(addresses.clone());
-        }
-        let lookups = Arc::clone(&self.lookups);
-        let place = lookups.acquire_owned().await.map_err(io::Error::other)?;
-        let name = Arc::clone(service);
-        let addresses: Vec<SocketAddr> = spawn_blocking(move || {
-            // A lookup that nobody waits for any more keeps its permit until it ends.
-            let _place = place;
-            name.to_socket_addrs().map(Vec::from_iter)
-        })
-        .await??;
-        let mut found = found();
-        if found.len() >= NAMES_MAX {
-            found.clear();
-        }
-        found.insert(Arc::clone(service), addresses.clone());
-        Ok(addresses)
+        let addresses = (self.look_up)(Arc::clone(service)).await?;
+        TcpStream::connect(&addresses[..]).await
     }
 
     fn idle_connection(&self, service: &Arc<str>) -> Option<TcpStream> {
@@ -415,17 +389,31 @@ mod tests {
         );
     }
 
+    /// Resolves `auth:PORT` to the loopback address. Lookups of other names never end.
+    fn slow_dns(
+        service: Arc<str>,
+    ) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>> {
+        Box::pin(async move {
+            match service.strip_prefix("auth:") {
+                Some(port) => Ok(vec![([127, 0, 0, 1], port.parse().unwrap()).into()]),
+                None => std::future::pending().await,
+            }
+        })
+    }
+
     #[tokio::test]
-    async fn known_name_does_not_wait_for_lookups_that_hang() {
-        let services = Services::new();
-        let name = Arc::from("localhost:80");
-        let first = services.look_up(&name).await.unwrap();
-        let _hanging = services
-            .lookups
-            .try_acquire_many(LOOKUPS_MAX as u32)
-            .unwrap();
-        let again = timeout(Duration::ZERO, services.look_up(&name)).await;
-        assert_eq!(again.unwrap().unwrap(), first);
+    async fn lookups_that_hang_delay_no_other_service() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let services = Arc::new(Services::new(slow_dns));
+        for number in 0..100 {
+            let services = Arc::clone(&services);
+            let name = format!("slow-{number}:80").into();
+            tokio::spawn(async move { services.connect(&name).await });
+        }
+        tokio::task::yield_now().await;
+        let name = format!("auth:{}", listener.local_addr().unwrap().port()).into();
+        let connected = timeout(Duration::from_secs(60), services.connect(&name)).await;
+        assert!(matches!(connected, Ok(Ok(_))));
     }
 
     #[tokio::test]
@@ -447,7 +435,7 @@ mod tests {
             let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
             stream.write_all(answer).await.unwrap();
         });
-        let services = Services::new();
+        let services = Services::new(slow_dns);
         let places = services.places_of(&hangs.url);
         let _waiting = places.try_acquire_many(REQUESTS_MAX as u32).unwrap();
         let result = services.ask(&rules, &hangs, b"").await;

@@ -3,3 +3,5 @@
 pub mod files;
 pub(crate) mod resolve_config;
 pub(crate) mod resolver;
+
+pub use resolver::look_up;

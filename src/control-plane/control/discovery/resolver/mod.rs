@@ -7,6 +7,7 @@
 //! time, each with a time limit.
 
 use std::collections::{BTreeSet, HashSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +72,21 @@ type ResolvedQuestion = (Question, Result<CachedAnswer, String>);
 #[derive(Debug, Default)]
 pub(crate) struct Resolutions {
     answers: Vec<ResolvedQuestion>,
+}
+
+/// Returns the addresses of a `host:port` by /etc/hosts and /etc/resolv.conf. The lookup takes no
+/// thread, and shares no state with others.
+///
+/// # Errors
+/// If the port is missing, or the host has no address.
+pub async fn look_up(authority: Arc<str>) -> io::Result<Vec<SocketAddr>> {
+    let (host, port) = authority.rsplit_once(':').unwrap_or_default();
+    let question = Question::Host(host.into(), port.parse().map_err(io::Error::other)?);
+    let asking = Asker::new(&Dns::default()).ask(&question, &Resolved::default());
+    match asking.await.map_err(io::Error::other)?.found {
+        DnsAnswer::Addresses(addresses) => Ok(addresses),
+        DnsAnswer::Targets(_) => Err(io::ErrorKind::InvalidData.into()),
+    }
 }
 
 impl std::fmt::Display for Question {
