@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, broadcast};
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
 use weir_balance::admission::authentication::{AuthResult, AuthRules};
 use weir_config::{AuthProtocol, ForwardAuth, HeaderLine, HttpUrl, is_changeable_header};
 use weir_http::{
@@ -31,8 +32,15 @@ const BODY_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum number of requests that wait for responses from one URL.
 const REQUESTS_MAX: usize = 1024;
 
+/// Maximum number of running lookups. A slow one holds about a dozen sockets. If there are more,
+/// the oldest is abandoned, so that slow names never keep a quick one out.
+const LOOKUPS_MAX: usize = 1024;
+
 /// Maximum number of idle connections kept to each service.
 const IDLE_MAX: usize = 64;
+
+/// Time after which the other addresses of a service are tried beside the first.
+const FALLBACK_DELAY: Duration = Duration::from_millis(250);
 
 /// Minimum time between two warnings about services that do not decide.
 const WARN_EVERY: Duration = Duration::from_secs(60);
@@ -50,6 +58,15 @@ const OF_RESPONSE: [&str; 3] = ["date", "server", "set-cookie"];
 /// to that tenant, who would then decide about the requests.
 pub type LookUp = fn(Arc<str>) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
+/// The addresses of a service, or the reason why there are none.
+type ServiceAddresses = Result<Arc<[SocketAddr]>, String>;
+
+struct RunningLookup {
+    sender: broadcast::Sender<ServiceAddresses>,
+    started: Instant,
+    task: AbortHandle,
+}
+
 /// The services that decide whether a request may pass.
 pub(super) struct Services {
     /// Idle connections by host and port.
@@ -58,6 +75,8 @@ pub(super) struct Services {
     /// path of it could stop all other routes that use it.
     places: Mutex<BTreeMap<[Arc<str>; 2], Arc<Semaphore>>>,
     look_up: LookUp,
+    /// Running lookups by host and port.
+    lookups: Arc<Mutex<BTreeMap<Arc<str>, RunningLookup>>>,
     /// Time of the last warning, and the number of failures since.
     warned: Mutex<(Option<Instant>, u64)>,
 }
@@ -83,6 +102,7 @@ impl Services {
             idle: Mutex::default(),
             places: Mutex::default(),
             look_up,
+            lookups: Arc::default(),
             warned: Mutex::default(),
         }
     }
@@ -156,8 +176,49 @@ impl Services {
         if let Ok(address) = service.parse::<SocketAddr>() {
             return TcpStream::connect(address).await;
         }
-        let addresses = (self.look_up)(Arc::clone(service)).await?;
-        TcpStream::connect(&addresses[..]).await
+        let mut lookup = self.join_lookup(service);
+        let Ok(found) = lookup.recv().await else {
+            return Err(io::Error::other("too many slow lookups"));
+        };
+        let addresses = found.map_err(io::Error::other)?;
+        connect_to_any(&addresses).await
+    }
+
+    /// Joins the running lookup of a service, or starts one. It has its own task, because the
+    /// request that starts it may give up before the others.
+    fn join_lookup(&self, service: &Arc<str>) -> broadcast::Receiver<ServiceAddresses> {
+        let mut running = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(lookup) = running.get(service) {
+            return lookup.sender.subscribe();
+        }
+        if running.len() >= LOOKUPS_MAX {
+            let oldest = running.iter().min_by_key(|(_, lookup)| lookup.started);
+            let name = oldest.map(|(name, _)| Arc::clone(name));
+            if let Some(lookup) = name.and_then(|name| running.remove(&name)) {
+                lookup.task.abort();
+            }
+        }
+        let (sender, receiver) = broadcast::channel::<ServiceAddresses>(1);
+        let looking = (self.look_up)(Arc::clone(service));
+        let lookups = Arc::clone(&self.lookups);
+        let name = Arc::clone(service);
+        let task = tokio::spawn(async move {
+            let found: ServiceAddresses = match looking.await {
+                Ok(addresses) => Ok(addresses.into()),
+                Err(error) => Err(error.to_string()),
+            };
+            let mut running = lookups.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(lookup) = running.remove(&name) {
+                let _ = lookup.sender.send(found);
+            }
+        });
+        let lookup = RunningLookup {
+            sender,
+            started: Instant::now(),
+            task: task.abort_handle(),
+        };
+        running.insert(Arc::clone(service), lookup);
+        receiver
     }
 
     fn idle_connection(&self, service: &Arc<str>) -> Option<TcpStream> {
@@ -176,6 +237,20 @@ impl Services {
 
     fn idle(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Vec<TcpStream>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tries the addresses in their order. If that takes long, also tries them from the end, where
+/// those of the other family are.
+async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let fallback = async {
+        sleep(FALLBACK_DELAY).await;
+        let others: Vec<SocketAddr> = addresses.iter().skip(1).rev().copied().collect();
+        TcpStream::connect(&others[..]).await
+    };
+    tokio::select! {
+        connected = TcpStream::connect(addresses) => connected,
+        Ok(stream) = fallback => Ok(stream),
     }
 }
 
@@ -414,6 +489,49 @@ mod tests {
         let name = format!("auth:{}", listener.local_addr().unwrap().port()).into();
         let connected = timeout(Duration::from_secs(60), services.connect(&name)).await;
         assert!(matches!(connected, Ok(Ok(_))));
+    }
+
+    #[tokio::test]
+    async fn requests_share_a_running_lookup_but_not_a_finished_one() {
+        let services = Services::new(slow_dns);
+        let name: Arc<str> = Arc::from("auth:80");
+        let mut first = services.join_lookup(&name);
+        let second = services.join_lookup(&name);
+        assert!(first.same_channel(&second));
+        assert_eq!(first.recv().await.unwrap().unwrap().len(), 1);
+        assert!(!first.same_channel(&services.join_lookup(&name)));
+    }
+
+    #[tokio::test]
+    async fn oldest_lookup_makes_room_for_a_new_one() {
+        let services = Services::new(slow_dns);
+        let oldest = services.join_lookup(&Arc::from("slow-old:80"));
+        sleep(Duration::from_millis(1)).await;
+        for number in 1..LOOKUPS_MAX {
+            services.join_lookup(&Arc::from(format!("slow-{number}:80")));
+        }
+        assert!(!oldest.is_closed());
+        let mut quick = services.join_lookup(&Arc::from("auth:80"));
+        assert!(oldest.is_closed());
+        assert!(quick.recv().await.unwrap().is_ok());
+    }
+
+    #[tokio::test]
+    async fn address_that_does_not_respond_is_passed_over() {
+        // A listener drops connection attempts once its queue is full.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let full = socket.listen(1).unwrap();
+        let dead = full.local_addr().unwrap();
+        let mut queued = Vec::new();
+        while let Ok(stream) = timeout(FALLBACK_DELAY, TcpStream::connect(dead)).await {
+            queued.push(stream.unwrap());
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let alive = listener.local_addr().unwrap();
+        let addresses = [dead, alive];
+        let connected = timeout(Duration::from_secs(60), connect_to_any(&addresses)).await;
+        assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), alive);
     }
 
     #[tokio::test]

@@ -403,8 +403,11 @@ impl PasswordCache {
             }
         }
         let time = u64::try_from(basic.cache.as_micros()).unwrap_or(u64::MAX);
-        let (used, until) = (now_micros, now_micros.saturating_add(time));
-        self.known.insert(id, KnownPassword { used, until });
+        let known = KnownPassword {
+            used: now_micros,
+            until: now_micros.saturating_add(time),
+        };
+        self.known.insert(id, known);
     }
 }
 

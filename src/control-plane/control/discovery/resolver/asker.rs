@@ -52,6 +52,15 @@ impl Asker {
         &self.0.dns
     }
 
+    /// Returns the addresses of a host in the order of the responses, those of IPv4 first.
+    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        let limit = lookup_timeout(&self.0.dns);
+        match timeout(limit, self.0.addresses(host, &[])).await {
+            Ok(found) => found.map(|(addresses, _)| addresses),
+            Err(_) => Err(format!("no response within {limit:?}")),
+        }
+    }
+
     /// Resolves `question`. If only some of its queries fail, their earlier results in `known` are
     /// used.
     pub(crate) fn ask(

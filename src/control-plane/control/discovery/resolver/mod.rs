@@ -75,18 +75,20 @@ pub(crate) struct Resolutions {
 }
 
 /// Returns the addresses of a `host:port` by /etc/hosts and /etc/resolv.conf. The lookup takes no
-/// thread, and shares no state with others.
+/// thread, and shares no state with others. The addresses are not sorted, because DNS servers
+/// rotate them to spread the load.
 ///
 /// # Errors
 /// If the port is missing, or the host has no address.
 pub async fn look_up(authority: Arc<str>) -> io::Result<Vec<SocketAddr>> {
     let (host, port) = authority.rsplit_once(':').unwrap_or_default();
-    let question = Question::Host(host.into(), port.parse().map_err(io::Error::other)?);
-    let asking = Asker::new(&Dns::default()).ask(&question, &Resolved::default());
-    match asking.await.map_err(io::Error::other)?.found {
-        DnsAnswer::Addresses(addresses) => Ok(addresses),
-        DnsAnswer::Targets(_) => Err(io::ErrorKind::InvalidData.into()),
+    let port: u16 = port.parse().map_err(io::Error::other)?;
+    let asker = Asker::new(&Dns::default());
+    let ips = asker.addresses(host).await.map_err(io::Error::other)?;
+    if ips.is_empty() {
+        return Err(io::Error::other("no address"));
     }
+    Ok(ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
 }
 
 impl std::fmt::Display for Question {
