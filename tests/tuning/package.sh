@@ -69,6 +69,7 @@ if grep -q ^failed /mnt/report || ! grep -q " 0 unfinished" /mnt/report; then
 fi
 
 heir=$(pgrep -P 1 -x weir) || fail "no process took over"
+[ "/proc/$heir/exe" -ef /mnt/root/usr/bin/weir ] || fail "the new process runs the old binary"
 kill -TERM "$heir"
 while [ -e "/proc/$heir" ]; do sleep 0.1; done
 inside dpkg --no-triggers --remove weir

@@ -50,6 +50,11 @@ assert b"weir works" in subprocess.check_output(curl.split())
 subprocess.run(inside + ["weir", "ctl", "status"], check=True)
 ' "$work/bundle"
 
+echo "== the same binary everywhere"
+cmp "$work/weir" "$work/rpm/usr/bin/weir"
+cmp "$work/weir" "$work/bundle/rootfs/usr/bin/weir"
+dpkg-deb --fsys-tarfile "$deb" | tar -xO ./usr/bin/weir | cmp "$work/weir"
+
 echo "== chart, schema, manual"
 helm lint --strict "weir-$version.tgz"
 helm template "weir-$version.tgz" --kube-version 1.34 | grep -F "image: \"weir:$version\""
