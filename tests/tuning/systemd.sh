@@ -76,7 +76,7 @@ if grep -q ^failed /mnt/report || ! grep -q " 0 unfinished" /mnt/report; then
 fi
 
 # A connection keeps the old process for longer than the watchdog would wait.
-inside weir bench serve --echo 127.0.0.1:8000 >/dev/null &
+inside weir bench serve --echo 127.0.0.1:8000 >/dev/null 2>&1 &
 cat >>$root/etc/weir/weir.toml <<END
 [[listener]]
 name = "echo"
