@@ -62,6 +62,30 @@ fn two_nodes_with_the_same_name_both_warn() {
     });
 }
 
+/// `?wait=cluster` on another node would not wait for a node that is not registered.
+#[test]
+#[ignore = "needs etcd"]
+fn node_stays_registered_during_an_upgrade() {
+    let (etcd, upstream) = (Etcd::start(1), Upstream::named("one"));
+    let settings = Settings::http_to(&[&upstream]).section(&etcd.section());
+    let nodes = Nodes::new(1);
+    let mut node = start(&nodes, 0, &settings);
+    let key = || {
+        let found = etcd.ctl(0, &["get", "/weir/node/n0", "--write-out=json"]);
+        serde_json::from_str::<Value>(&found).unwrap()["kvs"][0].take()
+    };
+    eventually_within(PATIENCE, "it is registered", || key().is_object());
+    let created = key()["create_revision"].take();
+    for _ in 0..3 {
+        let before = key()["lease"].take();
+        node.upgrade();
+        eventually_within(PATIENCE, "the new process is registered", || {
+            key()["lease"].as_i64().is_some_and(|lease| before != lease)
+        });
+        assert_eq!(key()["create_revision"], created);
+    }
+}
+
 fn all_alive(nodes: &[Proxy]) -> bool {
     nodes
         .iter()

@@ -171,6 +171,14 @@ impl ClusterSocket {
         Ok((self.address, self.duplicate.try_clone()?))
     }
 
+    /// Ends the tasks, but leaves the registration in the store for the new process of an upgrade
+    /// to replace. Until then, `?wait=cluster` on other nodes would otherwise overlook this one.
+    pub(crate) fn hand_over(self) {
+        if let Some(registration) = &self.registration {
+            registration.task.abort();
+        }
+    }
+
     /// Announces that this node leaves, so that the others need not detect it.
     pub(crate) async fn leave(mut self) {
         drop(self.leave.take());

@@ -77,7 +77,10 @@ impl ControlServices {
 
     /// Ends everything that the new process of an upgrade continues.
     pub(super) fn leave_to_successor(&mut self) {
-        (self.heartbeats, self.gossip, self.reachability) = (None, None, None);
+        if let Some(gossip) = self.gossip.take() {
+            gossip.hand_over();
+        }
+        (self.heartbeats, self.reachability) = (None, None);
         let tasks = [
             &mut self.ordering,
             &mut self.trials,
