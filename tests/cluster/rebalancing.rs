@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rustix::process::Signal;
-
 use crate::support::{
     Answer, Client, Etcd, Nodes, PATIENCE, Proxy, Settings, Upstream, eventually, eventually_within,
 };
@@ -89,8 +87,7 @@ fn one_of_two_hot_keys_moves_also_after_the_deciding_node_is_killed() {
     assert!(first.stderr().contains("changed by rebalancing: shards/s"));
     let moved_to = moved(&third).remove(&key).unwrap();
 
-    first.signal(Signal::KILL);
-    first.wait_for_exit(PATIENCE);
+    first.kill();
     let idle = GROUPS[1..].iter().find(|name| **name != moved_to).unwrap();
     let key = heat_two_keys(&third, idle);
     eventually("the next node logs the move", || has_logged(&second, &key));

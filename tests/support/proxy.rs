@@ -82,15 +82,21 @@ impl Proxy {
         self.wait_until_ready();
     }
 
-    /// Kills the process, calls `meanwhile`, and restarts the process without waiting for it.
+    /// Kills the process, and waits until its sockets get no more connections.
     #[track_caller]
-    pub fn kill_and_launch(&mut self, meanwhile: impl FnOnce()) {
+    pub fn kill(&mut self) {
         let sockets = observe::listening_of(self.child.id());
         self.child.kill().unwrap();
         self.child.wait().unwrap();
         eventually("the sockets of the killed process are closed", || {
             observe::listening().is_disjoint(&sockets)
         });
+    }
+
+    /// Kills the process, calls `meanwhile`, and restarts the process without waiting for it.
+    #[track_caller]
+    pub fn kill_and_launch(&mut self, meanwhile: impl FnOnce()) {
+        self.kill();
         meanwhile();
         let mut command = self.peer.command(self.directory.path());
         self.child = spawn(&mut command, self.directory.path());
