@@ -41,7 +41,7 @@ fn registered_node_of_another_cluster_is_named_and_both_warn() {
     // A node that shuts down cleanly removes its registration, so that no other node waits for it.
     nodes[1].signal(Signal::TERM);
     nodes[1].wait_for_exit(PATIENCE);
-    // It does not wait for etcd to write that to a slow disk. The lease alone would last 27 s.
+    // It waits only 0.5 s for etcd to confirm that. The lease alone would last 27 s.
     eventually_within(Duration::from_secs(20), "the registration is gone", || {
         etcd.keys(0, "/weir/node/") == ["/weir/node/n0"]
     });

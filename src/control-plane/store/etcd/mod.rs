@@ -262,7 +262,7 @@ impl Store for Etcd {
     fn meet(&self, me: Registered, wanted: Arc<Notify>) -> Option<Registration> {
         let (tell, others) = watch::channel(RegisteredNodes::default());
         let meeting = NodeRegistration {
-            shared: Arc::downgrade(&self.shared),
+            shared: Arc::clone(&self.shared),
             me,
             tell,
             wanted,

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `node/NAME` | the cluster address and the generation of the node, signed |
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -41,7 +41,8 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The registration of one node.
 pub(super) struct NodeRegistration {
-    pub(super) shared: Weak<Shared>,
+    /// Not a weak reference: a node that stops drops its store before it leaves the cluster.
+    pub(super) shared: Arc<Shared>,
     pub(super) me: Registered,
     /// Publishes the other nodes.
     pub(super) tell: watch::Sender<RegisteredNodes>,
@@ -64,12 +65,7 @@ impl NodeRegistration {
     pub(super) async fn run(mut self) {
         let mut lease: Option<i64> = None;
         loop {
-            let Some(shared) = self.shared.upgrade() else {
-                return;
-            };
-            let result = self.step(&shared, &mut lease).await;
-            drop(shared);
-            let pause = match result {
+            let pause = match self.step(&mut lease).await {
                 Ok(()) => RENEW_EVERY,
                 Err(error) => {
                     tracing::debug!(error = error.text(), "not registered");
@@ -82,34 +78,34 @@ impl NodeRegistration {
                 () = self.tell.closed() => break,
             }
         }
-        if let (Some(lease), Some(shared)) = (lease, self.shared.upgrade()) {
-            let revoked = shared
-                .members
-                .ask(async |mut client| client.revoke_lease(lease).await);
+        if let Some(lease) = lease {
+            let members = &self.shared.members;
+            let revoked = members.ask(async |mut client| client.revoke_lease(lease).await);
             // If this fails, the registration ends with its lease.
             let _ = revoked.await;
         }
     }
 
     /// Renews the lease, registers again if it was lost, and reads the other nodes.
-    async fn step(&mut self, shared: &Shared, lease: &mut Option<i64>) -> Result<(), EtcdError> {
+    async fn step(&mut self, lease: &mut Option<i64>) -> Result<(), EtcdError> {
         if let Some(known) = *lease
-            && !renew(shared, known).await?
+            && !renew(&self.shared, known).await?
         {
             *lease = None;
         }
         if lease.is_none() {
-            *lease = Some(self.register(shared).await?);
+            *lease = Some(self.register().await?);
         }
-        if matches!(self.read(shared).await?, OwnRegistration::Missing) {
+        if matches!(self.read().await?, OwnRegistration::Missing) {
             // The key was removed, or etcd was restored to an earlier state.
             *lease = None;
-            *lease = Some(self.register(shared).await?);
+            *lease = Some(self.register().await?);
         }
         Ok(())
     }
 
-    async fn register(&self, shared: &Shared) -> Result<i64, EtcdError> {
+    async fn register(&self) -> Result<i64, EtcdError> {
+        let shared = &self.shared;
         let Registered {
             node,
             address,
@@ -135,7 +131,8 @@ impl NodeRegistration {
     }
 
     /// Reads and publishes the other nodes.
-    async fn read(&mut self, shared: &Shared) -> Result<OwnRegistration, EtcdError> {
+    async fn read(&mut self) -> Result<OwnRegistration, EtcdError> {
+        let shared = &self.shared;
         let read_at = Instant::now();
         let (prefix, to) = shared.keys.nodes();
         let read = shared

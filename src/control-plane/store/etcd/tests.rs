@@ -560,3 +560,26 @@ async fn commit_that_waits_after_an_outage_does_not_delay_the_revision_of_anothe
     commit(&back, vec![write("b", "1")]).await;
     assert!(begun.elapsed() < SETTLED_AFTER * 9 / 10);
 }
+
+/// A node that stops closes its store first, and then leaves the cluster.
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn registration_is_removed_also_after_the_store_was_dropped() {
+    let server = EtcdServer::start();
+    let store = store(&server, "one").await;
+    let key = store.shared.keys.node("one");
+    let me = Registered {
+        node: "one".into(),
+        address: "127.0.0.1:7946".parse().unwrap(),
+        generation: 1,
+    };
+    let Registration { mut others, task } = store.meet(me, Arc::default()).unwrap();
+    let read = others.wait_for(|others| others.read_at.is_some());
+    tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap();
+    let mut client = client_of(&server).await;
+    assert_eq!(client.get(key.clone(), None).await.unwrap().kvs.len(), 1);
+
+    drop((store, others));
+    tokio::time::timeout(PATIENCE, task).await.unwrap().unwrap();
+    assert_eq!(client.get(key, None).await.unwrap().kvs.len(), 0);
+}
