@@ -1,11 +1,16 @@
 //! Nodes without configured peers find each other through leases in etcd.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::{Etcd, Nodes, PATIENCE, Proxy, Settings, Upstream, eventually_within};
+
+/// Time limit for a registration to go after its node has ended, which waits only 0.5 s for etcd to
+/// confirm the removal. The lease alone would last 27 s or more.
+const UNREGISTERED_WITHIN: Duration = Duration::from_secs(20);
 
 fn start(nodes: &Nodes, node: usize, settings: &Settings) -> Proxy {
     let section = nodes.section_alone(node);
@@ -41,9 +46,27 @@ fn registered_node_of_another_cluster_is_named_and_both_warn() {
     // A node that shuts down cleanly removes its registration, so that no other node waits for it.
     nodes[1].signal(Signal::TERM);
     nodes[1].wait_for_exit(PATIENCE);
-    // It waits only 0.5 s for etcd to confirm that. The lease alone would last 27 s.
-    eventually_within(Duration::from_secs(20), "the registration is gone", || {
+    eventually_within(UNREGISTERED_WITHIN, "the registration is gone", || {
         etcd.keys(0, "/weir/node/") == ["/weir/node/n0"]
+    });
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn node_that_fails_to_start_removes_its_registration() {
+    let (etcd, upstream) = (Etcd::start(1), Upstream::named("one"));
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    let listen = format!("[[listen]]\nlistener = \"web\"\naddress = \"{address}\"");
+    let settings = Settings::http_to(&[&upstream]).section(&etcd.section());
+    let nodes = Nodes::new(1);
+    let settings = settings.section(&nodes.section_alone(0)).section(&listen);
+    let mut node = settings.launch();
+    assert!(!node.wait_for_exit(PATIENCE).success());
+    let log = node.stderr();
+    assert!(log.contains("registered in etcd") && log.contains("in use"));
+    eventually_within(UNREGISTERED_WITHIN, "the registration is gone", || {
+        etcd.keys(0, "/weir/node/").is_empty()
     });
 }
 

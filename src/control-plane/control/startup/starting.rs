@@ -138,7 +138,10 @@ pub(crate) async fn start(
         supervisor.services.listen(&supervisor.handle);
     }
     let gossip = supervisor.services.gossip.as_ref();
-    changes.start(initial.states, &handed.state, gossip).await?;
+    if let Err(error) = changes.start(initial.states, &handed.state, gossip).await {
+        supervisor.services.leave_cluster().await;
+        return Err(error);
+    }
     supervisor.services.trials = Some(trials.start());
     tokio::spawn(changes.tables.borrow().limits.automatic().clone().run());
     Ok((changes, supervisor))

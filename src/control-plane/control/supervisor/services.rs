@@ -93,7 +93,7 @@ impl ControlServices {
         self.admin.close();
     }
 
-    pub(super) async fn leave_cluster(&mut self) {
+    pub(crate) async fn leave_cluster(&mut self) {
         if let Some(gossip) = self.gossip.take() {
             gossip.leave().await;
         }
