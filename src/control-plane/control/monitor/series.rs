@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// Maximum number of samples in one series: an hour, at intervals of five seconds.
 pub(super) const SERIES_MAX: usize = 720;
 
-/// Maximum number of samples of all backends together: 24 bytes each, some 9 MiB.
+/// Maximum number of samples of all backends together: 32 bytes each, some 12 MiB.
 pub(super) const SAMPLES_MAX: usize = 400_000;
 
 /// Minimum capacity of a series, however many series there are.
