@@ -154,6 +154,9 @@ fn policy_change_by_reload_keeps_the_in_flight_count() {
             for _ in 0..6 {
                 let mut client = Client::connect(proxy.address());
                 assert_eq!(client.get("/").text(), idle, "{policy}");
+                // The client can have its response before the worker has ended the request. The
+                // other worker would then find both backends equally busy.
+                proxy.wait_for_metric("weir_backend_in_flight", &[], 1.0);
             }
         }
     }
