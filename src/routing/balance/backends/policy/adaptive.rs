@@ -90,7 +90,8 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
         for index in rule.outside.fresh(state.random(), stamp(scorer.now_micros)) {
             // All backends are probed, even those that get no requests.
             let is_ready = choice.policy.candidates[index as usize].ready;
-            if is_ready && choice.is_eligible(index) {
+            // Two probes of one backend are no choice.
+            if is_ready && !found.all().contains(&index) && choice.is_eligible(index) {
                 found.add(index);
             }
         }

@@ -3,7 +3,7 @@
 use weir_base::decision::SelectionReason;
 
 use super::*;
-use crate::backends::policy::response_observer::{AttemptProgress, ResponseSample};
+use crate::backends::policy::response_observer::{AttemptProgress, ProbedLoad, ResponseSample};
 
 const SECOND: u64 = 1_000_000;
 const WORKER: WorkerId = WorkerId(0);
@@ -261,4 +261,27 @@ fn backend_that_returns_during_a_pick_is_chosen() {
     let ask = PickRequest::new(&AttemptedBackends::NONE, SECOND);
     let picked = pick_returning(&even(PolicyKind::Adaptive, 1), &mut seeded(7), &ask);
     assert_eq!(picked, Ok(BackendIndex(0)));
+}
+
+/// The last backend of one round of probes may be the first of the next.
+#[test]
+fn busy_backend_is_avoided_although_no_other_was_probed_lately() {
+    for backends in [3, 40] {
+        let group = changed(PolicyKind::Adaptive, &vec![1; backends], |_, _| {});
+        let load = ProbedLoad {
+            in_flight: 40,
+            latency_micros: None,
+        };
+        let mut state = seeded(5);
+        let ask = PickRequest::new(&AttemptedBackends::NONE, 1_000_000);
+        for probes in 1..=16 {
+            group.record_probe(BackendIndex(0), load, 1_000_000);
+            let picked = pick(&group, &mut state, &ask).unwrap();
+            assert_ne!(
+                picked,
+                BackendIndex(0),
+                "{probes} probes, {backends} backends"
+            );
+        }
+    }
 }
