@@ -180,6 +180,16 @@ fn states_of_backends_hold_in_a_group_on_trial() {
 }
 
 #[test]
+fn server_that_is_added_on_trial_is_shown_in_the_response() {
+    let proxy = Settings::http_to(&[&Upstream::named("old")]).start();
+    let server = json!({"server_id": "b", "address": "127.0.0.1:9"});
+    let added = proxy.api().post("/v1/rpc/add_server?trial=1h", server);
+    let added = added.expect(200);
+    assert_eq!(added["trial"]["state"], "running", "{added}");
+    assert_eq!(added["value"]["address"], "127.0.0.1:9", "{added}");
+}
+
+#[test]
 fn node_that_is_killed_in_a_trial_starts_with_the_former_configuration() {
     let (present, new) = (Upstream::named("old"), Upstream::named("new"));
     let mut proxy = settings(&present, &new).with_store().start();

@@ -15,6 +15,7 @@ use weir_health::status::OperatorState;
 use weir_runtime::yield_cpu::YieldingWriter;
 
 use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathParam};
+use super::waiting::Made;
 use crate::problem::{problem, refused};
 use crate::{ApiContext, answer};
 
@@ -107,17 +108,27 @@ pub(super) async fn changed(
             } else {
                 StatusCode::CREATED
             };
-            let document = &made.done.after.document;
-            let on_trial = made.trial.as_ref().and_then(|_| document.on_trial());
-            let shown = ShownObject {
-                value: on_trial.as_ref().unwrap_or(document).whole(&path),
-                node_state: node_state(sources, &path),
-                ..shown(&made.done.after, &path)
-            };
-            made.answer(status, &shown)
+            with_new_value(sources, &made, status, &path)
         }
         Err(refusal) => refusal,
     }
+}
+
+/// Responds with the value that a change has given an object, also if the change is on trial.
+pub(super) fn with_new_value(
+    sources: &ApiContext,
+    made: &Made,
+    status: StatusCode,
+    path: &ObjectPath,
+) -> Response {
+    let document = &made.done.after.document;
+    let on_trial = made.trial.as_ref().and_then(|_| document.on_trial());
+    let shown = ShownObject {
+        value: on_trial.as_ref().unwrap_or(document).whole(path),
+        node_state: node_state(sources, path),
+        ..shown(&made.done.after, path)
+    };
+    made.answer(status, &shown)
 }
 
 /// An object as the API returns it.

@@ -15,7 +15,7 @@ use weir_control::changes::servers::{NoServer, server_put};
 use weir_document::{ObjectError, ObjectPath, Operation, Section};
 
 use super::extract::{ChangeParams, JsonObject, OptionalJsonObject};
-use super::objects::{shown, tagged};
+use super::objects::{shown, tagged, with_new_value};
 use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::{invalid, problem};
@@ -235,12 +235,10 @@ async fn respond(
         }
         done => done,
     };
-    match params.made(sources, done, &[]).await {
-        Ok(made) => {
-            let body = path.map(|path| shown(&made.done.after, path));
-            made.answer(StatusCode::OK, &body)
-        }
-        Err(refusal) => refusal,
+    match (params.made(sources, done, &[]).await, path) {
+        (Ok(made), Some(path)) => with_new_value(sources, &made, StatusCode::OK, path),
+        (Ok(made), None) => made.answer(StatusCode::OK, &()),
+        (Err(refusal), _) => refusal,
     }
 }
 
