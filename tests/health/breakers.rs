@@ -188,8 +188,8 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
             "{ group_error_percent = 90, open_time = \"1s\", half_open_requests = 2 }",
         )
         .start();
-    ask_until(&proxy, "the breaker opens", || {
-        state_of_group(&proxy) == 2.0
+    eventually("the breaker opens", || {
+        proxy.client().get("/").text().contains("breaker_open")
     });
     let before = only.request_count();
     let answer = proxy.client().get("/");
@@ -203,8 +203,11 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
         "an open group gets no requests"
     );
     assert!(overflows(&proxy, "errors") >= 1.0);
-    let groups = proxy.api().get("/v1/status").expect(200)["groups"].clone();
-    assert_eq!(groups[0]["breaker"], "open");
+    // The admin interface may take longer than `open_time`. Requests then open the breaker again.
+    ask_until(&proxy, "the metric and the status say so", || {
+        let status = proxy.api().get("/v1/status").expect(200);
+        status["groups"][0]["breaker"] == "open" && state_of_group(&proxy) == 2.0
+    });
     let faults = proxy
         .metrics()
         .count("weir_listener_faults_total", &[("fault", "breaker_open")]);

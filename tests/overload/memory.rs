@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{shed, wait_for_action};
+use super::wait_for_action;
 use crate::support::{Proxy, Settings, Upstream, Wire, eventually, observe};
 
 fn echo() -> Upstream {
@@ -50,11 +50,11 @@ fn fill_and_drain(proxy: &Proxy) {
                 filling.push(wire);
             }
         }
-        shed(proxy, "rejected") + shed(proxy, "reset") >= 1.0
-            || proxy
-                .metrics()
-                .count("weir_overload_actions_total", &[("action", "reject")])
-                >= 1.0
+        // Read once, because that takes most of the time of a round.
+        let metrics = proxy.metrics();
+        let shed = |how| metrics.count("weir_overload_shed_total", &[("how", how)]);
+        let begun = metrics.count("weir_overload_actions_total", &[("action", "reject")]);
+        shed("rejected") + shed("reset") + begun >= 1.0
     });
     let full = observe::resident_bytes(proxy.pid());
     for _ in 0..20 {
