@@ -11,8 +11,8 @@
 //! In a small group all backends are compared, and those with equal scores take turns by weight. In
 //! a large one only a few are: the group is divided into equal parts, beginning at a random
 //! position, and one backend is drawn from each. So the drawn backends are distinct, and all are
-//! equally likely. With unequal weights backends are drawn by weight instead, and drawing one twice
-//! does no harm. If scores are equal, the backend drawn first wins.
+//! equally likely. With unequal weights backends are drawn by weight instead, and a draw is
+//! repeated if it brings no new one. If scores are equal, the backend drawn first wins.
 //!
 //! Nodes that do not know of each other's requests each see only a part of them. The number of
 //! nodes can be configured: a node then assumes that the others have the same load. Or the node
@@ -91,7 +91,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
             // All backends are probed, even those that get no requests.
             let is_ready = choice.policy.candidates[index as usize].ready;
             // Two probes of one backend are no choice.
-            if is_ready && !found.all().contains(&index) && choice.is_eligible(index) {
+            if is_ready && !found.has(index) && choice.is_eligible(index) {
                 found.add(index);
             }
         }
@@ -105,7 +105,8 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
             Lottery::Weighted(alias) => {
                 for _ in 0..rule.choices {
                     let mut draws = (0..DRAWS_MAX).filter_map(|_| alias.draw(state.random()));
-                    let drawn = draws.find(|index| choice.is_eligible(*index));
+                    let drawn =
+                        draws.find(|index| !found.has(*index) && choice.is_eligible(*index));
                     drawn.into_iter().for_each(|index| found.add(index));
                 }
             }
@@ -237,6 +238,11 @@ impl EligibleBackends {
             *place = index;
             self.count += 1;
         }
+    }
+
+    #[inline]
+    fn has(&self, index: u32) -> bool {
+        self.all().contains(&index)
     }
 
     #[inline]

@@ -285,3 +285,18 @@ fn busy_backend_is_avoided_although_no_other_was_probed_lately() {
         }
     }
 }
+
+#[test]
+fn busy_backend_is_avoided_although_it_has_most_of_the_weight() {
+    for backends in [16, 17] {
+        let mut weights = vec![1; backends];
+        weights[0] = 50;
+        let bench = Bench::with(changed(PolicyKind::Adaptive, &weights, |_, _| {}));
+        assert!(
+            (72..=80).contains(&bench.shares()[0]),
+            "idle, of {backends}"
+        );
+        let _busy = bench.send(0, 1);
+        assert_eq!(bench.shares()[0], 0, "busy, of {backends}");
+    }
+}
