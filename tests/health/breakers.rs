@@ -188,8 +188,8 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
             "{ group_error_percent = 90, open_time = \"1s\", half_open_requests = 2 }",
         )
         .start();
-    eventually("the breaker opens", || {
-        proxy.client().get("/").text().contains("breaker_open")
+    ask_until(&proxy, "the breaker opens", || {
+        state_of_group(&proxy) == 2.0
     });
     let before = only.request_count();
     let answer = proxy.client().get("/");
@@ -204,9 +204,9 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
     );
     assert!(overflows(&proxy, "errors") >= 1.0);
     // The admin interface may take longer than `open_time`. Requests then open the breaker again.
-    ask_until(&proxy, "the metric and the status say so", || {
+    ask_until(&proxy, "the status says so", || {
         let status = proxy.api().get("/v1/status").expect(200);
-        status["groups"][0]["breaker"] == "open" && state_of_group(&proxy) == 2.0
+        status["groups"][0]["breaker"] == "open"
     });
     let faults = proxy
         .metrics()
