@@ -190,6 +190,18 @@ fn server_that_is_added_on_trial_is_shown_in_the_response() {
 }
 
 #[test]
+fn call_that_changes_nothing_does_not_show_the_trial_of_another() {
+    let proxy = Settings::http_to(&[&Upstream::named("old")]).start();
+    let call = |name: &str, body| proxy.api().post(&format!("/v1/rpc/{name}"), body);
+    let server = json!({"server_id": "b", "address": "127.0.0.1:9"});
+    call("add_server", server.clone()).expect(200);
+    call("remove_server?trial=1h", json!({"server_id": "b"})).expect(200);
+    let again = call("add_server?trial=1h", server).expect(200);
+    assert_eq!(again["value"]["address"], "127.0.0.1:9", "{again}");
+    assert!(again["trial"].is_null(), "{again}");
+}
+
+#[test]
 fn node_that_is_killed_in_a_trial_starts_with_the_former_configuration() {
     let (present, new) = (Upstream::named("old"), Upstream::named("new"));
     let mut proxy = settings(&present, &new).with_store().start();

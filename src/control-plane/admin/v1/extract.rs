@@ -306,11 +306,11 @@ impl ChangeParams {
             }
             None => Vec::new(),
         };
+        // A trial that ran before is that of another change.
+        let has_begun = self.trial.is_some() && done.before.running_trial().is_none();
+        let trial = done.after.document.running_trial().filter(|_| has_begun);
         Ok(Made {
-            trial: self
-                .trial
-                .and(done.after.document.running_trial())
-                .map(|trial| crate::status::trial(sources, trial)),
+            trial: trial.map(|trial| crate::status::trial(sources, trial)),
             saved: done.after.process.contains_key("store"),
             done,
             not_waited_for,
