@@ -174,8 +174,12 @@ impl Etcd {
         let backup = self.backup();
         // It is not overwritten.
         let _ = std::fs::remove_file(&backup);
-        self.ctl(0, &["snapshot", "save", backup.to_str().unwrap()]);
-        assert!(backup.exists(), "no backup");
+        // The time limits of `ctl` suit one key, and a member that is ready.
+        let path = backup.to_str().unwrap();
+        eventually_within(PATIENCE, "etcd makes a backup", || {
+            self.ctl(0, &["snapshot", "save", path, "--command-timeout=20s"]);
+            backup.exists()
+        });
     }
 
     /// Replaces the data of all members by the backup.
