@@ -50,6 +50,7 @@ fn group_recovers_after_half_and_then_all_backends_died() {
     phases.push(("one is back", load.elapsed()));
     fleet.servers[0].revive();
     fleet.becomes(0, "up");
+    let one_is_up = load.elapsed();
     std::thread::sleep(size.pause);
 
     phases.push(("all are back", load.elapsed()));
@@ -102,8 +103,12 @@ fn group_recovers_after_half_and_then_all_backends_died() {
     let paid = BUDGET.1 * (span.as_secs_f64() + 10.0) + pooled;
     let most = tally.count() as f64 * (1.0 + BUDGET.0) + paid;
     assert!(attempts <= most, "{attempts} attempts for {tally}");
-    // The first backend to return serves all requests while the others still fail their health
-    // checks.
-    assert!(first > 0.5, "share of the first backend to return: {first}");
+    // The first backend to return is noticed at one of its next checks. From then on it serves all
+    // requests, while the others still fail theirs.
+    let noticed = one_is_up - phases[3].1;
+    let limit = Duration::from_secs(2) + size.late_check;
+    assert!(noticed <= limit, "{noticed:?}");
+    let alone = tally.between(one_is_up, phases[4].1);
+    assert!(alone.by(0) * 10 > alone.count() * 9, "{alone}");
     assert!(recovered <= size.late, "{recovered:?}");
 }
