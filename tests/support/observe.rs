@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use super::port;
+
 /// Returns the state letter of a process, or `None` if it is gone.
 pub fn state(pid: u32) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -16,13 +18,7 @@ pub fn descriptors(pid: u32) -> usize {
 
 /// Returns the inodes of all listening sockets of this machine.
 pub fn listening() -> BTreeSet<String> {
-    let table = fs::read_to_string("/proc/net/tcp").unwrap();
-    let words = table.lines().map(|line| line.split_whitespace());
-    let numbers = words.filter_map(|mut words| {
-        let is_listening = words.nth(3) == Some("0A");
-        words.nth(5).filter(|_| is_listening).map(str::to_owned)
-    });
-    numbers.collect()
+    port::listeners().map(|(_, inode)| inode).collect()
 }
 
 /// Returns the inodes of the listening sockets that a process holds.

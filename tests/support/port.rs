@@ -87,16 +87,20 @@ pub fn full_backlog() -> FullBacklog {
     }
 }
 
-/// Whether a socket listens at `address`, read from /proc without connecting. The kernel lists
-/// listening sockets first; up to a hundred thousand others may follow.
+/// Whether a socket listens at `address`, read from /proc without connecting.
 pub fn listens(address: SocketAddr) -> bool {
+    listeners().any(|(port, _)| port == address.port())
+}
+
+/// Returns the port and inode of each listening socket. The kernel lists these first; up to a
+/// hundred thousand others may follow.
+pub fn listeners() -> impl Iterator<Item = (u16, String)> {
     let table = BufReader::new(File::open("/proc/net/tcp").unwrap());
-    let port = format!(":{:04X}", address.port());
-    let lines = table.lines().skip(1).map(Result::unwrap);
-    let mut listening = lines.map_while(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        let local = words.next()?.to_owned();
-        (words.nth(1) == Some("0A")).then_some(local)
-    });
-    listening.any(|local| local.ends_with(&port))
+    table.lines().skip(1).map_while(|line| {
+        let line = line.unwrap();
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let (_, port) = words[1].split_once(':').unwrap();
+        let port = u16::from_str_radix(port, 16).unwrap();
+        (words[3] == "0A").then(|| (port, words[9].to_owned()))
+    })
 }

@@ -72,6 +72,15 @@ fn spawn(command: &mut Command, directory: &Path) -> Child {
         .unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
+/// Waits until a process that was replaced has closed its listening sockets. Until then it shares
+/// them with the new one, and either may get the next connection, also to the admin interface.
+#[track_caller]
+fn wait_until_not_accepting(pid: u32) {
+    eventually("the old process has stopped accepting", || {
+        observe::listening_of(pid).is_empty()
+    });
+}
+
 impl Proxy {
     /// Kills the process and restarts it with the configuration file and the store it left. The new
     /// process starts only when the kernel has closed the old sockets, which get connections until
@@ -335,6 +344,7 @@ impl Proxy {
         eventually("another process has taken over", || {
             self.serving_pid() != before
         });
+        wait_until_not_accepting(before);
         self.heir = Pid::from_raw(self.serving_pid().cast_signed());
     }
 
@@ -343,12 +353,13 @@ impl Proxy {
     pub fn take_over(&mut self) -> Child {
         let mut command = self.peer.command(self.directory.path());
         let child = spawn(command.arg("--takeover"), self.directory.path());
-        let pid = child.id();
+        let (old_pid, pid) = (self.pid(), child.id());
         let before = std::mem::replace(&mut self.child, child);
         self.heir = None;
         eventually("the other process has taken over", || {
             self.serving_pid() == pid
         });
+        wait_until_not_accepting(old_pid);
         before
     }
 

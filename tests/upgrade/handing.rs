@@ -39,13 +39,7 @@ fn old_process_finishes_its_requests_and_relays_after_an_upgrade() {
     let mut long = proxy.client();
     long.send("GET /long HTTP/1.1\r\nHost: a\r\n\r\n");
     upstream.wait_for_requests(2);
-    let mut probe = proxy.client();
-    assert_eq!(probe.get("/").text(), "here");
     let mut before = proxy.take_over();
-    eventually("the old worker drains", || {
-        probe.get("/").field("connection") == Some("close")
-    });
-    drop(probe);
     relay.send("b");
     assert_eq!(relay.read_exactly(1), b"b");
     // An idle client may send one more request; the response closes its connection.
@@ -79,7 +73,9 @@ fn change_after_two_upgrades_holds_for_the_connections_from_before() {
     let clients = [(); 2].map(|()| {
         let mut pair = [proxy.client(), proxy.client()];
         for client in &mut pair {
-            assert_eq!(client.get("/").text(), "one");
+            let response = client.get("/");
+            assert_eq!(response.text(), "one");
+            assert_eq!(response.field("connection"), None, "it stays open");
         }
         drop(proxy.take_over());
         pair
