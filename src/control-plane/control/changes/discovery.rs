@@ -393,11 +393,12 @@ impl Discovery {
     }
 
     fn log_mistakes(&self, mistakes: &[String]) {
-        if !mistakes.is_empty() {
-            self.stats.file_failures.inc();
-        }
         for mistake in mistakes {
             tracing::error!("backends_file ignored: {mistake}");
+        }
+        // Counted after logging, so that the reason is in the log once the counter rises.
+        if !mistakes.is_empty() {
+            self.stats.file_failures.inc();
         }
     }
 
