@@ -133,7 +133,8 @@ fn every_object_of_the_api_can_be_added_changed_and_removed() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let proxy = Settings::http_to(&[&one]).start();
     let ctl = proxy.ctl();
-    let second = Port::fresh().address().to_string();
+    let port = Port::fresh();
+    let second = port.address().to_string();
     ctl.run(&format!("listener add more {second}"));
     ctl.run("site add more listeners=more group=app");
     ctl.run("listener set more timeouts.idle=5s timeouts.head=2s");

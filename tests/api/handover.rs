@@ -196,7 +196,8 @@ fn one_entry_of_a_map_is_handed_over_and_removed_by_its_key() {
         "old"
     );
     let operations = json!([{"op": "put", "path": "shards/s/map/w", "value": {"group": "old"}}]);
-    api.post("/v1/transaction", json!({"operations": operations}))
+    let transaction = json!({"operations": operations});
+    api.post("/v1/transaction?wait=node", transaction)
         .expect(200);
     assert_eq!(world.owner("w"), "old");
 }

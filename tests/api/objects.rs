@@ -235,8 +235,9 @@ fn listener_on_an_address_in_use_gets_409_and_is_not_stored() {
     let upstream = Upstream::named("untouched");
     let proxy = Settings::http_to(&[&upstream]).with_store().start();
     let api = proxy.api();
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = taken.local_addr().unwrap().to_string();
+    let port = Port::fresh();
+    let address = port.address();
+    let taken = std::net::TcpListener::bind(address).unwrap();
     let epoch = api.get("/v1/listeners").epoch();
     let listener = json!({"address": address});
     let refused = api.put("/v1/listeners/second", listener.clone());
@@ -244,5 +245,7 @@ fn listener_on_an_address_in_use_gets_409_and_is_not_stored() {
     assert!(refused.text.contains("in use"), "{}", refused.text);
     assert_eq!(api.get("/v1/listeners").epoch(), epoch);
     drop(taken);
+    // A process that another test is just starting holds a copy of the socket for a moment.
+    eventually("the address is free", || !listens(address));
     assert_eq!(api.put("/v1/listeners/second", listener).epoch(), epoch + 1);
 }

@@ -7,12 +7,14 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use crate::support::port::Port;
+use crate::support::proxy::kill;
 use crate::support::{Api, Settings, Upstream, eventually};
 
 /// A node that shares a runtime directory with its clients.
 struct Node {
     directory: tempfile::TempDir,
     child: Child,
+    _listener: Port,
 }
 
 impl Drop for Node {
@@ -30,8 +32,8 @@ fn weir(directory: &Path, words: &[&str]) -> Command {
     command
 }
 
-/// Writes a configuration with these lines in `[admin]`.
-fn configure(directory: &Path, lines: &str) {
+/// Writes a configuration with these lines in `[admin]`, and returns the port of its listener.
+fn configure(directory: &Path, lines: &str) -> Port {
     let settings = Settings::http_to(&[&Upstream::named("x")]);
     let text = settings.toml(directory);
     let (before, rest) = text.split_once("[admin]\n").unwrap();
@@ -39,15 +41,20 @@ fn configure(directory: &Path, lines: &str) {
     let lines = lines.replace("DIRECTORY", &directory.to_string_lossy());
     let text = format!("{before}[admin]\n{lines}\n[{after}");
     fs::write(directory.join("weir.toml"), text).unwrap();
+    settings.listeners[0].port.clone()
 }
 
 impl Node {
     /// Starts a node with these lines in `[admin]`; `DIRECTORY` stands for its directory.
     fn start(lines: &str) -> Node {
         let directory = tempfile::tempdir().unwrap();
-        configure(directory.path(), lines);
+        let listener = configure(directory.path(), lines);
         let child = Node::run(directory.path()).spawn().unwrap();
-        let node = Node { directory, child };
+        let node = Node {
+            directory,
+            child,
+            _listener: listener,
+        };
         node.wait_until_ready();
         node
     }
@@ -80,8 +87,7 @@ fn default_admin_socket_is_private_and_usable_after_a_kill() {
     assert_eq!(second.status.code(), Some(4), "{said}");
     let process = format!("weir, pid {}, is listening there", node.child.id());
     assert!(said.contains(&process), "{said}");
-    node.child.kill().unwrap();
-    node.child.wait().unwrap();
+    kill(&mut node.child);
     assert!(socket.exists());
     node.child = Node::run(node.directory.path()).spawn().unwrap();
     node.wait_until_ready();
@@ -104,6 +110,7 @@ fn without_an_admin_section_the_first_node_gets_the_socket_and_the_second_runs_w
         let node = Node {
             directory: tempfile::tempdir().unwrap(),
             child: command.spawn().unwrap(),
+            _listener: port.clone(),
         };
         eventually("the node serves", || {
             let logged = fs::read_to_string(&log).unwrap();
@@ -129,7 +136,7 @@ fn admin_socket_is_there_beside_an_address_and_belongs_to_the_first_node() {
     let [first, second] = ports.each_ref().map(|port| port.address().to_string());
     // Starting it includes a command that finds the socket.
     let mut node = Node::start(&format!("address = \"{first}\""));
-    configure(node.directory.path(), &format!("address = \"{second}\""));
+    let _listener = configure(node.directory.path(), &format!("address = \"{second}\""));
     let mut other = Node::run(node.directory.path())
         .stderr(Stdio::piped())
         .spawn()
@@ -143,8 +150,7 @@ fn admin_socket_is_there_beside_an_address_and_belongs_to_the_first_node() {
     assert!(said.contains(&format!("--admin {second}")), "{said}");
     assert!(node.ctl(&["epoch"]).status.success());
 
-    node.child.kill().unwrap();
-    node.child.wait().unwrap();
+    kill(&mut node.child);
     let lost = node.ctl(&["epoch"]);
     let said = String::from_utf8_lossy(&lost.stderr);
     assert!(said.contains("try --admin 127."), "{said}");

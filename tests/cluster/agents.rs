@@ -103,8 +103,10 @@ fn two_of_five_nodes_query_an_agent_and_all_apply_its_answer() {
             (&json!("drain"), &json!("80%"))
         );
         assert_eq!(node.client().get("/").text(), "two");
-        let heard = &agent["pollers"]["items"][0]["heard"];
-        assert_eq!(*heard, json!(["drain", "up", "80%"]), "{agent}");
+        // The state may have come from the other querying node.
+        eventually_within(PATIENCE, "the first querying node has heard it too", || {
+            seen(node)["agent"]["pollers"]["items"][0]["heard"] == json!(["drain", "up", "80%"])
+        });
     }
     // A querying node dies, and the agent sends no valid answer: its last state stays in effect.
     agent.says("nothing that is known\n");

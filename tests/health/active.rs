@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{becomes, said_by, thought_of};
 use crate::support::port::closed_port;
-use crate::support::{Answer, Settings, Upstream, eventually};
+use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
 
 /// Returns a group of `one` and `two` with this health check.
 fn checked(one: &Upstream, two: &Upstream, check: &str) -> Settings {
@@ -19,13 +19,29 @@ fn checked(one: &Upstream, two: &Upstream, check: &str) -> Settings {
 
 const FAST: &str = "interval = \"200ms\", interval_down_max = \"400ms\"";
 
+#[track_caller]
+fn passes_check(proxy: &Proxy, id: &str) {
+    eventually(&format!("{id} passes its check"), || {
+        let thought = thought_of(proxy, id);
+        said_by(&thought, "check") == "up" && thought["status"] == "up"
+    });
+}
+
+/// Waits until a backend is down for this reason. On a busy machine, any check may time out first.
+#[track_caller]
+fn goes_down(proxy: &Proxy, id: &str, reason: &str) {
+    eventually(&format!("{id} is down: {reason}"), || {
+        let thought = thought_of(proxy, id);
+        thought["status"] == "down" && thought["reason"] == reason
+    });
+}
+
 #[test]
 fn dead_backend_is_down_after_fall_checks_and_up_after_rise_checks() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let port = two.port();
     let proxy = checked(&one, &two, "kind = \"tcp\"").start();
-    let checked_up = || said_by(&thought_of(&proxy, "two"), "check") == "up";
-    eventually("the first check has passed", checked_up);
+    passes_check(&proxy, "two");
     assert_eq!(thought_of(&proxy, "two")["history"], serde_json::json!([]));
     drop(two);
     becomes(&proxy, "two", "down");
@@ -71,10 +87,10 @@ fn http_check_sends_configured_path_and_host_and_judges_the_status() {
     eventually("the backend was checked", || two.request_count() > 1);
     let request = &two.requests()[0];
     assert_eq!(request.head.field("host"), Some("a.org"));
-    assert_eq!(thought_of(&proxy, "two")["status"], "up");
+    passes_check(&proxy, "one");
+    passes_check(&proxy, "two");
     status.store(503, Ordering::Relaxed);
-    becomes(&proxy, "two", "down");
-    assert_eq!(thought_of(&proxy, "two")["reason"], "status 503");
+    goes_down(&proxy, "two", "status 503");
     assert_eq!(proxy.client().get("/").text(), "one");
     status.store(200, Ordering::Relaxed);
     becomes(&proxy, "two", "up");
@@ -95,20 +111,12 @@ fn http_check_fails_on_a_wrong_body_or_a_timeout() {
         .member(&silent, "id = \"silent\"")
         .member(&picky, "id = \"picky\"")
         .start();
-    for id in ["two", "silent", "picky"] {
-        becomes(&proxy, id, "down");
-    }
-    assert_eq!(
-        thought_of(&proxy, "two")["reason"],
-        "the body does not match"
-    );
-    assert_eq!(thought_of(&proxy, "silent")["reason"], "timed out");
+    goes_down(&proxy, "two", "the body does not match");
+    goes_down(&proxy, "silent", "timed out");
     let host = picky.address();
-    assert_eq!(
-        thought_of(&proxy, "picky")["reason"],
-        format!("status 400; the check sends Host {host}, which check.host replaces")
-    );
-    assert_eq!(thought_of(&proxy, "one")["status"], "up");
+    let reason = format!("status 400; the check sends Host {host}, which check.host replaces");
+    goes_down(&proxy, "picky", &reason);
+    passes_check(&proxy, "one");
 }
 
 #[test]

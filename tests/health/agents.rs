@@ -31,7 +31,7 @@ fn state_sent_by_an_agent_is_applied_and_shown() {
     let agent = Agent::saying("up\n");
     let proxy = settings(&one, &two, &agent).start();
     eventually("the agent was queried", || asked(&proxy, "ok") >= 1.0);
-    assert_eq!(agent.sent(), b"who\n");
+    eventually("the agent has read the query", || agent.sent() == b"who\n");
     assert_eq!(said_by(&thought_of(&proxy, "one"), "agent"), "up");
     assert_eq!(thought_of(&proxy, "two")["agent"], json!(null));
     agent.says("down # disk full\r\n");

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::{becomes, said_by, thought_of};
+use crate::support::port::Port;
 use crate::support::{Answer, Api, Proxy, Reply, Settings, Upstream, eventually};
 
 fn settings(one: &Upstream, two: &Upstream, check: &str) -> Settings {
@@ -191,9 +192,8 @@ fn sign(key: &str, text: &str) -> String {
 #[test]
 fn heartbeat_datagram_needs_a_valid_signature() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
-    let held = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let door = held.local_addr().unwrap();
-    drop(held);
+    let port = Port::fresh();
+    let door = port.address();
     let secret = "0123456789abcdef";
     let proxy = settings(
         &one,

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use socket2::{Domain, Socket, Type};
@@ -19,9 +19,12 @@ pub struct Port {
 }
 
 impl Port {
-    /// Reserves a free port of 127.0.0.1.
+    /// Reserves a free port of 127.0.0.1. It is free for UDP too, but not reserved for that.
     pub fn fresh() -> Port {
-        Port::at(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port")
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let mut ports = (0..10).filter_map(|_| Port::at(any));
+        let free = ports.find(|port| UdpSocket::bind(port.address).is_ok());
+        free.expect("a free port")
     }
 
     /// Reserves this port, unless it is in use.

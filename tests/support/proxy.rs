@@ -72,6 +72,17 @@ fn spawn(command: &mut Command, directory: &Path) -> Child {
         .unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
+/// Kills a process, and waits until the kernel has closed its listening sockets.
+#[track_caller]
+pub fn kill(child: &mut Child) {
+    let sockets = observe::listening_of(child.id());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    eventually("the sockets of the killed process are closed", || {
+        observe::listening().is_disjoint(&sockets)
+    });
+}
+
 /// Waits until a process that was replaced has closed its listening sockets. Until then it shares
 /// them with the new one, and either may get the next connection, also to the admin interface.
 #[track_caller]
@@ -94,12 +105,7 @@ impl Proxy {
     /// Kills the process, and waits until its sockets get no more connections.
     #[track_caller]
     pub fn kill(&mut self) {
-        let sockets = observe::listening_of(self.child.id());
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-        eventually("the sockets of the killed process are closed", || {
-            observe::listening().is_disjoint(&sockets)
-        });
+        kill(&mut self.child);
     }
 
     /// Kills the process, calls `meanwhile`, and restarts the process without waiting for it.
@@ -341,11 +347,13 @@ impl Proxy {
     pub fn upgrade(&mut self) {
         let before = self.pid();
         self.signal(Signal::USR2);
+        let mut serving = before;
         eventually("another process has taken over", || {
-            self.serving_pid() != before
+            serving = self.serving_pid();
+            serving != before
         });
+        self.heir = Pid::from_raw(serving.cast_signed());
         wait_until_not_accepting(before);
-        self.heir = Pid::from_raw(self.serving_pid().cast_signed());
     }
 
     /// Starts a process that takes over, waits until it has, and returns the previous one.

@@ -10,13 +10,6 @@ use weir_quic::client::{Http3Client, client_config};
 use super::Certificates;
 use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
 
-/// Starts a proxy on a port that is also free for UDP; it is reserved only for TCP.
-fn start_on_free_port(settings: &Settings) -> Proxy {
-    let mut started = (0..5).map(|_| settings.start());
-    let proxy = started.find(|proxy| UdpSocket::bind(proxy.address()).is_ok());
-    proxy.unwrap()
-}
-
 fn wait_for_requests(proxy: &Proxy) {
     eventually("the newest process serves HTTP/3", || {
         let metrics = proxy.metrics();
@@ -30,7 +23,7 @@ fn reload_and_upgrades_fail_no_request() {
     let upstream = Upstream::http(|_| Answer::text("here"));
     let certificates = Certificates::of(&["a.test"]);
     let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
-    let mut proxy = start_on_free_port(&settings);
+    let mut proxy = settings.start();
     // A reload opens the UDP port.
     let mut settings = settings.with("http3", "{}");
     proxy.reload(settings.clone());
@@ -83,7 +76,7 @@ fn client_gets_a_stateless_reset_after_a_crash() {
     let upstream = Upstream::http(|_| Answer::text("here"));
     let certificates = Certificates::of(&["a.test"]);
     let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
-    let mut proxy = start_on_free_port(&settings);
+    let mut proxy = settings.start();
     let settings = settings.with("http3", "{}");
     proxy.reload(settings.clone());
     let address = proxy.address();

@@ -83,7 +83,9 @@ fn checks_find_out_whether_a_unix_backend_is_there() {
         let proxy = settings("http", &path)
             .group_with("check", &format!("{{ kind = \"{kind}\", {fast} }}"))
             .start();
-        proxy.wait_for_metric("weir_backend_up", &[], 1.0);
+        eventually("the first check has passed", || {
+            proxy.api().get("/v1/backends").expect(200)["items"][0]["status"] == "up"
+        });
         drop(backend);
         proxy.wait_for_metric("weir_backend_up", &[], 0.0);
         assert!(proxy.stderr().contains("connection refused"));

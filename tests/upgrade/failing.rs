@@ -1,7 +1,7 @@
 //! A failed upgrade leaves the running process as it was.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread::scope;
@@ -30,8 +30,12 @@ fn by_link(directory: &Path) -> Command {
 fn replace(proxy: &Proxy, script: &str) {
     let path = proxy.directory().join("weir");
     fs::remove_file(&path).unwrap();
-    fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    // Copied by another process: a child that another test starts would inherit the open file, and
+    // a file that is open for writing cannot be executed.
+    let source = proxy.directory().join("script");
+    fs::write(&source, format!("#!/bin/sh\n{script}\n")).unwrap();
+    let copied = Command::new("install").args([source, path]).status();
+    assert!(copied.unwrap().success());
 }
 
 fn failures(proxy: &Proxy) -> Option<f64> {

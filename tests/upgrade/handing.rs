@@ -246,11 +246,12 @@ fn upgrade_adds_and_removes_listeners() {
 #[test]
 fn admin_socket_answers_throughout_repeated_upgrades() {
     let upstream = Upstream::named("b");
+    let heartbeats = port::Port::fresh();
     let mut proxy = settings(&upstream)
         .admin_with("unix = \"DIRECTORY/admin.sock\"")
         .section(&format!(
             "[heartbeat]\nudp = \"{}\"\nallow_unsigned = true",
-            heartbeats()
+            heartbeats.address()
         ))
         .start();
     let api = Api::at_socket(&proxy.directory().join("admin.sock"));
@@ -277,12 +278,6 @@ fn admin_socket_answers_throughout_repeated_upgrades() {
         stop.send(()).unwrap();
         assert!(asking.join().unwrap() > 3);
     });
-}
-
-/// A free UDP address.
-fn heartbeats() -> std::net::SocketAddr {
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.local_addr().unwrap()
 }
 
 #[test]
