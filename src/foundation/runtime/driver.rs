@@ -300,6 +300,11 @@ pub trait SystemCalls {
         net::unacknowledged(fd)
     }
 
+    /// Calls [`net::time_since_delivery`].
+    fn time_since_delivery(&self, fd: BorrowedFd<'_>) -> Option<Duration> {
+        net::time_since_delivery(fd)
+    }
+
     /// Calls [`net::finish_sending`].
     fn finish_sending(&self, fd: BorrowedFd<'_>) {
         net::finish_sending(fd);

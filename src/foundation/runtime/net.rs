@@ -4,6 +4,7 @@
 
 use std::io;
 use std::io::IoSlice;
+use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -250,6 +251,33 @@ pub(crate) fn unacknowledged(fd: BorrowedFd<'_>) -> Option<u32> {
         return Some(0);
     }
     u32::try_from(bytes).ok()
+}
+
+/// Returns the time since the other end of a TCP connection last took bytes; `None` for other
+/// sockets, and before the handshake is done.
+///
+/// Linux does not record that moment. But a peer that does not read is sent no more data, and a
+/// peer that is gone sends no more acknowledgements, so it is the earlier of these two events.
+#[must_use]
+pub(crate) fn time_since_delivery(fd: BorrowedFd<'_>) -> Option<Duration> {
+    // SAFETY: `tcp_info` consists of integers.
+    let info: libc::tcp_info = unsafe { option(fd, libc::IPPROTO_TCP, libc::TCP_INFO) }?;
+    let millis = info.tcpi_last_data_sent.max(info.tcpi_last_ack_recv);
+    is_connected(fd).then_some(Duration::from_millis(millis.into()))
+}
+
+/// Reads a socket option. Fields that the kernel does not know are zero.
+///
+/// # Safety
+/// Any bytes must be a valid `T`.
+unsafe fn option<T>(fd: BorrowedFd<'_>, level: libc::c_int, name: libc::c_int) -> Option<T> {
+    let mut value = MaybeUninit::<T>::zeroed();
+    let mut length = size_of::<T>() as libc::socklen_t;
+    let pointer = value.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `length` bytes to `value`; the descriptor is borrowed.
+    let result = unsafe { libc::getsockopt(fd.as_raw_fd(), level, name, pointer, &raw mut length) };
+    // SAFETY: all bytes are initialized, and the caller vouches that they are a valid `T`.
+    (result == 0).then(|| unsafe { value.assume_init() })
 }
 
 /// Shuts down the sending half of a connection.

@@ -77,7 +77,7 @@ pub(crate) enum Progress {
 pub(crate) enum Deadline {
     Keep,
     Restart(TimeoutKind),
-    /// A slow peer gets the time of [`TimeoutKind::Body`] to take further bytes.
+    /// A slow peer gets the rest of its time to take further bytes ([`time_for_slow_peer`]).
     Extend,
 }
 
@@ -214,6 +214,43 @@ fn deadline(exchange: &Exchange, links: &Links, progress: Progress) -> Deadline 
         (Phase::Relaying | Phase::Done, _) => TimeoutKind::ClientRead,
     };
     Deadline::Restart(kind)
+}
+
+/// Returns for how many more ticks an exchange whose deadline has passed waits for a peer that has
+/// taken bytes in the meantime. Each side has its own timeout, counted from its last progress.
+#[cold]
+pub(crate) fn time_for_slow_peer<D: Driver>(
+    conns: &Connections<D>,
+    exchange: &Exchange,
+) -> Option<u64> {
+    let now = conns.clock.now.micros;
+    let client = exchange.client;
+    // An earlier response that the client has yet to read does not delay this one.
+    let waits_for_client = if exchange.is_awaiting() {
+        conns.is_sending(client)
+    } else {
+        conns.has_undelivered_bytes(client)
+    };
+    let for_client = if waits_for_client {
+        conns.time_to_take_bytes(client, TimeoutKind::ClientRead.ticks(exchange, now))
+    } else {
+        None
+    };
+    let for_backend = exchange.upstream().and_then(|upstream| {
+        let kind = match exchange.phase {
+            // A hedge began later than the attempt whose time is up.
+            Phase::Awaiting if exchange.attempts.is_hedged() => return None,
+            Phase::Awaiting if exchange.has_request() => TimeoutKind::Answer,
+            Phase::Awaiting => TimeoutKind::Body,
+            _ => TimeoutKind::Response,
+        };
+        let waits_for_body = !exchange.has_request() && !conns.has_undelivered_bytes(upstream);
+        if waits_for_body {
+            return None;
+        }
+        conns.time_to_take_bytes(upstream, kind.ticks(exchange, now))
+    });
+    for_client.max(for_backend)
 }
 
 impl TimeoutKind {

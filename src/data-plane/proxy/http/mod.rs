@@ -50,7 +50,7 @@ use self::route::reroute::route_again;
 use self::route::{Routed, route_request};
 use self::step::Step;
 use crate::exchange::detached::DetachedCounts;
-use crate::exchange::flow::{Deadline, Links, Progress, TimeoutKind, flow};
+use crate::exchange::flow::{Deadline, Links, Progress, flow, time_for_slow_peer};
 use crate::exchange::{Event, Exchange, Exchanges, Persistence, Phase, Switched, head_limits};
 use crate::parts::Parts;
 use crate::transport::link::{ReadMode, set_reading};
@@ -156,7 +156,7 @@ impl Http {
             Deadline::Keep => {}
             Deadline::Restart(kind) => conns.set_deadline(client, kind.ticks(exchange, now)),
             Deadline::Extend => {
-                conns.extend_deadline(client, TimeoutKind::Body.ticks(exchange, now))
+                conns.set_deadline(client, time_for_slow_peer(conns, exchange).unwrap_or(0))
             }
         }
     }

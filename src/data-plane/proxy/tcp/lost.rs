@@ -37,7 +37,7 @@ impl LostSide {
         // A reset would destroy what is still on its way.
         let is_delivered = !conns.has_unacknowledged_bytes(target);
         if !is_delivered && let Some(upstream) = relay.placement.upstream() {
-            conns.extend_deadline(upstream, ticks(CHECK_DELIVERY_EVERY));
+            conns.set_deadline(upstream, ticks(CHECK_DELIVERY_EVERY));
         }
         is_delivered
     }

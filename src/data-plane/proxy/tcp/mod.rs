@@ -488,12 +488,11 @@ impl Relays {
         if matches!(relay.origin, Origin::Queued(_)) {
             return self.wait_due(parts, id);
         }
-        let upstream = relay.placement.upstream();
-        let upstream_takes = upstream.is_some_and(|key| parts.conns.has_taken_bytes(key));
-        if parts.conns.has_taken_bytes(key) || upstream_takes {
-            parts.conns.extend_deadline(key, relay.idle())
-        } else {
-            self.close(parts, id, Fault::ClientTimeout)
+        let sides = std::iter::once(key).chain(relay.placement.upstream());
+        let left = sides.filter_map(|side| parts.conns.time_to_take_bytes(side, relay.idle()));
+        match left.max() {
+            Some(left) => parts.conns.set_deadline(key, left),
+            None => self.close(parts, id, Fault::ClientTimeout),
         }
     }
 

@@ -11,8 +11,8 @@ use weir_base::slab::Key;
 use weir_base::ticks::noticed_at;
 use weir_runtime::driver::Driver;
 
-use crate::exchange::Exchange;
-use crate::exchange::flow::{Deadline, Links, Progress, flow};
+use crate::exchange::flow::{Deadline, Links, Progress, TimeoutKind, flow};
+use crate::exchange::{Exchange, Phase};
 use crate::tests::decoder::decoded;
 use crate::tests::message::Message;
 use crate::tests::network::Link;
@@ -271,17 +271,18 @@ fn check_exchange<D: Driver>(conns: &Connections<D>, exchange: &Exchange) {
             Deadline::Keep | Deadline::Extend => 0,
         }
     });
-    let longest = waits.into_iter().max().unwrap_or(0);
-    let deadline = conns.deadline(client).expect("a timeout runs");
-    // The deadline of a slow peer is extended when it has passed.
-    if !conns.is_extended(client) {
-        let latest = noticed_at(now.tick + longest + ROUNDING_TICKS, now.tick);
-        assert!(
-            deadline <= latest,
-            "tick {deadline} for {waits:?} at {}",
-            now.tick
-        );
+    let mut longest = waits.into_iter().max().unwrap_or(0);
+    // The deadline of a client that is slow to read is extended when it has passed.
+    if matches!(exchange.phase(), Phase::Relaying) || conns.is_sending(client) {
+        longest = longest.max(TimeoutKind::ClientRead.ticks(exchange, now.micros));
     }
+    let deadline = conns.deadline(client).expect("a timeout runs");
+    let latest = noticed_at(now.tick + longest + ROUNDING_TICKS, now.tick);
+    assert!(
+        deadline <= latest,
+        "tick {deadline} for {waits:?} at {}",
+        now.tick
+    );
 }
 
 /// Reports whether `source`, whose bytes go to `target`, is read as expected.

@@ -161,6 +161,13 @@ impl SystemCalls for SimulatedDriver {
         u32::try_from(count).ok()
     }
 
+    fn time_since_delivery(&self, fd: BorrowedFd<'_>) -> Option<Duration> {
+        let id = self.link_of(fd);
+        let mut network = self.network.borrow_mut();
+        let arrived = network.links[id].to(End::Peer).arrived_micros;
+        Some(Duration::from_micros(network.clock.micros() - arrived))
+    }
+
     fn finish_sending(&self, fd: BorrowedFd<'_>) {
         let id = self.link_of(fd);
         self.network.borrow_mut().finish(id, End::Worker);

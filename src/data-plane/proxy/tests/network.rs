@@ -65,6 +65,8 @@ pub(super) struct Lane {
     pub(super) flying: Vec<u8>,
     /// Bytes arrived that have not been read.
     pub(super) arrived: Vec<u8>,
+    /// When bytes last arrived.
+    pub(super) arrived_micros: u64,
     /// True if the sender sends nothing more.
     pub(super) finished: bool,
     /// True if the end of the stream has reached the receiver.
@@ -492,6 +494,9 @@ impl Network {
         let piece = self.rule.piece(&mut self.rng, lane.flying.len());
         let bytes = front(&mut lane.flying, piece.min(room));
         lane.arrived.extend_from_slice(&bytes);
+        if !bytes.is_empty() {
+            lane.arrived_micros = self.clock.micros();
+        }
         lane.ended |= lane.finished && lane.flying.is_empty();
         link.carried += bytes.len() as u64;
         if matches!(link.fate, Fate::ResetAfter(most) if link.carried >= most) {

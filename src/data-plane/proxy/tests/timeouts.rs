@@ -119,3 +119,54 @@ fn client_may_stop_reading_for_longer_than_a_backend_may_be_silent() {
     world.go_on(&client, acts);
     assert_eq!(world.wait_for(&client, 0).unwrap().body.len(), 3_000_000);
 }
+
+/// Returns the status of `request`, and after how many tenths of a second it came, when the first
+/// of two backends has lost power with a connection in the pool.
+fn ask_dead_backend(group: &str, request: &str) -> (u16, u64) {
+    let mut world = World::site(2, "", group);
+    let first = world.get("/").1;
+    world.get("/");
+    let dead = format!("10.0.0.{}:80", &first[..1]).parse().unwrap();
+    for link in &mut world.network().links {
+        if link.address == dead {
+            link.lose();
+        }
+    }
+    let began = world.micros();
+    let status = world.fetch(request).0;
+    (status, (world.micros() - began) / 100_000)
+}
+
+#[test]
+fn timeouts_fire_on_time_at_a_backend_that_has_lost_power() {
+    let response = "timeouts.response = \"500ms\"";
+    let get = request("GET", "/");
+    assert_eq!(ask_dead_backend(response, &get), (504, 5));
+    let post = request_with("POST", "/", &"x".repeat(10_000));
+    assert_eq!(ask_dead_backend(response, &post), (504, 5));
+    let per_try = "retry.per_try_timeout = \"200ms\"";
+    assert_eq!(ask_dead_backend(per_try, &get), (200, 2));
+}
+
+#[test]
+fn client_that_stops_reading_is_closed_one_timeout_after_its_last_progress() {
+    let group = "timeouts.response = \"500ms\"";
+    let mut world = with_long_response("timeouts.body = \"2s\"", group);
+    let client = world.connect();
+    world.go_on(&client, vec![Act::Read(false), send(&request("GET", "/"))]);
+    world.run_for(millis(1_900));
+    assert_eq!(world.open_links(), 2);
+    world.run_for(millis(300));
+    assert_eq!(world.open_links(), 0);
+}
+
+#[test]
+fn relay_to_a_backend_that_has_lost_power_ends_after_one_idle_timeout() {
+    let mut world = World::site(1, "protocol = \"tcp\"\ntimeouts.idle = \"2s\"", "");
+    let client = world.connect();
+    world.ask(&client, &request("GET", "/")).unwrap();
+    world.network().links.last_mut().unwrap().lose();
+    world.go_on(&client, vec![send("query")]);
+    world.run_for(millis(2_200));
+    assert!(ending(&client).is_some());
+}

@@ -516,7 +516,9 @@ fn take_turn<D: Driver>(conns: &mut Connections<D>, key: Key, stream_key: Key) {
     };
     let is_done = used == bytes.len();
     sending.advance(used);
-    stream.moved |= used > 0;
+    if used > 0 {
+        stream_conn.sent_at.set(conns.clock.now.tick);
+    }
     match (used, is_done) {
         (_, true) => streams::sent(conns, stream_key),
         (0, false) => {

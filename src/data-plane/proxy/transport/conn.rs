@@ -135,8 +135,8 @@ pub(super) struct Conn {
     pub(super) timer: ConnTimer,
     /// A transfer of its bytes to another connection by splice.
     pub(super) splice: Option<Box<Splice>>,
-    /// Unacknowledged bytes when the deadline was last checked.
-    pub(super) unacknowledged: u32,
+    /// When its socket or its carrier last took bytes to send.
+    pub(super) sent_at: ShortTick,
     /// Operations pending in the kernel.
     pub(super) ops: PendingOps,
     pub(super) wants_input: bool,
@@ -153,6 +153,21 @@ pub(super) struct Conn {
     /// The address of the other end, once looked up or named by a PROXY header.
     pub(super) peer: Peer,
     pub(super) role: Role,
+}
+
+/// The low half of a tick, which is enough to measure 497 days. A whole one would enlarge [`Conn`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct ShortTick(u32);
+
+impl ShortTick {
+    #[inline(always)]
+    pub(super) fn set(&mut self, now: u64) {
+        self.0 = now as u32;
+    }
+
+    pub(super) fn elapsed(self, now: u64) -> u64 {
+        (now as u32).wrapping_sub(self.0).into()
+    }
 }
 
 pub(super) struct ConnTimer {
@@ -180,7 +195,7 @@ impl Conn {
                 fires: NEVER,
             },
             splice: None,
-            unacknowledged: u32::MAX,
+            sent_at: ShortTick::default(),
             ops: PendingOps::default(),
             wants_input: true,
             single_shots: match &role {
@@ -237,18 +252,6 @@ impl Conn {
             Transport::Stream(stream) => stream.has_ended(),
             _ => self.ended,
         }
-    }
-
-    /// True if, since the last call, the other end has taken some of the bytes sent to it, but not
-    /// all.
-    pub(super) fn has_taken_bytes(&mut self, driver: &impl Driver) -> bool {
-        let is_flushed = self.is_flushed();
-        if let Transport::Stream(stream) = &mut self.transport {
-            return std::mem::take(&mut stream.moved) && !is_flushed;
-        }
-        let now = self.unacknowledged_bytes(driver);
-        let before = std::mem::replace(&mut self.unacknowledged, now);
-        now > 0 && now < before
     }
 
     /// Stops reading, so that the connection can go to another worker.

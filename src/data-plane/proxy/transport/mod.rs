@@ -45,6 +45,7 @@ use rustix::io::Errno;
 use weir_base::cold::unlikely;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
+use weir_base::ticks::TICK_MILLIS;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Completion, Driver, Receive};
 use weir_telemetry::stats::WorkerStats;
@@ -248,6 +249,7 @@ impl<D: Driver> Connections<D> {
         let Some(conn) = self.conns.at_mut(key) else {
             return OperationEnd::AfterClose;
         };
+        conn.sent_at.set(self.clock.now.tick);
         if unlikely(matches!(conn.transport, Transport::Tls(_))) {
             return OperationEnd::Records;
         }
@@ -550,14 +552,6 @@ impl<D: Driver> Connections<D> {
             .filter(|tick| *tick != NEVER)
     }
 
-    /// Whether the deadline of a connection has passed since there was activity on it.
-    #[cfg(test)]
-    pub(super) fn is_extended(&self, key: Key) -> bool {
-        self.conns
-            .at(key)
-            .is_some_and(|conn| conn.unacknowledged != u32::MAX)
-    }
-
     /// Whether so many bytes wait for `key` that reading from its source must pause.
     pub(super) fn is_congested(&self, key: Key) -> bool {
         let conn = self.conns.at(key);
@@ -575,19 +569,9 @@ impl<D: Driver> Connections<D> {
         }
     }
 
-    /// Moves the deadline of a connection to `wait` ticks from now, after activity on it.
+    /// Moves the deadline of a connection to `wait` ticks from now.
     #[inline(always)]
     pub(super) fn set_deadline(&mut self, key: Key, wait: u64) {
-        let now = self.clock.now.tick;
-        if let Some(conn) = self.conns.at_mut(key) {
-            conn.unacknowledged = u32::MAX;
-            self.deadlines.set(conn, key, wait, now);
-        }
-    }
-
-    /// Moves the deadline of a connection to `wait` ticks from now, although there was no activity
-    /// on it.
-    pub(super) fn extend_deadline(&mut self, key: Key, wait: u64) {
         let now = self.clock.now.tick;
         if let Some(conn) = self.conns.at_mut(key) {
             self.deadlines.set(conn, key, wait, now);
@@ -619,13 +603,33 @@ impl<D: Driver> Connections<D> {
         self.deadlines.time_to_next(most, self.clock.now.micros)
     }
 
-    /// Returns whether the other end has taken bytes since the last call. A send completes only as
-    /// a whole, and the kernel's buffer is large: a slow reader may take long without a completion,
-    /// and must not be treated as dead.
-    pub(super) fn has_taken_bytes(&mut self, key: Key) -> bool {
-        let driver = &self.driver;
-        let conn = self.conns.at_mut(key);
-        conn.is_some_and(|conn| conn.has_taken_bytes(driver))
+    /// Returns how many ticks remain of `timeout`, counted from when the other end last took bytes.
+    /// The kernel's buffer is large, so a slow reader can make progress for long without an event.
+    pub(super) fn time_to_take_bytes(&self, key: Key, timeout: u64) -> Option<u64> {
+        let left = timeout.saturating_sub(self.ticks_since_delivery(key)?);
+        // A timeout has one tick more than its duration.
+        (left > 1).then_some(left)
+    }
+
+    fn ticks_since_delivery(&self, key: Key) -> Option<u64> {
+        let conn = self.conns.find(key).filter(|conn| conn.established)?;
+        let socket = conn.transport.socket();
+        if let Some(time) = socket.and_then(|socket| self.driver.time_since_delivery(socket)) {
+            return Some(time.as_millis() as u64 / TICK_MILLIS);
+        }
+        // A stream whose window is open only waits for the socket of its carrier.
+        if let Transport::Stream(stream) = &conn.transport
+            && let Some(Role::Carrier(carrier)) = self.find_role(stream.carrier)
+            && carrier.ready.contains(&key)
+        {
+            return self.ticks_since_delivery(stream.carrier);
+        }
+        Some(conn.sent_at.elapsed(self.clock.now.tick))
+    }
+
+    /// Whether bytes wait for the other end, in weir or in the kernel.
+    pub(super) fn has_undelivered_bytes(&self, key: Key) -> bool {
+        !self.is_flushed(key) || self.has_unacknowledged_bytes(key)
     }
 
     /// Whether the other end will send nothing more, even if not all that it sent has been read.

@@ -211,7 +211,9 @@ pub(crate) fn push<D: Driver>(conns: &mut Connections<D>, key: Key) {
         .run(|endpoint| endpoint.write(route.connection, route.number, sending.unsent()));
     let progress = write.unwrap_or_default();
     sending.advance(progress.used);
-    stream.moved |= progress.has_moved;
+    if progress.has_moved {
+        conn.sent_at.set(conns.clock.now.tick);
+    }
     if sending.unsent().is_empty() {
         streams::sent(conns, key);
     } else {

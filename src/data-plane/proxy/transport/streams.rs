@@ -92,8 +92,6 @@ pub(super) struct StreamTransport {
     is_complete: bool,
     /// The error to report when the role has taken all received bytes.
     failed: Option<Errno>,
-    /// True if bytes were sent since this flag was last read.
-    pub(super) moved: bool,
 }
 
 /// The streams of a worker that have something to do.
@@ -139,7 +137,6 @@ impl StreamTransport {
             sending: None,
             is_complete: false,
             failed: None,
-            moved: false,
         }))
     }
 

@@ -243,14 +243,18 @@ impl<D: Driver> Connections<D> {
                 return NOTHING;
             }
         }
-        let (Transport::Socket(socket), Transport::Socket(to)) = (&from.transport, &to.transport)
+        let (Transport::Socket(socket), Transport::Socket(sink)) = (&from.transport, &to.transport)
         else {
             // The target was not known before. It uses TLS or HTTP/2, so splice cannot be used.
             self.cancel_transfer(source);
             return NOTHING;
         };
         let mut moved = 0;
-        let outcome = splice.round(&self.driver, socket.as_fd(), to.as_fd(), &mut moved);
+        let held = splice.held as u64;
+        let outcome = splice.round(&self.driver, socket.as_fd(), sink.as_fd(), &mut moved);
+        if (splice.held as u64) < held + moved {
+            to.sent_at.set(self.clock.now.tick);
+        }
         if splice.held == 0
             && let Some(pipe) = splice.pipe.take()
         {

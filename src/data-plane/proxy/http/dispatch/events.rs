@@ -9,7 +9,7 @@ use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
 use crate::exchange::detached::is_given_up;
-use crate::exchange::flow::Progress;
+use crate::exchange::flow::{Progress, time_for_slow_peer};
 use crate::exchange::{Action, Event, Exchange, Silence, failure_of};
 use crate::http::grpc::end_call;
 use crate::http::route::reroute;
@@ -103,8 +103,7 @@ impl Dispatcher {
         let client = exchange.client();
         let upstream = exchange.upstream();
         let conns = &mut parts.conns;
-        let client_takes = conns.has_taken_bytes(client);
-        if upstream.is_some_and(|upstream| conns.has_taken_bytes(upstream)) || client_takes {
+        if time_for_slow_peer(conns, exchange).is_some() {
             return Step::Continue(Progress::Acknowledged);
         }
         let mut silence = Silence {
