@@ -76,8 +76,9 @@ fn fill_and_drain(proxy: &Proxy) {
 #[test]
 fn requests_are_shed_at_memory_max_until_memory_is_free() {
     let upstream = echo();
-    // The code of an unoptimised program alone takes some 50 MiB.
-    let overload = "[overload]\nclose_idle_at = \"never\"\nreject_at = 90\nmemory_max = \"96MiB\"";
+    // The code of an unoptimised program alone takes some 50 MiB. The threshold is below the
+    // reserve, where weir would abort the client instead.
+    let overload = "[overload]\nclose_idle_at = \"never\"\nreject_at = 72\nmemory_max = \"120MiB\"";
     let proxy = settings(&upstream, overload).start();
     fill_and_drain(&proxy);
 }
@@ -98,6 +99,33 @@ fn requests_are_shed_at_the_cgroup_limit_until_memory_is_free() {
     let proxy = Proxy::started_as(&settings, &|directory| group.command(directory));
     fill_and_drain(&proxy);
     drop(proxy);
+}
+
+#[test]
+fn accepted_connections_that_outgrow_the_cgroup_are_aborted() {
+    let upstream = echo();
+    let settings = settings(&upstream, "[overload]\nclose_idle_at = \"never\"");
+    // The test above reports if it is skipped.
+    let Some(group) = Group::make("weir-test-burst", 48 << 20) else {
+        return;
+    };
+    let proxy = Proxy::started_as(&settings, &|directory| group.command(directory));
+    let mut talking = proxy.connect();
+    let mut filling: Vec<Wire> = (0..900)
+        .map(|_| Wire::try_connect(proxy.address_of("fill")).unwrap())
+        .collect();
+    let beginning = beginning();
+    for wire in &mut filling {
+        wire.try_send(&beginning);
+    }
+    eventually("the heads that cannot fit are aborted", || {
+        proxy
+            .metrics()
+            .count("weir_overload_shed_total", &[("how", "aborted")])
+            >= 100.0
+    });
+    talking.send("a");
+    assert_eq!(talking.read_exactly(1), b"a");
 }
 
 /// A cgroup with a memory limit, v1 or v2.

@@ -57,6 +57,9 @@ pub(crate) struct EndpointContext {
     pub(crate) unfinished: FairQueue<UnfinishedHandshake>,
 }
 
+/// An estimate of the memory of a connection without requests, in bytes.
+const CONNECTION_BYTES: usize = 32 * 1024;
+
 /// A connection whose handshake is in progress.
 pub(crate) struct UnfinishedHandshake {
     pub(crate) key: Key,
@@ -646,6 +649,17 @@ impl Http3Connection {
         let lost = self.quic.stats().path.lost_packets;
         let before = std::mem::replace(&mut self.lost, lost);
         context.stats.http3.lost.add(lost.saturating_sub(before));
+    }
+
+    /// Returns the address of the client, and an estimate of the bytes of memory that it holds.
+    pub(crate) fn held_bytes(&self) -> (SocketAddr, usize) {
+        let requests: usize = self
+            .requests
+            .values()
+            .map(|request| request.held_bytes())
+            .sum();
+        let windows = self.receive_window.held_bytes() + self.send_window.held_bytes();
+        (self.address, CONNECTION_BYTES + requests + windows)
     }
 }
 

@@ -293,6 +293,29 @@ impl QuicEndpoint {
         }
     }
 
+    /// Calls `visit` with each connection, its client, and an estimate of its memory in bytes.
+    pub fn visit_memory(&self, mut visit: impl FnMut(Key, SocketAddr, usize)) {
+        for key in self.connections.keys() {
+            if let Some(connection) = self.connections.find(key) {
+                let (client, bytes) = connection.held_bytes();
+                visit(key, client, bytes);
+            }
+        }
+    }
+
+    /// Drops a connection at once, to free its memory. Its client gets one packet that says so.
+    pub fn abort(&mut self, key: Key) {
+        let Some(connection) = self.connections.find_mut(key) else {
+            return;
+        };
+        connection.close(Http3Code::ExcessiveLoad, &mut self.context);
+        let mut packet = Vec::new();
+        if let Some(transmit) = connection.transmit(1, &mut packet, &mut self.context) {
+            self.reply(&transmit, packet);
+        }
+        self.discard(key);
+    }
+
     /// Replaces `out` by the next datagrams to send, at most `segments_max`; returns false if there
     /// are none. Connections take turns.
     pub fn transmit(&mut self, segments_max: usize, out: &mut OutgoingDatagrams) -> bool {

@@ -203,4 +203,9 @@ impl QuicReceiveWindow {
             quic.set_receive_window(self.size.into());
         }
     }
+
+    /// Returns an upper bound for the bytes that have arrived and were not read.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.unread.min(self.size) as usize
+    }
 }

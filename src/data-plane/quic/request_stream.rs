@@ -137,4 +137,8 @@ impl RequestStream {
             None => Http3Code::RequestRejected,
         }
     }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        size_of::<RequestStream>() + self.reader.held_bytes() + self.frames.capacity()
+    }
 }

@@ -23,6 +23,8 @@ pub(crate) struct QuicSendWindow {
     growth: WindowGrowth,
     /// Bytes that were written since the last review.
     written: u32,
+    /// Bytes that were written since the client last acknowledged all responses.
+    unflushed: u32,
     review_at: Option<Instant>,
 }
 
@@ -32,6 +34,7 @@ impl QuicSendWindow {
             size: INITIAL_SEND_WINDOW,
             growth: WindowGrowth::new(pool),
             written: 0,
+            unflushed: 0,
             review_at: None,
         }
     }
@@ -40,6 +43,7 @@ impl QuicSendWindow {
     /// the current size, so the pool gets back the rest.
     pub(crate) fn wrote(&mut self, bytes: usize) {
         self.written = self.written.saturating_add(bytes as u32);
+        self.unflushed = self.unflushed.saturating_add(bytes as u32);
         self.growth.reclaim(u32::MAX);
     }
 
@@ -63,6 +67,7 @@ impl QuicSendWindow {
         self.shrink_to(INITIAL_SEND_WINDOW, quic);
         self.growth.reclaim(u32::MAX);
         self.written = 0;
+        self.unflushed = 0;
         self.review_at = None;
     }
 
@@ -86,6 +91,12 @@ impl QuicSendWindow {
         self.growth.release(self.size - size);
         self.size = size;
         quic.set_send_window(size.into());
+    }
+
+    /// Returns an upper bound for the bytes that wait for an acknowledgement.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let size = INITIAL_SEND_WINDOW + self.growth.taken();
+        self.unflushed.min(size) as usize
     }
 }
 

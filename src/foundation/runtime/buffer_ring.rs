@@ -16,7 +16,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 use weir_base::limits::BUFFER_BYTES;
 
 use crate::buffers::{Buf, BufPool, HEAD_ROOM};
-use crate::posting::Posting;
+use crate::posting::{POSTED_MIN, Posting};
 
 /// Maximum number of blocks posted to the kernel; a power of two. One iteration can bring this many
 /// receives.
@@ -92,7 +92,11 @@ impl BufferRing {
     pub(super) fn refill(&mut self, pool: &mut BufPool) {
         let taken = std::mem::take(&mut self.taken);
         let starved = std::mem::take(&mut self.starved);
-        let target = self.posting.after_turn(taken, starved);
+        let mut target = self.posting.after_turn(taken, starved);
+        // The kernel fills all posted blocks before the worker can look at its memory.
+        if let Some(allowed) = pool.allowed_blocks() {
+            target = allowed.max(POSTED_MIN.into()).min(target.into()) as u16;
+        }
         self.spare = usize::from(ENTRIES - target);
         if self.vacant.len() <= self.spare {
             return;

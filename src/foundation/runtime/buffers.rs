@@ -186,12 +186,19 @@ impl Segment {
 const BURST: usize = 256;
 
 /// A stack of free blocks.
+///
+/// Nearly all that a worker keeps for its clients has been in a block. So the pool also counts the
+/// blocks that it hands out against an *allowance*, after which the worker measures its memory.
 #[derive(Default)]
 pub struct BufPool {
     free: Vec<Buf>,
     out: usize,
     /// Number of blocks freed since the last burst ended.
     freed: usize,
+    /// The bytes of the current allowance, if there is one.
+    allowance: Option<u64>,
+    /// The bytes that were counted against it.
+    charged: u64,
 }
 
 impl BufPool {
@@ -199,6 +206,7 @@ impl BufPool {
     #[inline]
     pub(super) fn take(&mut self) -> Buf {
         self.out += 1;
+        self.charge(BLOCK_BYTES);
         self.free.pop().unwrap_or_else(Buf::new)
     }
 
@@ -210,6 +218,7 @@ impl BufPool {
     /// Counts a posted block that came back with data as handed out.
     pub(super) fn count_received(&mut self) {
         self.out += 1;
+        self.charge(BLOCK_BYTES);
     }
 
     /// Returns an empty segment to append to.
@@ -264,6 +273,41 @@ impl BufPool {
             self.freed = 0;
         }
         is_over
+    }
+
+    /// Frees all spare blocks.
+    pub fn clear(&mut self) {
+        self.freed += self.free.len();
+        self.free.clear();
+    }
+
+    /// Begins a new allowance of this many bytes, or none.
+    pub fn renew_allowance(&mut self, bytes: Option<u64>) {
+        self.allowance = bytes;
+        self.charged = 0;
+    }
+
+    /// Lowers the current allowance to `bytes`, if it is larger.
+    pub fn limit_allowance(&mut self, bytes: u64) {
+        self.allowance = Some(self.allowance.map_or(bytes, |current| current.min(bytes)));
+    }
+
+    /// Counts memory against the allowance. Blocks are counted by the pool itself.
+    #[inline(always)]
+    pub fn charge(&mut self, bytes: usize) {
+        self.charged += bytes as u64;
+    }
+
+    /// Reports whether the allowance is used up.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_allowance_used(&self) -> bool {
+        self.allowance.is_some_and(|bytes| self.charged >= bytes)
+    }
+
+    /// Returns the number of blocks that fit into one allowance.
+    pub(super) fn allowed_blocks(&self) -> Option<u64> {
+        self.allowance.map(|bytes| bytes / BLOCK_BYTES as u64)
     }
 }
 

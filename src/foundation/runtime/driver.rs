@@ -305,6 +305,11 @@ pub trait SystemCalls {
         net::time_since_delivery(fd)
     }
 
+    /// Calls [`net::socket_memory`].
+    fn socket_memory(&self, fd: BorrowedFd<'_>) -> usize {
+        net::socket_memory(fd)
+    }
+
     /// Calls [`net::finish_sending`].
     fn finish_sending(&self, fd: BorrowedFd<'_>) {
         net::finish_sending(fd);

@@ -14,7 +14,7 @@ pub fn in_use_bytes() -> usize {
 }
 
 /// Returns free pages to the kernel. That takes milliseconds with locks of the allocator held, so
-/// it must be called in quiet moments, and never by a worker.
+/// it is called in quiet moments, and by a worker only when memory is about to run out.
 pub fn trim() {
     // SAFETY: the function only releases pages that hold no allocation.
     unsafe { libc::malloc_trim(0) };

@@ -266,6 +266,16 @@ pub(crate) fn time_since_delivery(fd: BorrowedFd<'_>) -> Option<Duration> {
     is_connected(fd).then_some(Duration::from_millis(millis.into()))
 }
 
+/// Returns the bytes of kernel memory in both queues of a socket.
+#[must_use]
+pub(crate) fn socket_memory(fd: BorrowedFd<'_>) -> usize {
+    const RECEIVED: usize = libc::SK_MEMINFO_RMEM_ALLOC as usize;
+    const QUEUED: usize = libc::SK_MEMINFO_WMEM_QUEUED as usize;
+    // SAFETY: the value consists of integers.
+    let info = unsafe { option::<[u32; QUEUED + 1]>(fd, libc::SOL_SOCKET, libc::SO_MEMINFO) };
+    info.map_or(0, |info| info[RECEIVED] as usize + info[QUEUED] as usize)
+}
+
 /// Reads a socket option. Fields that the kernel does not know are zero.
 ///
 /// # Safety
@@ -362,12 +372,15 @@ mod tests {
         sender.set_nonblocking(true).unwrap();
         while sender.write(&[0; 1 << 14]).is_ok() {}
         assert!(unacknowledged(sender.as_fd()) > Some(0));
+        assert!(socket_memory(sender.as_fd()) > 1 << 14);
+        assert!(socket_memory(receiver.as_fd()) > 1 << 14);
 
         reset_on_close(receiver.as_fd());
         drop(receiver);
         let mut polled = [PollFd::new(&sender, PollFlags::HUP)];
         rustix::event::poll(&mut polled, None).unwrap();
         assert_eq!(unacknowledged(sender.as_fd()), Some(0));
+        assert_eq!(time_since_delivery(sender.as_fd()), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! long while.
 
 /// Minimum number of posted blocks. It leaves room for a small burst that comes without warning.
-const POSTED_MIN: u16 = 32;
+pub(super) const POSTED_MIN: u16 = 32;
 
 /// Length of a window in iterations. The busiest iteration of a window decides how many blocks are
 /// posted.

@@ -4,9 +4,9 @@
 //! A sample is a few system calls on files that stay open, cheap enough to be taken ten times a
 //! second, and is shared with the other threads. Since Linux 6.2 the size of `/proc/self/fd` is the
 //! number of descriptors, so they need not be listed. Both versions of cgroups are supported.
-//! Memory that the kernel could reclaim at once (`inactive_file`, mostly the cache of written logs)
-//! is subtracted, as in Kubernetes' working set. It is read only if much of the limit is used,
-//! because adding it up is not cheap for the kernel.
+//! Memory that the kernel could reclaim at once (the cache of files that are not mapped, mostly
+//! logs and buffered bodies) is subtracted. It is read only if much of the limit is used, because
+//! adding it up is not cheap for the kernel.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -44,9 +44,38 @@ struct MemoryGroup {
     used: File,
     limit: File,
     stat: File,
-    /// The name of reclaimable memory in `stat`.
-    reclaimable: &'static str,
+    version: &'static CgroupVersion,
 }
+
+/// The names that differ between the versions of cgroups: of two files, and in `memory.stat`.
+#[derive(Debug)]
+struct CgroupVersion {
+    used: &'static str,
+    limit: &'static str,
+    inactive_cache: &'static str,
+    active_cache: &'static str,
+    mapped_cache: &'static str,
+    /// True if the queues of sockets count against the limit.
+    counts_sockets: bool,
+}
+
+const V1: CgroupVersion = CgroupVersion {
+    used: "memory.usage_in_bytes",
+    limit: "memory.limit_in_bytes",
+    inactive_cache: "total_inactive_file",
+    active_cache: "total_active_file",
+    mapped_cache: "total_mapped_file",
+    counts_sockets: false,
+};
+
+const V2: CgroupVersion = CgroupVersion {
+    used: "memory.current",
+    limit: "memory.max",
+    inactive_cache: "inactive_file",
+    active_cache: "active_file",
+    mapped_cache: "file_mapped",
+    counts_sockets: true,
+};
 
 /// The use of resources at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,10 +108,14 @@ impl ResourceSampler {
         let folders = CgroupPaths::find(&own, &mounts);
         let mut groups = Vec::new();
         if let Some((root, inside)) = &folders.unified {
-            groups.extend(each_above(root, inside).filter_map(|folder| MemoryGroup::v2(&folder)));
+            groups.extend(
+                each_above(root, inside).filter_map(|folder| MemoryGroup::open(&folder, &V2)),
+            );
         }
         if let Some((root, inside)) = &folders.memory {
-            groups.extend(each_above(root, inside).filter_map(|folder| MemoryGroup::v1(&folder)));
+            groups.extend(
+                each_above(root, inside).filter_map(|folder| MemoryGroup::open(&folder, &V1)),
+            );
         }
         let stall = (folders.unified.as_ref())
             .and_then(|(root, inside)| File::open(root.join(inside).join("memory.pressure")).ok());
@@ -116,6 +149,12 @@ impl ResourceSampler {
         **self.latest.load()
     }
 
+    /// Reports whether the queues of sockets count against the limit of the cgroup.
+    #[must_use]
+    pub fn counts_sockets(&self) -> bool {
+        self.groups.iter().any(|group| group.version.counts_sockets)
+    }
+
     fn descriptors(&self) -> (u64, u64) {
         let open = self
             .descriptors
@@ -147,25 +186,12 @@ impl ResourceSampler {
 }
 
 impl MemoryGroup {
-    fn v2(folder: &Path) -> Option<MemoryGroup> {
-        MemoryGroup::of(folder, ["memory.current", "memory.max"], "inactive_file")
-    }
-
-    fn v1(folder: &Path) -> Option<MemoryGroup> {
-        let files = ["memory.usage_in_bytes", "memory.limit_in_bytes"];
-        MemoryGroup::of(folder, files, "total_inactive_file")
-    }
-
-    fn of(
-        folder: &Path,
-        [used, limit]: [&str; 2],
-        reclaimable: &'static str,
-    ) -> Option<MemoryGroup> {
+    fn open(folder: &Path, version: &'static CgroupVersion) -> Option<MemoryGroup> {
         Some(MemoryGroup {
-            used: File::open(folder.join(used)).ok()?,
-            limit: File::open(folder.join(limit)).ok()?,
+            used: File::open(folder.join(version.used)).ok()?,
+            limit: File::open(folder.join(version.limit)).ok()?,
             stat: File::open(folder.join("memory.stat")).ok()?,
-            reclaimable,
+            version,
         })
     }
 
@@ -180,12 +206,16 @@ impl MemoryGroup {
             return Some((used, limit));
         }
         let stat = read(&self.stat).unwrap_or_default();
-        let reclaimable = stat
-            .lines()
-            .filter_map(|line| line.split_once(' '))
-            .find(|(name, _)| *name == self.reclaimable)
-            .and_then(|(_, bytes)| bytes.parse::<u64>().ok());
-        Some((used.saturating_sub(reclaimable.unwrap_or(0)), limit))
+        let bytes = |wanted: &str| {
+            let mut lines = stat.lines().filter_map(|line| line.split_once(' '));
+            let line = lines.find(|(name, _)| *name == wanted);
+            line.and_then(|(_, bytes)| bytes.parse::<u64>().ok())
+                .unwrap_or(0)
+        };
+        let names = self.version;
+        let unmapped = bytes(names.active_cache).saturating_sub(bytes(names.mapped_cache));
+        let reclaimable = bytes(names.inactive_cache) + unmapped;
+        Some((used.saturating_sub(reclaimable), limit))
     }
 }
 
@@ -326,12 +356,12 @@ mod tests {
         ] {
             fs::write(folder.path().join(name), text).unwrap();
         }
-        MemoryGroup::v2(folder.path()).unwrap().read()
+        MemoryGroup::open(folder.path(), &V2).unwrap().read()
     }
 
     #[test]
     fn reclaimable_memory_does_not_count_as_used() {
-        let stat = "anon 100\nfile 800\ninactive_file 700\nactive_file 100\n";
+        let stat = "anon 100\nfile 800\ninactive_file 500\nactive_file 300\nfile_mapped 100\n";
         assert_eq!(group("900\n", "1000\n", stat), Some((200, 1000)));
         assert_eq!(
             group("400\n", "1000\n", stat),

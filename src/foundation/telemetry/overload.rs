@@ -94,6 +94,8 @@ impl OverloadStats {
 /// The way in which a connection was shed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shed {
+    /// A request or a connection was aborted, because it held memory that was about to run out.
+    Aborted,
     /// A request was answered with 503.
     Answered,
     /// An idle client connection, or one that was slow to send a request, was closed.
@@ -110,7 +112,8 @@ pub enum Shed {
 }
 
 impl Shed {
-    pub const ALL: [Shed; 6] = [
+    pub const ALL: [Shed; 7] = [
+        Shed::Aborted,
         Shed::Answered,
         Shed::ClosedClient,
         Shed::ClosedRelay,
@@ -123,6 +126,7 @@ impl Shed {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Shed::Aborted => "aborted",
             Shed::Answered => "rejected",
             Shed::ClosedClient => "closed_client",
             Shed::ClosedRelay => "closed_relay",

@@ -457,6 +457,18 @@ impl Session {
         }
         self.established = true;
     }
+
+    /// Returns an estimate of the memory for an unfinished handshake or record, in bytes.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        /// The state of rustls during a handshake, without the messages.
+        const HANDSHAKE_BYTES: usize = 8 * 1024;
+        if self.established {
+            self.partial.capacity()
+        } else {
+            HANDSHAKE_BYTES + self.received.max(self.partial.capacity())
+        }
+    }
 }
 
 /// Returns the number of bytes that complete the record at the start of `partial`, or its header.

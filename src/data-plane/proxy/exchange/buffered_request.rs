@@ -197,4 +197,8 @@ impl BufferedRequest {
     pub(super) fn release<D: Driver>(self, conns: &mut Connections<D>) {
         self.body.release(&conns.store, conns.driver.buffers());
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.head.capacity() + self.body.held_bytes()
+    }
 }

@@ -161,6 +161,10 @@ impl CompressedBody {
         }
         Some(())
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.content.capacity()
+    }
 }
 
 /// Appends the last chunk with the trailers, except for checksums of the plain body.

@@ -739,6 +739,18 @@ impl Exchange {
             listener.stats.of(worker).bytes_sent.add(count);
         }
     }
+
+    /// Returns an estimate of its memory in bytes, without that of its connections.
+    pub(super) fn held_bytes(&self) -> usize {
+        let queued = self.waiting().map_or(0, |waiting| waiting.bytes.capacity());
+        let facts = self
+            .info
+            .facts
+            .as_ref()
+            .map_or(0, |facts| facts.head.capacity());
+        let bodies = self.request.held_bytes() + self.response.held_bytes();
+        size_of::<Exchange>() + self.info.original.held_bytes() + facts + queued + bodies
+    }
 }
 
 #[cfg(test)]

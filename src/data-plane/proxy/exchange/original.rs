@@ -82,4 +82,8 @@ impl OriginalRequest {
         }
         spare
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.head.capacity()
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! Blocks are kept when the kernel returns them after their send, so keeping costs no copy.
 
+use weir_base::limits::BUFFER_BYTES;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -83,6 +84,15 @@ impl Replay {
                 conns.give_back_all(rest);
             }
             Replay::Buffered(request) => request.release(conns),
+        }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        match self {
+            Replay::Nothing => 0,
+            Replay::Block(_) => BUFFER_BYTES,
+            Replay::Blocks { rest, .. } => BUFFER_BYTES + rest.held_bytes(),
+            Replay::Buffered(request) => request.held_bytes(),
         }
     }
 }

@@ -277,4 +277,10 @@ impl RequestBody {
             Some(copy)
         })
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let copies = std::iter::successors(self.copies.as_deref(), |copy| copy.next.as_deref());
+        let copied: usize = copies.map(|copy| copy.bytes.capacity()).sum();
+        copied + self.replay.held_bytes()
+    }
 }

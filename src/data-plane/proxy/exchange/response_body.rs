@@ -263,4 +263,11 @@ impl ResponseBody {
         compressed.write_turn(id, encoders, &mut self.body, stats, out)?;
         Some(compressed)
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        match &self.filter {
+            BodyFilter::Compress(body) => body.held_bytes(),
+            BodyFilter::Unchanged | BodyFilter::Replace { .. } => 0,
+        }
+    }
 }

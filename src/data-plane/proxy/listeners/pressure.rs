@@ -13,10 +13,12 @@
 //! idle connections are closed, and accepting is retried at the next check. A backend is not blamed
 //! for a lack of resources on this node.
 
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustix::io::Errno;
+use weir_balance::admission::memory_reserve::{MemoryLevel, ReclaimTrigger};
 use weir_balance::admission::overload::{
     Admission, OverloadAction, OverloadState, ResourceReading,
 };
@@ -60,8 +62,6 @@ pub(crate) struct Pressure {
     overload: OverloadState,
     usage: ResourceUsage,
     reading: ResourceReading,
-    /// True if descriptors or memory were close to a limit at the last check.
-    near: bool,
     /// Tick of the next check.
     tick: u64,
     /// Tick from which it may log again that a resource has run out.
@@ -75,6 +75,7 @@ pub(crate) struct Pressure {
     /// Number of connections to close in any case, because descriptors ran out.
     owed: usize,
     pub(crate) eviction: Eviction,
+    pub(crate) reclaim: ReclaimTrigger,
     /// Closed to free a descriptor for a connection that could not be accepted otherwise.
     spare: Option<OwnedFd>,
 }
@@ -93,7 +94,6 @@ impl Pressure {
             overload: OverloadState::default(),
             usage: ResourceUsage::new(sampler),
             reading: ResourceReading::default(),
-            near: false,
             tick: 0,
             log_tick: 0,
             action_log_ticks: Default::default(),
@@ -101,6 +101,7 @@ impl Pressure {
             own_max: usize::MAX,
             owed: 0,
             eviction: Eviction::default(),
+            reclaim: ReclaimTrigger::default(),
             spare: calls.spare().ok(),
         }
     }
@@ -137,7 +138,9 @@ impl Pressure {
             LOOK_TICKS
         };
         self.tick = tick + until;
-        self.sample(table, tick, conns);
+        let is_in_need = self.overload != OverloadState::default() || self.owed > 0;
+        let exactly = is_in_need || self.is_room_used(conns) || self.is_near(table);
+        self.sample(table, tick, conns, exactly);
         let owed = std::mem::take(&mut self.owed);
         let excess = self.reading.excess(&table.overload);
         let count = if self.overload.does(OverloadAction::CloseIdle) {
@@ -158,10 +161,47 @@ impl Pressure {
         self.judge(table, tick, conns.saturating_sub(freed));
     }
 
+    /// Measures the resources now, and returns the level of memory if that has a limit.
+    pub(crate) fn measure(&mut self, tick: u64, conns: usize) -> Option<MemoryLevel> {
+        let table = self.table.clone()?;
+        self.sample(&table, tick, conns, true);
+        self.memory_level(&table)
+    }
+
+    /// Returns the level of memory at the last check, if it has a limit.
+    pub(crate) fn memory_level(&self, table: &Table) -> Option<MemoryLevel> {
+        MemoryLevel::new(&self.reading, &table.overload, workers_of(table))
+    }
+
+    /// Reports whether `level` includes the queues of sockets.
+    pub(crate) fn counts_sockets(&self, level: MemoryLevel) -> bool {
+        level.is_cgroup() && self.usage.counts_sockets()
+    }
+
+    /// Counts and logs requests and connections that were aborted to free their memory.
+    pub(crate) fn aborted(&mut self, count: usize, first: Option<SocketAddr>, tick: u64) {
+        self.stats.overload.shed[Shed::Aborted as usize].add(count as u64);
+        if tick >= self.log_tick {
+            self.log_tick = tick + LOG_TICKS;
+            tracing::warn!(
+                worker = self.worker.0,
+                largest_client = first.map(|client| tracing::field::display(client.ip())),
+                "overload: memory is almost full, aborted {count} requests or connections"
+            );
+        }
+    }
+
+    /// Reports whether descriptors or memory were close to a limit at the last check.
+    fn is_near(&self, table: &Table) -> bool {
+        let pressures = self.reading.pressures(&table.overload);
+        let sampled = [Resource::Descriptors, Resource::Memory, Resource::Stall];
+        sampled
+            .iter()
+            .any(|resource| pressures[*resource as usize] >= NEAR)
+    }
+
     /// Samples the resources and judges them.
-    fn sample(&mut self, table: &Table, tick: u64, conns: usize) {
-        let is_in_need = self.overload != OverloadState::default() || self.owed > 0;
-        let exactly = self.near || is_in_need || conns >= self.own_max;
+    fn sample(&mut self, table: &Table, tick: u64, conns: usize, exactly: bool) {
         let sample = self.usage.sample(tick, conns, exactly);
         self.reading = ResourceReading {
             connections: match table.overload.connections_max {
@@ -174,11 +214,6 @@ impl Pressure {
             cgroup: sample.memory.cgroup,
             stall: sample.memory.stall,
         };
-        let pressures = self.reading.pressures(&table.overload);
-        let read = [Resource::Descriptors, Resource::Memory, Resource::Stall];
-        self.near = read
-            .iter()
-            .any(|resource| pressures[*resource as usize] >= NEAR);
         self.judge(table, tick, conns);
     }
 

@@ -65,6 +65,10 @@ impl ResourceUsage {
             ..self.sample
         }
     }
+
+    pub(crate) fn counts_sockets(&self) -> bool {
+        self.gauges.counts_sockets()
+    }
 }
 
 #[cfg(test)]

@@ -168,6 +168,10 @@ impl SystemCalls for SimulatedDriver {
         Some(Duration::from_micros(network.clock.micros() - arrived))
     }
 
+    fn socket_memory(&self, fd: BorrowedFd<'_>) -> usize {
+        self.unacknowledged(fd).unwrap_or(0) as usize
+    }
+
     fn finish_sending(&self, fd: BorrowedFd<'_>) {
         let id = self.link_of(fd);
         self.network.borrow_mut().finish(id, End::Worker);

@@ -43,6 +43,7 @@ mod inspection;
 mod legacy;
 mod limits;
 mod long_connections;
+mod memory;
 mod message;
 mod mirrors;
 mod names;

@@ -23,6 +23,7 @@ mod deadlines;
 mod departures;
 mod handshakes;
 pub(super) mod link;
+pub(super) mod memory;
 pub(super) mod peer;
 pub(super) mod pooling;
 pub(super) mod quic;
@@ -120,6 +121,7 @@ impl<D: Driver> Connections<D> {
 
     fn add_over(&mut self, transport: Transport, role: impl FnOnce(Key) -> Role) -> Key {
         self.departures.arrived(&mut self.driver);
+        self.driver.buffers().charge(memory::SOCKET_BYTES);
         let key = self
             .conns
             .insert_with(|key| Conn::new(transport, role(key)));

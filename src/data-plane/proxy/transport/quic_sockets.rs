@@ -14,6 +14,7 @@ use weir_balance::table::Listener;
 use weir_base::connection_id::SocketIdentity;
 use weir_base::datagram::OutgoingDatagrams;
 use weir_base::id::ListenerSlot;
+use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
 use weir_link::QuicAssignment;
 use weir_quic::{GuardedEndpoint, QuicEndpoint};
@@ -175,6 +176,11 @@ pub(crate) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key, batches: 
                 endpoint.receive(path, bytes, has_reader);
             }
         });
+        // A datagram can begin a connection, or open many streams.
+        conns
+            .driver
+            .buffers()
+            .charge(batch.each().count() * BUFFER_BYTES);
         if !batch.is_full() {
             return wait(conns, key, Readiness::Readable);
         }

@@ -89,6 +89,11 @@ impl ReadBuffer {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
+
+    /// Returns the bytes of memory that it takes.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |held| held.bytes.capacity())
+    }
 }
 
 /// Bytes to parse a head from: a block from the kernel, or gathered from several receives.

@@ -46,6 +46,27 @@ impl Role {
             _ => 0,
         }
     }
+
+    /// Returns the bytes of memory in its buffers.
+    pub(super) fn held_bytes(&self) -> usize {
+        match self {
+            Role::Carrier(carrier) => carrier.http2.held_bytes() + carrier.out.capacity(),
+            Role::Client(client) => client.stash.held_bytes(),
+            Role::ProxyHeader(header) => header.held_bytes(),
+            Role::Upstream(upstream) => upstream.stash.held_bytes(),
+            Role::Quic(_) | Role::Relay(_) => 0,
+        }
+    }
+
+    /// Frees the unprocessed input of a client whose connection was closed.
+    pub(super) fn discard_input(&mut self) {
+        match self {
+            Role::Carrier(carrier) => carrier.http2.discard_input(),
+            Role::Client(client) => drop(client.stash.take()),
+            Role::ProxyHeader(header) => header.discard_input(),
+            Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => {}
+        }
+    }
 }
 
 /// Gives access to the state of a connection whose role the caller knows.

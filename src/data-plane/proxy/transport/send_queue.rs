@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use weir_base::cold::unlikely;
+use weir_base::limits::BUFFER_BYTES;
 use weir_runtime::buffers::{BufPool, Segment};
 
 use super::spool::BodyBuffer;
@@ -165,5 +166,11 @@ impl SendQueue {
     pub(crate) fn is_empty(&self) -> bool {
         unlikely(self.0.as_ref())
             .is_none_or(|waiting| waiting.segments.is_empty() && waiting.backlog.is_none())
+    }
+
+    /// Returns the bytes of memory in its blocks.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let backlog = self.0.as_ref().and_then(|waiting| waiting.backlog.as_ref());
+        self.segment_count() * BUFFER_BYTES + backlog.map_or(0, |backlog| backlog.held_bytes())
     }
 }

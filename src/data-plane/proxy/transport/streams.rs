@@ -160,6 +160,15 @@ impl StreamTransport {
         let segments = std::iter::from_fn(|| self.received.pop()).chain(sending);
         segments.for_each(|segment| buffers.give(segment));
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let sending = match &self.sending {
+            Some(Sending::Segment(..)) => BUFFER_BYTES,
+            Some(Sending::Rest(bytes)) => bytes.capacity(),
+            None => 0,
+        };
+        size_of::<Conn>() + sending + self.head.capacity() + self.received.held_bytes()
+    }
 }
 
 /// Delivers bytes of a message to its stream. The first bytes of a client's request open the

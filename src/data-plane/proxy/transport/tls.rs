@@ -144,6 +144,21 @@ impl TlsSocket {
     fn server_name(&self) -> Option<&str> {
         self.handshake()?.server_name()
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        let session = match &self.state {
+            State::Open(session) => session.held_bytes(),
+            State::New | State::Failed(_) => 0,
+        };
+        let sending = self.sending.as_ref().map_or(0, |_| BUFFER_BYTES);
+        session + sending + self.waiting.capacity() + self.out.held_bytes()
+    }
+
+    /// Frees the session of a connection that was closed.
+    pub(super) fn discard_session(&mut self) {
+        self.waiting = Vec::new();
+        self.state = State::New;
+    }
 }
 
 /// Collects the output of a session.

@@ -132,6 +132,10 @@ impl Splice {
             (_, _) => RoundOutcome::Waits(Readiness::Writable),
         }
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held
+    }
 }
 
 impl<D: Driver> Connections<D> {
@@ -252,6 +256,7 @@ impl<D: Driver> Connections<D> {
         let mut moved = 0;
         let held = splice.held as u64;
         let outcome = splice.round(&self.driver, socket.as_fd(), sink.as_fd(), &mut moved);
+        self.driver.buffers().charge(moved as usize);
         if (splice.held as u64) < held + moved {
             to.sent_at.set(self.clock.now.tick);
         }

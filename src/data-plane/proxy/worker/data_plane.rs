@@ -12,7 +12,7 @@ use weir_base::slab::Key;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Driver, Event, Readiness};
 
-use super::{http3, proxy_header};
+use super::{http3, memory, proxy_header};
 use crate::http::Http;
 use crate::http::client::await_request;
 use crate::parts::Parts;
@@ -65,6 +65,7 @@ impl<D: Driver> DataPlane<D> {
         while let Some(event) = self.parts.conns.driver.next() {
             completions += 1;
             self.handle(event);
+            memory::check_when_due(self);
         }
         let stats = &self.parts.conns.stats;
         stats.turns.inc();
@@ -647,6 +648,7 @@ impl<D: Driver> DataPlane<D> {
         loop {
             if let Some(event) = streams::next_event(&mut self.parts.conns) {
                 self.handle(event);
+                memory::check_when_due(self);
             } else if let Some((key, step)) = carrier::next_carrier(&mut self.parts.conns) {
                 self.parts.carrier_step(key, step);
             } else {

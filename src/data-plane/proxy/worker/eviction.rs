@@ -101,6 +101,12 @@ pub(super) fn relieve_pressure<D: Driver>(parts: &mut Parts<D>, relays: &mut Rel
     let tick = parts.conns.clock.now.tick;
     let conns = parts.conns.len();
     parts.pressure.check(&table, tick, conns);
+    // Other workers, or the kernel, may have taken memory since this worker got its allowance.
+    if let Some(level) = parts.pressure.memory_level(&table) {
+        let is_due = parts.pressure.reclaim.is_due(level);
+        let allowance = if is_due { 0 } else { level.allowance() };
+        parts.conns.driver.buffers().limit_allowance(allowance);
+    }
     streams::limit_windows(&parts.conns, parts.pressure.ends_keep_alive());
     parts.conns.store.is_overloaded = parts.pressure.ends_keep_alive();
     if parts.pressure.eviction.is_needed() {

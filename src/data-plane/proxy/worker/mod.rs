@@ -8,6 +8,7 @@ pub(super) mod data_plane;
 mod eviction;
 mod http3;
 mod inspection;
+pub(super) mod memory;
 mod old_tables;
 mod proxy_header;
 
@@ -179,6 +180,7 @@ impl<D: Driver> Worker<D> {
         if unlikely(parts.pressure.eviction.is_needed()) {
             evict(parts, &mut self.data_plane.relays);
         }
+        memory::check_when_due(&mut self.data_plane);
     }
 
     /// Stops accepting and ends the worker when all connections have ended or the deadline passes.

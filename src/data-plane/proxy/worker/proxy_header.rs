@@ -32,6 +32,16 @@ pub(crate) struct AwaitedHeader {
     bytes: Vec<u8>,
 }
 
+impl AwaitedHeader {
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    pub(crate) fn discard_input(&mut self) {
+        self.bytes = Vec::new();
+    }
+}
+
 /// Waits for the header of a connection that was just accepted.
 pub(super) fn await_header<D: Driver>(parts: &mut Parts<D>, listener: &Listener, socket: OwnedFd) {
     let role = Role::ProxyHeader(Box::new(AwaitedHeader {

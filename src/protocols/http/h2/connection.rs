@@ -681,4 +681,16 @@ impl Connection {
         decoded.map_err(|_| ErrorCode::Compression)?;
         Ok(writer.finish(block.is_end))
     }
+
+    /// Returns the bytes of memory for an unfinished frame and header block.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.frames.held_bytes() + self.block.as_ref().map_or(0, |block| block.held_bytes())
+    }
+
+    /// Frees that memory. The connection must not receive anything afterwards.
+    pub fn discard_input(&mut self) {
+        self.frames = FrameReader::default();
+        self.block = None;
+    }
 }

@@ -42,6 +42,10 @@ impl FrameReader {
             *input = rest;
         }
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.partial.capacity()
+    }
 }
 
 /// Returns the length of the frame at the start of `bytes`, or of its header if that is incomplete.

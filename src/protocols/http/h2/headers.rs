@@ -95,4 +95,8 @@ impl PartialBlock {
             bytes: Cow::Owned(self.bytes),
         }
     }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
 }

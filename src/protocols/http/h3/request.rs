@@ -242,4 +242,10 @@ impl RequestReader {
         }
         writer.finish(is_end).map_err(|_| MALFORMED)
     }
+
+    /// Returns the bytes of memory for an unfinished head or trailers.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.section.capacity()
+    }
 }

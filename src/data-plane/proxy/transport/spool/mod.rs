@@ -323,6 +323,15 @@ impl BodyBuffer {
             store.close(file.id);
         }
     }
+
+    /// Returns the bytes that it has in memory.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let in_jobs = self
+            .file
+            .as_ref()
+            .map_or(0, |file| file.reading + file.writing);
+        self.loaded.held_bytes() + self.tail.held_bytes() + in_jobs as usize
+    }
 }
 
 /// Removes exactly `bytes` from the front of `queue`.

@@ -1,0 +1,175 @@
+//! Keeps clients from filling the memory of the node.
+//!
+//! A worker measures the memory whenever it has used its allowance, which is a part of what was
+//! free at the last measurement. So no burst is too fast to be noticed. Close to the limit it frees
+//! what it can spare, and then aborts what [`MemoryLevel::select`] returns.
+//!
+//! The sizes of connections are only estimates. They decide the order, and the next measurement
+//! corrects the amount.
+
+use std::net::SocketAddr;
+
+use weir_balance::admission::client_limits::hash_of_customer;
+use weir_balance::admission::memory_reserve::{MemoryHolder, MemoryLevel};
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+use weir_base::slab::Key;
+use weir_runtime::driver::Driver;
+
+use super::data_plane::DataPlane;
+use crate::parts::Parts;
+use crate::tcp::Origin;
+use crate::transport::quic_sockets::with_endpoint;
+use crate::transport::{Role, memory};
+
+/// Something that a client can lose.
+#[derive(Clone, Copy)]
+enum Holding {
+    /// Its connection or stream, and the one to the backend that serves it.
+    Connection { client: Key, upstream: Option<Key> },
+    /// A connection in the endpoint of a UDP socket.
+    Quic { socket: Key, connection: Key },
+}
+
+/// A holding with the address of its client.
+type ClientHolding = MemoryHolder<(Holding, Option<SocketAddr>)>;
+
+/// Checks the memory of the node if the worker has used its allowance.
+#[inline(always)]
+pub(super) fn check_when_due<D: Driver>(plane: &mut DataPlane<D>) {
+    if unlikely(plane.parts.conns.driver.buffers().is_allowance_used()) {
+        check(plane);
+    }
+}
+
+#[cold]
+fn check<D: Driver>(plane: &mut DataPlane<D>) {
+    let mut level = measure(&mut plane.parts);
+    if level.is_some_and(|level| plane.parts.pressure.reclaim.is_due(level)) {
+        level = reclaim(plane);
+    }
+    let buffers = plane.parts.conns.driver.buffers();
+    buffers.renew_allowance(level.map(MemoryLevel::allowance));
+}
+
+/// Frees memory, and returns the level afterwards.
+fn reclaim<D: Driver>(plane: &mut DataPlane<D>) -> Option<MemoryLevel> {
+    let mut level = release_unused(&mut plane.parts)?;
+    if abort_largest(plane, level) {
+        level = release_unused(&mut plane.parts)?;
+    }
+    plane.parts.pressure.reclaim.reclaimed(level);
+    Some(level)
+}
+
+/// Returns unused memory to the kernel, and measures what remains.
+fn release_unused<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
+    parts.conns.driver.buffers().clear();
+    weir_runtime::memory::trim();
+    measure(parts)
+}
+
+fn measure<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
+    let tick = parts.conns.clock.now.tick;
+    parts.pressure.measure(tick, parts.conns.len())
+}
+
+/// Aborts as many requests and connections as `level` demands; returns whether there were any.
+pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLevel) -> bool {
+    let counts_sockets = plane.parts.pressure.counts_sockets(level);
+    let keys = plane.parts.conns.keys_from(0);
+    let mut holdings: Vec<_> = keys
+        .filter_map(|key| weigh(plane, key, counts_sockets))
+        .collect();
+    for socket in plane.parts.conns.quic.open.clone() {
+        with_endpoint(&mut plane.parts.conns, socket, |endpoint| {
+            endpoint.visit_memory(|connection, client, bytes| {
+                holdings.push(Holding::Quic { socket, connection }.held_by(Some(client), bytes));
+            });
+        });
+    }
+    let selected = level.select(holdings);
+    let Some(&(_, largest)) = selected.first() else {
+        return false;
+    };
+    let tick = plane.parts.conns.clock.now.tick;
+    plane.parts.pressure.aborted(selected.len(), largest, tick);
+    for (holding, _) in selected {
+        holding.abort(plane);
+    }
+    plane.parts.conns.driver.catch_up();
+    true
+}
+
+/// Returns what is held for the connection of a client; `None` if it is idle, or not a client's.
+fn weigh<D: Driver>(
+    plane: &DataPlane<D>,
+    client: Key,
+    counts_sockets: bool,
+) -> Option<ClientHolding> {
+    let conns = &plane.parts.conns;
+    let mut bytes = 0;
+    let mut upstream = None;
+    let mut address = None;
+    match conns.find_role(client)? {
+        Role::Client(state) => {
+            if let Some(exchange) = state.exchange.and_then(|id| plane.http.exchange(id)) {
+                upstream = exchange.upstream();
+                bytes = exchange.held_bytes() + upstream.map_or(0, |_| memory::SOCKET_BYTES);
+                address = exchange.info().named_client;
+            }
+        }
+        Role::Relay(side) if side.is_client => {
+            let relay = plane.relays.find(side.relay)?;
+            upstream = relay.placement.upstream();
+            bytes = match &relay.origin {
+                Origin::Queued(queued) => queued.first.held_bytes(),
+                Origin::Unrouted(first) => first.held_bytes(),
+                Origin::Tcp(_) | Origin::Tunnel(_) => 0,
+            };
+        }
+        Role::Carrier(carrier) if carrier.listener().is_some() => {}
+        Role::ProxyHeader(_) => {}
+        Role::Carrier(_) | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => return None,
+    }
+    for key in std::iter::once(client).chain(upstream) {
+        bytes += memory::held_bytes(conns, key);
+        if counts_sockets {
+            bytes += memory::kernel_bytes(conns, key);
+        }
+    }
+    if bytes == 0 {
+        return None;
+    }
+    let address = address.or_else(|| conns.address(client));
+    Some(Holding::Connection { client, upstream }.held_by(address, bytes))
+}
+
+impl Holding {
+    fn held_by(self, address: Option<SocketAddr>, bytes: usize) -> ClientHolding {
+        MemoryHolder {
+            id: (self, address),
+            client: address.map_or(0, |address| hash_of_customer(0, address.ip())),
+            bytes: bytes as u64,
+        }
+    }
+
+    fn abort<D: Driver>(self, plane: &mut DataPlane<D>) {
+        let conns = &mut plane.parts.conns;
+        match self {
+            Holding::Connection { client, upstream } => {
+                // Only a reset makes the kernel drop what it has yet to send.
+                for key in std::iter::once(client).chain(upstream) {
+                    if conns.find_role(key).is_some() {
+                        conns.reset_on_close(key);
+                    }
+                }
+                plane.abort(client, Fault::Overload);
+                memory::discard_input(&mut plane.parts.conns, client);
+            }
+            Holding::Quic { socket, connection } => {
+                with_endpoint(conns, socket, |endpoint| endpoint.abort(connection));
+            }
+        }
+    }
+}
