@@ -192,7 +192,8 @@ section! {
     /// Timeouts on the side of the clients.
     #[derive(Copy)]
     pub struct ListenerTimeouts {
-        /// Maximum time from the first byte of a request head to its last.
+        /// Maximum time from the first byte of a request head to its last. On a tcp listener with
+        /// sites, a client that has sent nothing for this long counts as one without a server name.
         head: Timeout = (10 * SECOND).into();
         /// Longest pause between two requests. It should be longer than the idle timeout of a load
         /// balancer in front, which is often 60 s: otherwise weir may close a connection just when

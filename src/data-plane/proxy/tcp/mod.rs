@@ -485,8 +485,10 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        if matches!(relay.origin, Origin::Queued(_)) {
-            return self.wait_due(parts, id);
+        match relay.origin {
+            Origin::Queued(_) => return self.wait_due(parts, id),
+            Origin::Unrouted(_) => return self.hello_due(parts, id),
+            Origin::Tcp(_) | Origin::Tunnel(_) => {}
         }
         let sides = std::iter::once(key).chain(relay.placement.upstream());
         let left = sides.filter_map(|side| parts.conns.time_to_take_bytes(side, relay.idle()));

@@ -4,7 +4,8 @@
 //!
 //! A ClientHello must arrive within the listener's `timeouts.head`, may have at most
 //! [`HELLO_BYTES_MAX`] bytes, and is passed on to the backend. A client that waits for the server
-//! to speak first sends no ClientHello, so its connection is closed after `timeouts.head`. A
+//! to speak first sends no ClientHello, so after that time it counts as one without a name. Only a
+//! shard rule by name never takes it, because it may be a tenant whose ClientHello is late. A
 //! connection that a rule rejects is reset, because there is no protocol to answer in.
 //!
 //! A connection for which no backend has capacity waits in the queue of its group, as requests do.
@@ -110,6 +111,8 @@ enum QueuePlace {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Routing {
     First,
+    /// For the first time, although the client has sent nothing within `timeouts.head`.
+    Silent,
     Again,
 }
 
@@ -117,14 +120,41 @@ impl Relays {
     /// Connects a new relay to a backend by the latest table, or waits for the bytes that decide
     /// its route. `bytes` is what the client has sent, unless weir terminates its TLS.
     pub(crate) fn route<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, bytes: &[u8]) {
+        self.route_as(parts, id, bytes, Routing::First);
+    }
+
+    /// Handles the deadline of a relay that waits for the bytes that decide its route.
+    pub(super) fn hello_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+        if let Some(relay) = self.at_mut(id)
+            && matches!(&relay.origin, Origin::Unrouted(received) if received.is_empty())
+        {
+            relay.origin = Origin::Tcp(None);
+            self.route_as(parts, id, &[], Routing::Silent);
+        } else {
+            self.close(parts, id, Fault::ClientTimeout);
+        }
+    }
+
+    fn route_as<D: Driver>(
+        &mut self,
+        parts: &mut Parts<D>,
+        id: RelayId,
+        bytes: &[u8],
+        routing: Routing,
+    ) {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
         if relay.is_outdated(parts) && relay.switch_table(parts).is_none() {
             return self.reset(parts, id, Fault::NoRoute);
         }
-        let group = match relay.choose_target(parts, bytes, Routing::First) {
+        let group = match relay.choose_target(parts, bytes, routing) {
             RelayTarget::Group(group) => group,
+            RelayTarget::Unread | RelayTarget::Refused(Fault::NoRoute)
+                if routing == Routing::Silent =>
+            {
+                return self.close(parts, id, Fault::ClientTimeout);
+            }
             RelayTarget::Refused(fault) => return self.reset(parts, id, fault),
             RelayTarget::Unread => {
                 relay.origin = Origin::Unrouted(ReadBuffer::of(bytes));
@@ -626,7 +656,7 @@ impl Relay {
             Extracted::Key(name) => name,
             _ => b"",
         };
-        let is_unread = has_sites && hello == Extracted::Unread;
+        let is_unread = has_sites && hello == Extracted::Unread && routing != Routing::Silent;
         let site = listener.site_of_connection(name).filter(|_| !is_unread);
         self.idle = listener.relay_idle(site).few_ticks();
         let destination = destination_of(listener, site);
@@ -666,7 +696,7 @@ impl Relay {
         if !listener.admits_address(Some(client), site) {
             return Err(Fault::Denied);
         }
-        let Some(site) = site.filter(|_| routing == Routing::First) else {
+        let Some(site) = site.filter(|_| routing != Routing::Again) else {
             return Ok(());
         };
         let now = parts.conns.clock.now.unix_micros();
