@@ -24,8 +24,8 @@ section! {
         stream_window: Bytes = Bytes(2 * MIB), in 16 * KIB..=16 * MIB;
         /// The algorithm that adapts the sending rate to the network.
         congestion_control: CongestionControl = CongestionControl::Tolerant;
-        /// The Alt-Svc header, from which browsers learn of HTTP/3. A response that has one from
-        /// its backend keeps it.
+        /// The Alt-Svc header, from which browsers learn of HTTP/3. It replaces that of a backend,
+        /// and remove_header does not remove it. With "off", that of the backend passes.
         alt_svc: AltSvc = AltSvc::H3;
     }
 }

@@ -205,6 +205,14 @@ pub(super) fn edit_response(
         // A rule may have replaced Vary.
         cors::vary_by_origin(settings, &mut head);
     }
+    // A rule that removes Alt-Svc is meant for that of the backend.
+    if let Some(own) = exchange
+        .listener()
+        .and_then(|listener| listener.alt_svc.as_deref())
+        && HeadText(&head).values("alt-svc").next().is_none()
+    {
+        rules::head::add_field(&mut head, "Alt-Svc", own.as_bytes());
+    }
     head
 }
 

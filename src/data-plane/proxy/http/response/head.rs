@@ -182,10 +182,10 @@ fn write_head(
     let mut digits = [0; 16];
     let id = wants_id.then(|| id_of(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, !head.is_interim());
-    if let Some(marks) = &mut marks {
-        marks
-            .alt_svc
-            .take_if(|_| head.is_interim() || head.field("alt-svc").is_some());
+    if let Some(marks) = &mut marks
+        && head.is_interim()
+    {
+        marks.alt_svc = None;
     }
     let mut room = None;
     let edits = ResponseEdits {
@@ -267,10 +267,7 @@ impl<'a> DecisionHeaders<'a> {
             });
         }
         if let Some(value) = self.alt_svc {
-            put(OwnField {
-                replaces: false,
-                ..own(ALT_SVC, value.as_bytes())
-            });
+            put(own(ALT_SVC, value.as_bytes()));
         }
         if let Some((epoch, backend)) = self.shown {
             put(own(EPOCH, epoch.text(&mut self.epoch)));

@@ -114,12 +114,20 @@ fn slow_backend_outlasts_the_idle_timeout_of_the_client() {
 }
 
 #[test]
-fn alt_svc_is_added_as_configured_unless_the_backend_has_one() {
+fn alt_svc_is_added_as_configured_in_place_of_that_of_the_backend() {
     for (keys, expected) in [
         ("http3 = {}", Some("h3=\":80\"; ma=86400")),
         (
             "http3 = {}\npublic_port = 443",
             Some("h3=\":443\"; ma=86400"),
+        ),
+        (
+            "http3 = {}\nresponse.remove_header = 'alt-svc'",
+            Some("h3=\":80\"; ma=86400"),
+        ),
+        (
+            "http3 = {}\nresponse.set_header = 'Alt-Svc: clear'",
+            Some("clear"),
         ),
         ("http3.alt_svc = \"clear\"", Some("clear")),
         ("http3.alt_svc = \"off\"", None),
@@ -131,7 +139,7 @@ fn alt_svc_is_added_as_configured_unless_the_backend_has_one() {
             _ => vec![reply("")],
         });
         let client = world.connect();
-        for (target, expected) in [("/", expected), ("/own", Some("own"))] {
+        for (target, expected) in [("/", expected), ("/own", expected.or(Some("own")))] {
             let response = world.ask(&client, &request("GET", target)).unwrap();
             let fields = response.fields.iter();
             let values = fields.filter(|it| it.0.eq_ignore_ascii_case("alt-svc"));
