@@ -29,6 +29,7 @@ pub use reader::problem::{self, ConfigErrors, Problem, ProblemKind};
 pub use reader::references::{GroupRef, ListenerRef, ShardRef};
 pub use reader::regex_text::{
     ALL_REGEX_BYTES_MAX, RegexText, byte_regex, compile_regex, compiled_regex_bytes,
+    has_outer_alternative, literal_beginning,
 };
 pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;

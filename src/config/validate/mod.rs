@@ -1,6 +1,7 @@
 //! Checks that involve several sections or objects.
 
 pub(crate) mod advice;
+pub(crate) mod bypassed_routes;
 pub(crate) mod certificates;
 pub(crate) mod labels;
 mod listeners;

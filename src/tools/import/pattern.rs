@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 
 use regex::bytes::Regex;
+use weir_config::literal_beginning;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Pattern {
@@ -177,46 +178,4 @@ fn first_address(address: IpAddr, bits: u32) -> IpAddr {
             IpAddr::V6((v6.to_bits() & u128::MAX.checked_shl(128 - bits).unwrap_or(0)).into())
         }
     }
-}
-
-/// Splits an expression into the literal with which each matching value begins, and the rest.
-pub(crate) fn literal_beginning(expression: &str) -> (String, &str) {
-    let anchored = expression.strip_prefix('^');
-    let Some(mut rest) = anchored.filter(|_| !has_outer_alternative(expression)) else {
-        return (String::new(), expression);
-    };
-    let mut literal = String::new();
-    loop {
-        let mut letters = rest.chars();
-        let letter = match letters.next() {
-            Some('\\') => letters.next().filter(char::is_ascii_punctuation),
-            letter => letter.filter(|c| !".^$*+?()[]{}|".contains(*c)),
-        };
-        match letter {
-            Some(letter) if !letters.as_str().starts_with(['*', '+', '?', '{']) => {
-                literal.push(letter);
-                rest = letters.as_str();
-            }
-            _ => return (literal, rest),
-        }
-    }
-}
-
-/// Returns true if an expression has a `|` outside of all brackets.
-pub(crate) fn has_outer_alternative(expression: &str) -> bool {
-    let mut depth = 0;
-    let mut is_in_class = false;
-    let mut letters = expression.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\\' => drop(letters.next()),
-            '[' => is_in_class = true,
-            ']' => is_in_class = false,
-            '(' if !is_in_class => depth += 1,
-            ')' if !is_in_class => depth -= 1,
-            '|' if !is_in_class && depth <= 0 => return true,
-            _ => {}
-        }
-    }
-    false
 }

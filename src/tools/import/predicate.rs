@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
-use crate::pattern::{Pattern, has_outer_alternative, literal_beginning};
+use weir_config::{has_outer_alternative, literal_beginning};
+
+use crate::pattern::Pattern;
 
 /// The part of a request that is tested.
 #[derive(Clone, Debug, PartialEq, Eq)]

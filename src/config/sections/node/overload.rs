@@ -13,7 +13,8 @@ section! {
         /// Maximum client connections, over all listeners and workers.
         connections_max: Option<u32>, in 1..=100_000_000;
         /// Maximum memory of the process. The limit of its cgroup (a container, a systemd unit)
-        /// always applies as well.
+        /// always applies as well. Within the last sixteenth of either limit, or its last 12 MiB,
+        /// weir aborts the requests and connections of the clients that hold the most memory.
         memory_max: Option<Bytes>, in 32 * MIB..=i64::MAX as u64;
         /// Maximum percentage of time in which a task in the cgroup waits for memory, as the kernel
         /// reports it (PSI).

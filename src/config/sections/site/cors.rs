@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::route::{HostPattern, RouteConfig, host_pattern};
+use super::SiteConfig;
+use super::route::{HeaderCondition, HeaderTest, HostPattern, RouteConfig, host_pattern};
 use crate::reader::fields::{DAY, MINUTE};
 use crate::reader::macros::{section, texts};
 use crate::reader::problem::Reader;
@@ -180,4 +181,38 @@ pub(super) fn check_route(route: &RouteConfig, keys: &Value<'_>, reader: &mut Re
         let what = "preflights of cors do not match this route";
         reader.warning(methods.place, what, "add \"OPTIONS\"");
     }
+}
+
+/// Warns about the `written` routes of a site that have `cors` and require a header. A preflight
+/// only announces such a header, so the site or another route must respond to it.
+pub(super) fn check_preflights(site: &SiteConfig, written: &[Value<'_>], reader: &mut Reader<'_>) {
+    let has_cors = |route: &RouteConfig| matches!(route.cors, Some(Switch::On(_)));
+    let has_route_for_preflights = site.routes.iter().any(|route| {
+        let is_for_options = route.methods.iter().any(|method| &**method == "OPTIONS");
+        has_cors(route) && is_for_options && route.headers.iter().all(admits_preflight)
+    });
+    if has_route_for_preflights {
+        return;
+    }
+    for (route, keys) in site.routes.iter().rev().zip(written.iter().rev()) {
+        if has_cors(route)
+            && route.cors != site.cors
+            && !route.headers.iter().all(admits_preflight)
+            && let Some(headers) = keys.get("header")
+        {
+            let what = "preflights of cors do not match this route: they lack the header";
+            let fix = "add a route with method = \"OPTIONS\" and the same cors, or move cors to \
+                       the site";
+            reader.warning(headers.place, what, fix);
+        }
+    }
+}
+
+/// Reports whether the preflight of a browser can pass a condition.
+fn admits_preflight(condition: &HeaderCondition) -> bool {
+    const SENT: [&str; 4] = ["host", "origin", "referer", "user-agent"];
+    let name = condition.name.to_ascii_lowercase();
+    condition.test == HeaderTest::Present(false)
+        || SENT.contains(&&*name)
+        || name.starts_with("access-control-request-")
 }

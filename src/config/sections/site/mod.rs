@@ -35,6 +35,7 @@ use crate::reader::references::{GroupRef, ListenerRef};
 use crate::reader::switch::Switch;
 use crate::reader::text::site_name;
 use crate::reader::value::Value;
+use crate::validate::bypassed_routes;
 use access_log::SiteAccessLog;
 use authentication::Authentication;
 use certificate::SiteCertificate;
@@ -247,6 +248,9 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         defaults.complete(site, keys, reader);
         response::check_inherited(&site.response, keys, reader);
     }
+    let written = keys.get("route").map_or(&[][..], Value::items);
+    bypassed_routes::check(site, written, reader);
+    cors::check_preflights(site, written, reader);
 }
 
 impl Config {

@@ -162,3 +162,70 @@ fn server_name_needs_tls() {
         "{found:?}"
     );
 }
+
+/// Returns the warnings about a site with these keys, behind these routes of the defaults.
+fn route_warnings(defaults: &str, keys: &str) -> String {
+    let config = sound(&format!(
+        "[site_defaults]\nroute = [{defaults}]\n\
+         [[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n\
+         [[site]]\nbackends = '10.0.0.1:80'\n{keys}"
+    ));
+    config
+        .warnings
+        .iter()
+        .map(|warning| &*warning.what)
+        .collect()
+}
+
+#[test]
+fn earlier_route_that_opens_a_restricted_one_causes_a_warning() {
+    let admin = "{ path_prefix = '/admin/', allow = '10.0.0.0/8' }";
+    for (earlier, as_default, as_own) in [
+        ("path_regex = '[.]json$'", true, true),
+        ("method = 'GET'", true, true),
+        ("path_regex = '^/static/|[.]css$'", true, true),
+        ("path = '/admin/login'", true, false),
+        ("path_regex = '^/static/.*[.](js|css)$'", false, false),
+        (
+            "path_regex = 'json$', not = { path_prefix = '/admin/' }",
+            false,
+            false,
+        ),
+        (
+            "path_regex = 'json$', return = { status = 410 }",
+            false,
+            false,
+        ),
+        ("client_address = '192.0.2.1'", false, false),
+    ] {
+        let of_default = route_warnings(&format!("{{ {earlier} }}"), &format!("route = [{admin}]"));
+        assert_eq!(of_default.contains("bypassed"), as_default, "{earlier}");
+        let of_own = route_warnings("", &format!("route = [{{ {earlier} }}, {admin}]"));
+        assert_eq!(of_own.contains("bypassed"), as_own, "{earlier}");
+    }
+}
+
+#[test]
+fn replaced_path_that_opens_a_restricted_route_causes_a_warning() {
+    let of_site = |prefix| {
+        let keys = format!(
+            "request.replace_path = {{ prefix = '{prefix}' }}\n\
+             route = [{{ path_prefix = '/app/admin', allow = '10.0.0.0/8' }}]"
+        );
+        route_warnings("", &keys)
+    };
+    assert!(of_site("/app").contains(" /appadmin "));
+    assert_eq!(of_site("/app/"), "");
+    let routes = "route = [{ path_prefix = '/admin', return = { status = 403 } }, \
+                  { path_prefix = '/v1/', request.replace_path = { prefix = '/v1/' } }]";
+    assert!(route_warnings("", routes).contains(" /v1/admin "));
+}
+
+#[test]
+fn route_with_cors_that_preflights_miss_for_a_header_causes_a_warning() {
+    let cors = "cors = { origins = '*' }";
+    let beta = format!("{{ header = {{ name = 'x-beta', value = 'yes' }}, {cors} }}");
+    assert!(route_warnings("", &format!("route = [{beta}]")).contains("preflights"));
+    let fixed = format!("route = [{beta}, {{ method = 'OPTIONS', {cors} }}]");
+    assert_eq!(route_warnings("", &fixed), "");
+}

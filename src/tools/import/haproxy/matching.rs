@@ -4,8 +4,10 @@
 //! query. A literal path becomes `path` or `path_prefix`, which weir compares decoded; the report
 //! lists that. Everything else becomes an expression on the raw bytes that means the same.
 
+use weir_config::has_outer_alternative;
+
 use super::fetch::{Conversion, Fetch, LetterCase, Sample};
-use crate::pattern::{Pattern, escape, has_outer_alternative};
+use crate::pattern::{Pattern, escape};
 use crate::predicate::{Attribute, Predicate, RawPart};
 use crate::report::{DirectiveId, ImportReport};
 

@@ -1,11 +1,13 @@
 //! Actions that change the path: `set-path`, `replace-path` and their relatives.
 
+use weir_config::{has_outer_alternative, literal_beginning};
+
 use super::acl::AclReader;
 use super::format;
 use super::matching::{DECODED_PATH, is_normal};
 use crate::directive::OldDirective;
 use crate::keys::{self, CLOSED, has_only};
-use crate::pattern::{Pattern, has_outer_alternative, literal_beginning};
+use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate, RawPart};
 use crate::routes::{NewPath, ProxyRule, RuleEffect};
 

@@ -2,8 +2,10 @@
 
 use std::rc::Rc;
 
+use weir_config::literal_beginning;
+
 use crate::keys::without_variables;
-use crate::pattern::{Pattern, literal_beginning};
+use crate::pattern::Pattern;
 use crate::predicate::Predicate;
 
 /// A variable of nginx whose value comes from the request.
