@@ -409,3 +409,20 @@ pub(crate) fn has_group(text: &str) -> bool {
     let mut parts = text.split('$').skip(1);
     parts.any(|part| part.starts_with(|first: char| first.is_ascii_digit()))
 }
+
+/// Extends the retries of a group to all methods, provided that its conditions are no wider than
+/// those of the old proxy (`is_exact`).
+pub(crate) fn retry_all_methods(
+    keys: &mut TomlKeys,
+    is_exact: bool,
+    from: DirectiveId,
+    report: &ImportReport,
+) {
+    if is_exact {
+        keys.push_text(Key::RetryOn, "non-idempotent", from);
+    } else {
+        let text = "weir retries only idempotent requests here; with \"non-idempotent\" in \
+                    retry.on it would repeat a POST in more cases than before";
+        report.different(from, text);
+    }
+}

@@ -12,6 +12,7 @@ mod keys;
 mod log;
 mod model;
 mod nginx;
+mod overlap;
 mod pattern;
 mod predicate;
 mod repair;
@@ -56,13 +57,14 @@ impl Imported {
             texts.push((path.clone(), text));
         }
         let report = ImportReport::default();
-        let translation = match &texts[..] {
+        let mut translation = match &texts[..] {
             [(_, text), ..] if is_of_haproxy(text) => {
                 haproxy::translate(&texts, environment, &report)
             }
             [(path, text)] => nginx::translate(path, text, environment, &report),
             _ => Err("name only the main file of nginx, which includes the others".to_owned()),
         }?;
+        overlap::add_placeholders(&mut translation.frontends, &report);
         let mut sections = sites::sections(&translation, &report);
         let config = repair::repair(&mut sections, &report);
         report.settle_parts();

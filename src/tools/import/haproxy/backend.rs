@@ -55,7 +55,7 @@ pub(super) fn group(
         }
         backends.push(TomlSection::new(SectionKind::Backend, own, line.id));
     }
-    let keys = of_first.map(|of_servers| group_keys(proxy, &of_servers, is_tcp));
+    let keys = of_first.map(|of_servers| group_keys(file, proxy, &of_servers, is_tcp));
     (keys.unwrap_or_default(), backends)
 }
 
@@ -66,11 +66,19 @@ fn transport(keys: &TomlKeys) -> Vec<&TomlKey> {
         .collect()
 }
 
-fn group_keys(proxy: &ProxySection<'_>, of_servers: &TomlKeys, is_tcp: bool) -> TomlKeys {
+fn group_keys(
+    file: &HaproxyFile<'_>,
+    proxy: &ProxySection<'_>,
+    of_servers: &TomlKeys,
+    is_tcp: bool,
+) -> TomlKeys {
     let mut keys = TomlKeys::default();
     keys.set_text(Key::Policy, "round_robin", proxy.section.id);
     policy(proxy, &mut keys);
     traffic(proxy, is_tcp, &mut keys);
+    if !is_tcp {
+        retry_conditions(file, proxy, &mut keys);
+    }
     stickiness(proxy, is_tcp, &mut keys);
     keys.extend(of_servers);
     if !keys.has(Key::Check) {
@@ -166,29 +174,50 @@ fn traffic(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
     http_traffic(proxy, keys);
 }
 
-fn http_traffic(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
-    if let Some(line) = proxy.setting(&["retry-on"]) {
-        for case in line.rest(1) {
-            let conditions: &[&str] = match &**case {
-                "none" | "conn-failure" => &["connect-failure"],
-                "empty-response" | "response-timeout" | "junk-response" | "0rtt-rejected" => {
-                    &["reset"]
-                }
-                "all-retryable-errors" => &["connect-failure", "reset", "500", "gateway-error"],
-                status => &[status],
-            };
-            for condition in conditions {
-                keys.push_text(Key::RetryOn, condition, line.id);
+/// Translates `retry-on`, which applies to all methods. If weir would repeat a request in more
+/// cases than HAProxy, it repeats only idempotent ones.
+fn retry_conditions(file: &HaproxyFile<'_>, proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
+    const EXCEPTIONS: [&str; 2] = ["http-request:disable-l7-retry", "http-request:set-retries"];
+    let Some(line) = proxy.setting(&["retry-on"]) else {
+        return;
+    };
+    let mut conditions = Vec::new();
+    for case in line.rest(1) {
+        match &**case {
+            // weir sends no early data.
+            "none" | "conn-failure" | "0rtt-rejected" => conditions.push("connect-failure"),
+            "empty-response" | "response-timeout" | "junk-response" => conditions.push("reset"),
+            "all-retryable-errors" => {
+                conditions.extend(["connect-failure", "reset", "500", "gateway-error"]);
             }
-        }
-        if line
-            .rest(1)
-            .iter()
-            .any(|case| case != "none" && case != "conn-failure")
-        {
-            keys.push_text(Key::RetryOn, "non-idempotent", line.id);
+            status => conditions.push(status),
         }
     }
+    for condition in &conditions {
+        keys.push_text(Key::RetryOn, condition, line.id);
+    }
+    if conditions
+        .iter()
+        .all(|condition| *condition == "connect-failure")
+    {
+        return;
+    }
+    // The rules of a frontend may apply to the requests of any backend.
+    let has_exceptions = file.has(&EXCEPTIONS) && {
+        let frontends = file
+            .proxies
+            .iter()
+            .filter(|other| other.section.name() != "backend");
+        frontends
+            .chain([proxy])
+            .any(|other| !other.all(&EXCEPTIONS).is_empty())
+    };
+    let retries_resets = line.has("empty-response") || line.has("all-retryable-errors");
+    let is_exact = !has_exceptions && (retries_resets || !conditions.contains(&"reset"));
+    keys::retry_all_methods(keys, is_exact, line.id, proxy.report);
+}
+
+fn http_traffic(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
     match proxy.setting(&["http-reuse"]) {
         Some(line) if line.has("safe") => keys.set_text(Key::Reuse, "safe", line.id),
         Some(line) if line.has("never") => keys.set(Key::IdleConnectionsMax, 0, line.id),

@@ -314,7 +314,11 @@ fn listen_address(text: &str) -> Option<(String, u16)> {
     let ip: IpAddr = match host {
         "*" => [0, 0, 0, 0].into(),
         "localhost" => [127, 0, 0, 1].into(),
-        host => host.trim_matches(['[', ']']).parse().ok()?,
+        host => match host.trim_matches(['[', ']']).parse() {
+            Ok(ip) => ip,
+            // weir rejects a host name later, when its clients have got their placeholder.
+            Err(_) => return Some((format!("{host}:{port}"), port)),
+        },
     };
     Some((SocketAddr::new(ip, port).to_string(), port))
 }

@@ -197,10 +197,16 @@ fn retries(settings: &PassSettings<'_, '_>, keys: &mut TomlKeys) {
                 keys.push_text(Key::RetryOn, "connect-failure", cases.id);
                 keys.push_text(Key::RetryOn, "reset", cases.id);
             }
-            ("non_idempotent", _) => keys.push_text(Key::RetryOn, "non-idempotent", cases.id),
+            ("non_idempotent", _) => {}
             (_, Some(status)) => keys.push_text(Key::RetryOn, status, cases.id),
             _ => report.different(cases.id, format!("weir does not retry for {case}")),
         }
+    }
+    if cases.has("non_idempotent") {
+        // weir retries resets for `timeout` too, and if there is no other condition.
+        let has_status = cases.rest(1).iter().any(|case| case.starts_with("http_"));
+        let is_exact = cases.has("error") || has_status && !cases.has("timeout");
+        keys::retry_all_methods(keys, is_exact, cases.id, report);
     }
 }
 

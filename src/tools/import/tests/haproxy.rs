@@ -525,3 +525,31 @@ fn condition_that_never_matches_in_haproxy_admits_nobody() {
     let rules = r"http-request deny unless { hdr(x-ok),lower -m reg ^y\S[a-zA-Z]$ }";
     Case::of(&with_rules(rules)).expect("/ x-ok:YES => a\n/ x-ok:no => 403");
 }
+
+#[test]
+fn post_is_repeated_only_where_haproxy_repeats_it() {
+    let exception = "http-request disable-l7-retry if METH_POST";
+    for (cases, in_frontend, in_backend, is_repeated) in [
+        ("all-retryable-errors", "", "", true),
+        ("503", "", "", true),
+        ("conn-failure 0rtt-rejected", "", "", false),
+        ("response-timeout 503", "", "", false),
+        ("all-retryable-errors", exception, "", false),
+        ("all-retryable-errors", "", exception, false),
+    ] {
+        let case = Case::of(&format!(
+            "defaults\n mode http\nfrontend web\n bind :80\n {in_frontend}\n default_backend app\n\
+             backend app\n retry-on {cases}\n {in_backend}\n server a 10.0.0.1:80\n"
+        ));
+        assert_eq!(case.repeats_posts(), is_repeated, "{}", case.all());
+    }
+}
+
+#[test]
+fn clients_of_an_address_that_is_left_out_do_not_reach_the_frontend_on_all_addresses() {
+    let case = Case::of(
+        "defaults\n mode http\nlisten app\n bind :80\n server a 10.0.0.1:80\n\
+         frontend public\n bind 192.0.2.1:80\n http-request deny\n",
+    );
+    case.expect("/ => 503");
+}

@@ -144,6 +144,14 @@ impl Case {
         }
     }
 
+    fn repeats_posts(&self) -> bool {
+        let config = self.imported.config.as_ref().unwrap();
+        config
+            .groups
+            .iter()
+            .any(|group| group.retry.retries_non_idempotent())
+    }
+
     fn all(&self) -> String {
         format!("{}\n{}", self.imported.text(), self.imported.report)
     }

@@ -577,3 +577,34 @@ fn group_that_a_map_may_overwrite_is_reported() {
     assert!(is_reported("$nested"));
     assert!(!is_reported("$root"));
 }
+
+#[test]
+fn clients_of_an_address_that_is_left_out_do_not_reach_the_server_on_all_addresses() {
+    for (address, others) in [
+        ("127.0.0.2", "app"),
+        ("192.0.2.1", "503"),
+        ("a.test", "503"),
+    ] {
+        let case = Case::of(&format!(
+            "server {{ listen 80; location / {{ proxy_pass http://app; }} }}
+            server {{ listen {address}:80; location /admin {{ deny all; }} }}"
+        ));
+        case.expect(&format!("/admin from=127.0.0.1 => 503\n/admin => {others}"));
+    }
+}
+
+#[test]
+fn post_is_repeated_only_where_nginx_repeats_it() {
+    for (cases, is_repeated) in [
+        ("error timeout", true),
+        ("http_503", true),
+        ("timeout http_503", false),
+        ("invalid_header", false),
+    ] {
+        let case = Case::of(&format!(
+            "server {{ location / {{ proxy_next_upstream {cases} non_idempotent;
+                proxy_pass http://app; }} }}"
+        ));
+        assert_eq!(case.repeats_posts(), is_repeated, "{cases}");
+    }
+}
