@@ -98,6 +98,7 @@ fn handover_ends_after_its_window_and_is_refused_if_no_key_moves() {
         ["502", "503"].contains(&world.owner("x").as_str())
     });
     assert_eq!(world.owner("z"), "old");
+    api.delete("/v1/shards/s/handover").refused(404);
     // Replacing the rule removes the handover.
     let rule = json!({"key": {"header": "x-key"}, "map": [{"key": ["x"], "group": "old"}]});
     api.put("/v1/shards/s", rule).expect(200);
@@ -185,8 +186,11 @@ fn one_entry_of_a_map_is_handed_over_and_removed_by_its_key() {
     let refused = ctl.refused("shard map remove s z");
     assert!(refused.contains("no entry for \"z\""), "{refused}");
     let aborted = ctl.run("shard abort s --wait");
-    assert_eq!(aborted, "shards/s has its previous placement, epoch 4\n");
-    assert!(ctl.run("shard map show s z").ends_with("group = \"old\"\n"));
+    assert_eq!(
+        aborted,
+        "shards/s has aborted its handover, epoch 4\n  x: new -> old\n"
+    );
+    assert_eq!([world.owner("x"), world.owner("z")], ["old", "404"]);
     // A key may have any characters.
     let api = world.proxy.api();
     let target = "/v1/shards/s/map/a%2Fb%20%C3%A4?wait=node";

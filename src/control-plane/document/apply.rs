@@ -15,7 +15,7 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, parts_of};
-use super::{handover, map_entries, secrets, unnamed};
+use super::{handover, kept_entries, map_entries, secrets, unnamed};
 
 /// A change to one object, or to all objects of a merged file.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +42,7 @@ pub enum Operation {
         /// Position among its siblings; by default its current one, or the end.
         place: Option<SiblingPosition>,
     },
-    /// Aborts the handover of a shard rule and restores its former placement.
+    /// Aborts the handover of a shard rule and returns its keys to their previous groups.
     AbortHandover { path: ObjectPath },
     /// Leads one key of a shard rule's map to another destination.
     SetMapEntry {
@@ -101,7 +101,7 @@ impl fmt::Display for OperationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             OperationError::Absent(path) => write!(f, "{path} does not exist"),
-            OperationError::NoHandover(path) => write!(f, "{path} has no handover"),
+            OperationError::NoHandover(path) => write!(f, "{path} has no running handover"),
             OperationError::NoMapEntry(path, key) => write!(f, "{path} has no entry for {key:?}"),
             OperationError::Shape(mistake) => write!(f, "{mistake}"),
             OperationError::NotForTrial(mistakes) => {
@@ -117,6 +117,7 @@ impl std::error::Error for OperationError {}
 pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, OperationError> {
     let mut next = document.clone();
     for op in ops {
+        let old = next.entries.get(op.path()).cloned();
         match op {
             Operation::Delete { path } => delete(&mut next, path)?,
             Operation::Merge { file, prune } => {
@@ -136,6 +137,11 @@ pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, 
                 destination,
             } => map_entries::set_map_entry(&mut next, path, key, destination.as_ref())?,
             Operation::EndTrial { id, end } => next = next.with_trial_ended(*id, end)?,
+        }
+        if let (ObjectPath::Shard(_), Some(old)) = (op.path(), old)
+            && let Some(rule) = next.entries.get_mut(op.path())
+        {
+            *rule = Arc::new(kept_entries::after_operation(op, rule, &old));
         }
         if *op.path() == ObjectPath::Settings {
             next = with_seed_of(next, document, op)?;

@@ -4,30 +4,27 @@
 //! document then stores a section with this duration, the start and the former placement. So all
 //! nodes that share the document use the former groups as second choice until the same moment, even
 //! after a restart.
+//!
+//! The two mappings differ only in the keys for which a handover was requested. Every other change
+//! is made in both, or ends the handover if the previous mapping cannot express it. So no other key
+//! gets a second choice, and an abort moves no other key.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
 use weir_base::date::{time_of, time_text};
 
-use super::shared_map::{MAP_KEY, SharedMap};
-use super::{
-    Document, Entry, Family, ObjectPath, Operation, OperationError, Section, map_entries,
-    moved_keys,
-};
+use super::map_entries::{Destinations, KeyMapping};
+use super::{Document, Entry, Family, ObjectPath, Operation, OperationError, Section};
 
 /// The key of a shard rule that holds its handover.
 pub const HANDOVER_KEY: &str = "handover";
 
-/// Settings of a shard rule that decide which group gets a request.
-const PLACING: [&str; 7] = [
-    "default", "hash", "key", "map", "modulo", "prefix", "ranges",
-];
-
-/// Returns the document with the former placement recorded in every rule that starts a
-/// handover: its placement differs from `before`, and `handover` is set. `ops` have made
-/// the change, and `now` (since 1970) is the start.
+/// Returns the document with the previous mapping recorded in every rule that starts a handover.
+/// Other rules that differ from `before` lose a handover that has ended or has no keys left. `ops`
+/// have made the change, and `now` is the time since 1970.
 #[must_use]
 pub(super) fn with_handovers_since(
     mut document: Document,
@@ -35,154 +32,241 @@ pub(super) fn with_handovers_since(
     ops: &[Operation],
     now: Duration,
 ) -> Document {
-    let mut noted = Vec::new();
-    for (path, old, entry) in document.differences_from(before) {
-        let (ObjectPath::Shard(_), Some(old), Some(entry)) = (path, old, entry) else {
+    let mut updated = Vec::new();
+    for (path, old, new) in document.differences_from(before) {
+        let (ObjectPath::Shard(_), Some(old), Some(new)) = (path, old, new) else {
             continue;
         };
-        let Some(window) = entry
-            .value
-            .get(HANDOVER_KEY)
-            .filter(|window| window.is_string())
-        else {
-            continue;
-        };
-        let keys = map_keys_set_by(ops, path);
-        let mut former_map = None;
-        let handover = if placing(&old.value) != placing(&entry.value) {
-            let mut section;
-            (section, former_map) =
-                running_placing(old, &keys, now).unwrap_or_else(|| (placing(&old.value), None));
-            section.insert("window".to_owned(), window.clone());
-            section.insert("since".to_owned(), time_text(now).into());
-            Some(section.into())
-        } else if keys.is_empty() {
-            continue;
+        let rule = if let Some(window @ Value::String(_)) = new.value.get(HANDOVER_KEY) {
+            let sets_entries = ops
+                .iter()
+                .any(|op| matches!(op, Operation::SetMapEntry { .. }) && op.path() == path);
+            started(old, new, window, sets_entries, now)
+        } else if has_ended(new, now) || has_no_keys(new) {
+            without_handover(new)
         } else {
-            // The request is repeated, or the key has this destination anyway.
-            old.value.get(HANDOVER_KEY).cloned()
+            continue;
         };
-        let mut value = entry.value.clone();
-        match handover {
-            Some(section) => value.insert(HANDOVER_KEY.to_owned(), section),
-            None => value.remove(HANDOVER_KEY),
-        };
-        let maps = entry.maps.iter().chain(&old.maps).chain(&former_map);
-        let entry = Entry::at(path, entry.order, value, maps);
-        noted.push((path.clone(), Arc::new(entry)));
+        updated.push((path.clone(), Arc::new(rule)));
     }
-    document.insert_entries(noted);
+    document.insert_entries(updated);
     document
 }
 
-/// Returns the document without the handovers that have ended and whose hash has a group that was
-/// removed since `before`. Each round of rebalancing leaves one, which must not protect the group.
+/// Returns `new` with a handover from `old`. Keys that are set one by one join a running handover.
+fn started(old: &Entry, new: &Entry, window: &Value, sets_entries: bool, now: Duration) -> Entry {
+    let mut previous = KeyMapping::current(old);
+    let current = KeyMapping::current(new);
+    if previous == current {
+        // Setting an entry may be repeated. Validation rejects any other window without a move.
+        return if sets_entries {
+            carried_over(old, new)
+        } else {
+            new.clone()
+        };
+    }
+    if sets_entries
+        && !has_ended(old, now)
+        && previous.without_entries() == current.without_entries()
+        && let Some(running) = KeyMapping::previous(old)
+        && let Some(joined) = with_entries(running, &previous, &previous.changes_since(&current))
+    {
+        previous = joined;
+    }
+    let time = Section::from_iter([
+        ("window".to_owned(), window.clone()),
+        ("since".to_owned(), time_text(now).into()),
+    ]);
+    previous.into_handover(new, time)
+}
+
+/// Returns `new` with the handover of `old`, without the keys that the change between them moves.
+pub(super) fn carried_over(old: &Entry, new: &Entry) -> Entry {
+    let (Some(handover), Some(previous)) = (section(old), KeyMapping::previous(old)) else {
+        return without_handover(new);
+    };
+    let before = KeyMapping::current(old);
+    let after = KeyMapping::current(new);
+    if before == after {
+        let mut value = new.value.clone();
+        value.insert(HANDOVER_KEY.to_owned(), handover.clone().into());
+        return Entry::rule(new.order, value, &old.maps);
+    }
+    let followed = with_same_entry_changes(&previous, &before, &after)
+        .or_else(|| with_handed_over_entries(&previous, &before, &after));
+    match followed {
+        Some(previous) => previous.into_handover(new, handover.clone()),
+        None => without_handover(new),
+    }
+}
+
+/// Repeats a change in the `previous` mapping, if the change affects only entries.
+fn with_same_entry_changes(
+    previous: &KeyMapping,
+    before: &KeyMapping,
+    after: &KeyMapping,
+) -> Option<KeyMapping> {
+    if before.without_entries() != after.without_entries() {
+        return None;
+    }
+    let mut changes = after.changes_since(before);
+    if previous.without_entries() != after.without_entries() {
+        // Without an entry, a key would become part of the handover of the whole rule.
+        for removed in changes.values_mut().filter(|entry| entry.is_none()) {
+            *removed = Some(after.default_destination()?);
+        }
+    }
+    with_entries(previous.clone(), after, &changes)
+}
+
+/// Derives the previous mapping from the one `after` a change, if only single keys are handed over.
+fn with_handed_over_entries(
+    previous: &KeyMapping,
+    before: &KeyMapping,
+    after: &KeyMapping,
+) -> Option<KeyMapping> {
+    if previous.without_entries() != before.without_entries() {
+        return None;
+    }
+    let moved = after.changes_since(before);
+    let mut handed_over = Destinations::new();
+    for (key, destination) in previous.changes_since(before) {
+        let destination = destination.or_else(|| previous.default_destination());
+        if destination.is_some() && !moved.contains_key(&key) {
+            handed_over.insert(key, destination);
+        }
+    }
+    if handed_over.is_empty() {
+        return None;
+    }
+    with_entries(after.clone(), previous, &handed_over)
+}
+
+/// Returns `mapping` with these entries of `origin`; `None` if it cannot express them.
+fn with_entries(
+    mut mapping: KeyMapping,
+    origin: &KeyMapping,
+    entries: &Destinations,
+) -> Option<KeyMapping> {
+    if mapping.sources() != origin.sources() || !mapping.has_room_for(entries) {
+        return None;
+    }
+    mapping.set(entries);
+    (!mapping.is_empty_map()).then_some(mapping)
+}
+
+/// Returns the document without the handovers that refer to a group or rule that was removed since
+/// `before`. Those that run at `now` stay and prevent the removal, unless their rule changes too.
 #[must_use]
 pub(super) fn without_obsolete(
     mut document: Document,
     before: &Document,
     now: Duration,
 ) -> Document {
-    let differences = document.differences_from(before);
-    let removed: Vec<&str> = differences
+    let removed: BTreeSet<Arc<str>> = document
+        .differences_from(before)
         .filter_map(|difference| match difference {
-            (ObjectPath::Group(name), _, None) => Some(&**name),
+            (ObjectPath::Group(name) | ObjectPath::Shard(name), _, None) => Some(Arc::clone(name)),
             _ => None,
         })
         .collect();
     if removed.is_empty() {
         return document;
     }
-    let mut cleaned = Vec::new();
-    for (path, entry) in document.entries_of(&Family::Shards) {
-        if let Some(Value::Object(handover)) = entry.value.get(HANDOVER_KEY)
-            && end_of(handover).is_some_and(|end| end <= now)
-            && moved_keys::groups(handover).any(|group| removed.contains(&group))
-        {
-            let mut value = entry.value.clone();
-            value.remove(HANDOVER_KEY);
-            let entry = Entry::at(path, entry.order, value, &entry.maps);
-            cleaned.push((path.clone(), Arc::new(entry)));
-        }
-    }
+    let cleaned = document
+        .entries_of(&Family::Shards)
+        .filter(|(path, rule)| has_ended(rule, now) || before.value(path) != Some(&rule.value))
+        .filter(|(_, rule)| refers_to(rule, &removed))
+        .map(|(path, rule)| (path.clone(), Arc::new(without_handover(rule))))
+        .collect();
     document.insert_entries(cleaned);
     document
 }
 
-/// Returns the end of a handover, as time since 1970.
-fn end_of(handover: &Section) -> Option<Duration> {
+/// Reports whether the handover of a rule has one of these names, except in unchanged entries.
+fn refers_to(rule: &Entry, names: &BTreeSet<Arc<str>>) -> bool {
+    let Some(previous) = KeyMapping::previous(rule) else {
+        return false;
+    };
+    let entries = previous.changes_since(&KeyMapping::current(rule));
+    let mut destinations = entries.into_values().flatten();
+    mentions(&previous.without_entries().into(), names)
+        || destinations.any(|destination| mentions(&destination.into(), names))
+}
+
+fn mentions(value: &Value, names: &BTreeSet<Arc<str>>) -> bool {
+    match value {
+        Value::String(name) => names.contains(name.as_str()),
+        Value::Array(items) => items.iter().any(|item| mentions(item, names)),
+        Value::Object(section) => section.values().any(|item| mentions(item, names)),
+        _ => false,
+    }
+}
+
+fn without_handover(rule: &Entry) -> Entry {
+    let mut value = rule.value.clone();
+    value.remove(HANDOVER_KEY);
+    Entry::rule(rule.order, value, &rule.maps)
+}
+
+pub(super) fn section(rule: &Entry) -> Option<&Section> {
+    rule.value.get(HANDOVER_KEY)?.as_object()
+}
+
+/// Reports whether two versions of a rule have a handover with the same start and end.
+pub(super) fn is_same(old: &Entry, new: &Entry) -> bool {
+    period(old).is_some() && period(old) == period(new)
+}
+
+/// Returns the start and the end of the handover of a rule, as times since 1970.
+fn period(rule: &Entry) -> Option<(Duration, Duration)> {
+    let handover = section(rule)?;
     let window = weir_config::duration(handover.get("window")?.as_str()?).ok()?;
-    Some(time_of(handover.get("since")?.as_str()?)? + window)
+    let since = time_of(handover.get("since")?.as_str()?)?;
+    Some((since, since.checked_add(window)?))
 }
 
-/// Returns the keys in the map of a rule that these operations set one by one.
-fn map_keys_set_by<'o>(ops: &'o [Operation], rule: &ObjectPath) -> Vec<&'o str> {
-    let keys = ops.iter().filter_map(|op| match op {
-        Operation::SetMapEntry { path, key, .. } if path == rule => Some(&**key),
-        _ => None,
-    });
-    keys.collect()
+fn has_ended(rule: &Entry, now: Duration) -> bool {
+    period(rule).is_some_and(|(_, end)| end <= now)
 }
 
-/// Returns the former placement of a running handover, which these keys of the map now join. So
-/// the keys that were handed over before them keep their second choice.
-fn running_placing(
-    before: &Entry,
-    keys: &[&str],
+fn has_no_keys(rule: &Entry) -> bool {
+    KeyMapping::previous(rule)
+        .is_some_and(|previous| previous.is_equivalent(&KeyMapping::current(rule)))
+}
+
+/// Rejects the abort of a handover that has ended: its keys belong to their new groups for good.
+pub(super) fn check_aborts(
+    document: &Document,
+    ops: &[Operation],
     now: Duration,
-) -> Option<(Section, Option<SharedMap>)> {
-    let running = before.value.get(HANDOVER_KEY)?.as_object()?;
-    if keys.is_empty() || end_of(running)? <= now {
-        return None;
-    }
-    let mut former = placing(running);
-    if moved_keys::is_hash(running) && moved_keys::is_hash(&before.value) {
-        for key in keys {
-            moved_keys::set(&mut former, key, moved_keys::entry(&before.value, key));
+) -> Result<(), OperationError> {
+    for op in ops {
+        if let Operation::AbortHandover { path } = op
+            && document
+                .entries
+                .get(path)
+                .is_some_and(|rule| has_ended(rule, now))
+        {
+            return Err(OperationError::NoHandover(path.clone()));
         }
-        return Some((former, None));
     }
-    let mut map = before.handover_map()?.clone();
-    for key in keys {
-        let owner = before
-            .map()
-            .and_then(|present| map_entries::get(present, key));
-        map = map_entries::with_key(&map, key, owner.as_ref());
-    }
-    former.insert(MAP_KEY.to_owned(), map.fingerprint());
-    Some((former, Some(map)))
+    Ok(())
 }
 
-/// Aborts a handover and restores the former placement of the rule.
+/// Aborts a handover and returns its keys to their previous groups.
 pub(super) fn abort_handover(
     document: &mut Document,
     path: &ObjectPath,
 ) -> Result<(), OperationError> {
-    let entry = document
+    let rule = document
         .entries
-        .get(path)
+        .get_mut(path)
         .ok_or_else(|| OperationError::Absent(path.clone()))?;
-    let mut value = entry.value.clone();
-    let Some(Value::Object(before)) = value.remove(HANDOVER_KEY) else {
-        return Err(OperationError::NoHandover(path.clone()));
-    };
-    let before = placing(&before);
-    // If the handover has no `key`, the rule keeps its own.
-    value.retain(|key, _| key == "key" || !PLACING.contains(&key.as_str()));
-    value.extend(before);
-    let entry = Entry::at(path, entry.order, value, &entry.maps);
-    document.entries.insert(path.clone(), Arc::new(entry));
+    let previous =
+        KeyMapping::previous(rule).ok_or_else(|| OperationError::NoHandover(path.clone()))?;
+    *rule = Arc::new(previous.into_rule(&without_handover(rule)));
     Ok(())
-}
-
-/// Returns the settings of a rule that decide which group gets a request.
-pub(super) fn placing(value: &Section) -> Section {
-    let placing = value
-        .iter()
-        .filter(|(key, _)| PLACING.contains(&key.as_str()));
-    placing
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect()
 }
 
 #[cfg(test)]
@@ -246,7 +330,7 @@ mod tests {
         let before = first();
         let after = patch(
             &before,
-            &json!({"key": [{"host": true}, {"path": true}], "handover": "10m"}),
+            &json!({"key": [{"host": true}, {"path": true}], "default": "b", "handover": "10m"}),
             60,
         );
         let back = |document: &Document| {

@@ -16,6 +16,7 @@ mod difference;
 mod drains;
 mod file_places;
 mod handover;
+mod kept_entries;
 mod map_entries;
 mod merge;
 mod moved_keys;
@@ -47,6 +48,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::difference::{Difference, ObjectChange};
 use self::file_places::FilePlaces;
+use self::map_entries::KeyMapping;
 use self::renames::Renames;
 use self::secrets::NONCE_BYTES;
 use self::shared_map::{MAP_KEY, SharedMap, take_map, with_fingerprint};
@@ -386,6 +388,7 @@ impl Document {
     /// # Errors
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
+        handover::check_aborts(self, ops, now)?;
         let changed = renames::with_state_of(self.apply(ops)?, self).with_drains_since(self, now);
         renames::check_new_names(&changed, self)?;
         let changed = moved_keys::without_stale(changed, self);
@@ -461,13 +464,22 @@ impl Document {
 
     /// Returns the document after a reload, in which `file` replaces the earlier file `before`. The
     /// states that operators have given to backends stay, such as maintenance, unless `file` has a
-    /// new state for the backend. They follow a group that is renamed.
+    /// new state for the backend. So do the entries that they have set in shard rules. Both follow
+    /// a group that is renamed.
     #[must_use]
     pub fn reloaded(&self, before: &Document, file: &Split) -> Document {
         let mut next = merge::without_states(self);
         next.merge(file, true);
         let renames = Renames::between(self, &next);
-        next.with_states(&merge::states_since(self, before, &renames))
+        next = next.with_states(&merge::states_since(self, before, &renames));
+        next = kept_entries::with_handovers(next, self, &file.document);
+        handover::without_obsolete(next, self, Duration::MAX)
+    }
+
+    /// Returns the shard rules of `file` that list more keys here, each with those keys.
+    #[must_use]
+    pub fn entries_missing_in(&self, file: &Document) -> Vec<(ObjectPath, Vec<String>)> {
+        kept_entries::missing_in(self, file)
     }
 
     /// Returns the objects that `file` does not have, without the objects in them.
@@ -477,7 +489,7 @@ impl Document {
     }
 
     /// Returns the states that operators and external checks have given to backends since `file`
-    /// was read, and the shard keys that rebalancing has moved.
+    /// was read, and the shard keys that commands and rebalancing have moved.
     #[must_use]
     pub fn states_since(&self, file: &Document) -> BackendStates {
         merge::states_since(self, file, &Renames::default())
@@ -520,7 +532,7 @@ impl Document {
     /// `{"shard": "other"}`.
     #[must_use]
     pub fn map_entry(&self, rule: &ObjectPath, key: &str) -> Option<Section> {
-        map_entries::map_entry(self, rule, key)
+        KeyMapping::current(self.entries.get(rule)?).get(key)
     }
 
     /// Returns an object; the settings and the defaults of sites exist even if they are empty.
@@ -589,17 +601,25 @@ impl Entry {
     fn at<'m>(
         path: &ObjectPath,
         order: u32,
+        value: Section,
+        known: impl IntoIterator<Item = &'m SharedMap>,
+    ) -> Entry {
+        match path {
+            ObjectPath::Shard(_) => Entry::rule(order, value, known),
+            _ => Entry::new(order, value),
+        }
+    }
+
+    fn rule<'m>(
+        order: u32,
         mut value: Section,
         known: impl IntoIterator<Item = &'m SharedMap>,
     ) -> Entry {
-        let mut maps = Vec::new();
-        if let ObjectPath::Shard(_) = path {
-            let known: Vec<&SharedMap> = known.into_iter().collect();
-            maps.extend(take_map(&mut value, &known, None));
-            if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY) {
-                let former = take_map(handover, &known, maps.first());
-                maps.extend(former);
-            }
+        let known: Vec<&SharedMap> = known.into_iter().collect();
+        let mut maps = Vec::from_iter(take_map(&mut value, &known, None));
+        if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY) {
+            let previous = take_map(handover, &known, maps.first());
+            maps.extend(previous);
         }
         Entry { order, value, maps }
     }

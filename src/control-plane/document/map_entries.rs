@@ -1,31 +1,222 @@
-//! Single entries of the map of a shard rule. A map may have a million keys, so a client should not
-//! have to send all of them to move one. The moved keys of a hash are changed in the same way.
+//! The entries of a shard rule: those of its map, or the moved keys of its hash.
+//!
+//! An entry is the location of a tenant's data, so entries are compared and changed one by one. A
+//! map may have a million keys, and the work depends only on the entries that differ.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use weir_config::MOVED_KEYS_MAX;
 
 use super::shared_map::{MAP_KEY, SharedMap, keys_of};
-use super::{Document, Entry, ObjectError, ObjectPath, OperationError, Section, moved_keys};
+use super::{
+    Document, Entry, HANDOVER_KEY, ObjectError, ObjectPath, OperationError, Section, moved_keys,
+};
 
-pub(super) fn map_entry(document: &Document, rule: &ObjectPath, key: &str) -> Option<Section> {
-    let entry = document.entries.get(rule)?;
-    match entry.map() {
-        Some(map) => get(map, key),
-        None => moved_keys::entry(&entry.value, key),
+/// Settings of a shard rule that decide which group gets a request.
+const MAPPING_KEYS: [&str; 7] = [
+    "default", "hash", "key", "map", "modulo", "prefix", "ranges",
+];
+
+/// Keys with their destinations, such as `{"group": "g"}`; `None` for a key without an entry.
+pub(super) type Destinations = BTreeMap<String, Option<Section>>;
+
+/// The part of a rule, or of its handover, that decides which group gets a key.
+#[derive(Clone, PartialEq)]
+pub(super) struct KeyMapping {
+    settings: Section,
+    /// The map whose fingerprint is in the settings.
+    map: Option<SharedMap>,
+}
+
+impl KeyMapping {
+    pub(super) fn current(rule: &Entry) -> KeyMapping {
+        KeyMapping::new(rule, &rule.value)
+    }
+
+    /// Returns the mapping before the handover of a rule, if it has one.
+    pub(super) fn previous(rule: &Entry) -> Option<KeyMapping> {
+        let mut previous = KeyMapping::new(rule, rule.value.get(HANDOVER_KEY)?.as_object()?);
+        if let Some(source) = rule.value.get("key") {
+            previous
+                .settings
+                .entry("key")
+                .or_insert_with(|| source.clone());
+        }
+        Some(previous)
+    }
+
+    fn new(rule: &Entry, section: &Section) -> KeyMapping {
+        let settings = MAPPING_KEYS
+            .into_iter()
+            .filter_map(|key| Some((key.to_owned(), section.get(key)?.clone())))
+            .collect();
+        let map = rule.map_in(section).cloned();
+        KeyMapping { settings, map }
+    }
+
+    /// Returns `rule` with this mapping.
+    pub(super) fn into_rule(self, rule: &Entry) -> Entry {
+        let mut value = rule.value.clone();
+        value.retain(|key, _| !MAPPING_KEYS.contains(&key.as_str()));
+        value.extend(self.settings);
+        Entry::rule(rule.order, value, rule.maps.iter().chain(&self.map))
+    }
+
+    /// Returns `rule` with this as its previous mapping, for the time of `handover`.
+    pub(super) fn into_handover(self, rule: &Entry, mut handover: Section) -> Entry {
+        handover.retain(|key, _| !MAPPING_KEYS.contains(&key.as_str()));
+        handover.extend(self.settings);
+        let mut value = rule.value.clone();
+        value.insert(HANDOVER_KEY.to_owned(), handover.into());
+        Entry::rule(rule.order, value, rule.maps.iter().chain(&self.map))
+    }
+
+    /// Reports whether the function is a map or a hash. The others have no entries for single keys.
+    pub(super) fn takes_entries(&self) -> bool {
+        self.map.is_some() || moved_keys::is_hash(&self.settings)
+    }
+
+    /// Reports whether the function is able to list these keys as well.
+    pub(super) fn has_room_for(&self, destinations: &Destinations) -> bool {
+        let mut listed = destinations.values().flatten();
+        if self.map.is_some() {
+            return listed.all(|destination| !moved_keys::is_automatic(destination));
+        }
+        let mut settings = self.settings.clone();
+        moved_keys::set(&mut settings, destinations);
+        self.takes_entries()
+            && moved_keys::entries(&settings).len() <= MOVED_KEYS_MAX
+            && listed.all(|destination| destination.contains_key("group"))
+    }
+
+    /// Reports whether both are maps, both are hashes, or neither takes entries.
+    pub(super) fn has_function_of(&self, other: &KeyMapping) -> bool {
+        self.map.is_some() == other.map.is_some() && self.takes_entries() == other.takes_entries()
+    }
+
+    pub(super) fn is_empty_map(&self) -> bool {
+        self.map.as_ref().is_some_and(|map| map.len() == 0)
+    }
+
+    /// Returns the places in a request from which the key is taken.
+    pub(super) fn sources(&self) -> &[Value] {
+        self.settings.get("key").map_or(&[], moved_keys::as_list)
+    }
+
+    /// Returns the destination of the keys that a map does not list.
+    pub(super) fn default_destination(&self) -> Option<Section> {
+        self.map.as_ref()?;
+        Some(match self.settings.get("default")? {
+            Value::Object(destination) => destination.clone(),
+            group => Section::from_iter([("group".to_owned(), group.clone())]),
+        })
+    }
+
+    /// Returns the settings that place the keys without an entry.
+    pub(super) fn without_entries(&self) -> Section {
+        let mut settings = self.settings.clone();
+        if self.map.is_some() {
+            settings.remove(MAP_KEY);
+        }
+        moved_keys::replace(&mut settings, Vec::new());
+        settings
+    }
+
+    /// Reports whether the mappings differ at most in the order and grouping of their entries.
+    pub(super) fn is_equivalent(&self, other: &KeyMapping) -> bool {
+        self.without_entries() == other.without_entries() && self.changes_since(other).is_empty()
+    }
+
+    /// Returns the destination in the entry of a key.
+    pub(super) fn get(&self, key: &str) -> Option<Section> {
+        match &self.map {
+            Some(map) => destination(&map.entry(map.position(key)?)),
+            None => {
+                let mut entries = moved_keys::entries(&self.settings).iter();
+                destination(entries.find(|entry| entry["key"] == key)?)
+            }
+        }
+    }
+
+    /// Adds, replaces and removes entries.
+    pub(super) fn set(&mut self, destinations: &Destinations) {
+        if destinations.is_empty() {
+            return;
+        }
+        match &mut self.map {
+            Some(map) => {
+                *map = with_destinations(map, destinations);
+                self.settings.insert(MAP_KEY.to_owned(), map.fingerprint());
+            }
+            None => moved_keys::set(&mut self.settings, destinations),
+        }
+    }
+
+    /// Returns the keys whose entries differ from `before`, with their destinations here.
+    pub(super) fn changes_since(&self, before: &KeyMapping) -> Destinations {
+        let mut changes = self.entries_not_in(before);
+        for (key, previous) in before.entries_not_in(self) {
+            if changes.get(&key) == Some(&previous) {
+                changes.remove(&key);
+            } else {
+                changes.entry(key).or_default();
+            }
+        }
+        let parsed = |text: Arc<str>| serde_json::from_str(&text).ok();
+        let changes = changes.into_iter();
+        changes
+            .map(|(key, text)| (key, text.and_then(parsed)))
+            .collect()
+    }
+
+    /// Returns at least the keys whose entries `other` does not have. Their destinations are JSON
+    /// text, which takes far less memory if all entries of a long map have changed position.
+    fn entries_not_in(&self, other: &KeyMapping) -> BTreeMap<String, Option<Arc<str>>> {
+        let mut found = BTreeMap::new();
+        let mut add = |entry: &Value| {
+            let text = destination(entry).map(|section| Value::from(section).to_string().into());
+            for key in keys_of(entry).iter().filter_map(Value::as_str) {
+                found.insert(key.to_owned(), text.clone());
+            }
+        };
+        if let Some(map) = &self.map {
+            let empty = SharedMap::default();
+            let positions = map.differences(other.map.as_ref().unwrap_or(&empty));
+            for position in positions.take_while(|position| *position < map.len()) {
+                add(&map.entry(position));
+            }
+        } else {
+            moved_keys::entries(&self.settings).iter().for_each(add);
+        }
+        found
+    }
+
+    /// Returns the listed keys that `other` does not list, except those moved by rebalancing.
+    pub(super) fn missing_in(&self, other: &KeyMapping) -> Destinations {
+        let mut missing = self.changes_since(other);
+        missing.retain(|key, destination| {
+            let is_listed = match &other.map {
+                Some(map) => map.position(key).is_some(),
+                None => other.get(key).is_some(),
+            };
+            !is_listed && !destination.as_ref().is_some_and(moved_keys::is_automatic)
+        });
+        missing
     }
 }
 
-/// Returns where a map leads a key.
-pub(super) fn get(map: &SharedMap, key: &str) -> Option<Section> {
-    let Value::Object(mut destination) = map.entry(map.position(key)?) else {
-        return None;
-    };
-    destination.remove("key");
-    Some(destination)
+fn destination(entry: &Value) -> Option<Section> {
+    let settings = entry.as_object()?.iter().filter(|(name, _)| *name != "key");
+    Some(
+        settings
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect(),
+    )
 }
 
-/// Leads a key to another destination, or removes it from the map.
+/// Routes a key to another destination, or removes its entry.
 pub(super) fn set_map_entry(
     document: &mut Document,
     rule: &ObjectPath,
@@ -36,58 +227,59 @@ pub(super) fn set_map_entry(
         .entries
         .get_mut(rule)
         .ok_or_else(|| OperationError::Absent(rule.clone()))?;
-    if moved_keys::is_hash(&entry.value) {
-        if destination.is_none() && moved_keys::entry(&entry.value, key).is_none() {
-            return Err(OperationError::NoMapEntry(rule.clone(), key.into()));
-        }
-        let mut value = entry.value.clone();
-        moved_keys::set(&mut value, key, destination.cloned());
-        *entry = Arc::new(Entry::at(rule, entry.order, value, &entry.maps));
-        return Ok(());
-    }
-    let Some(map) = entry.map() else {
+    let mut mapping = KeyMapping::current(entry);
+    if !mapping.takes_entries() {
         let fix = "use a rule that has a hash, or map = [{ key = \"acme\", group = \"app\" }]";
-        let mistake = ObjectError::new(rule, MAP_KEY, "is missing", fix);
-        return Err(OperationError::Shape(mistake));
-    };
-    if destination.is_none() && map.position(key).is_none() {
+        let error = ObjectError::new(rule, MAP_KEY, "is missing", fix);
+        return Err(OperationError::Shape(error));
+    }
+    if mapping.get(key).as_ref() != destination {
+        mapping.set(&[(key.to_owned(), destination.cloned())].into());
+        *entry = Arc::new(mapping.into_rule(entry));
+    } else if destination.is_none() {
         return Err(OperationError::NoMapEntry(rule.clone(), key.into()));
     }
-    let map = with_key(map, key, destination);
-    let value = entry.with_lists(Some(map.fingerprint()), None);
-    let maps = entry.maps.iter().chain([&map]);
-    *entry = Arc::new(Entry::at(rule, entry.order, value, maps));
     Ok(())
 }
 
-/// Returns a map in which a key has another destination, or none.
+/// Returns a map in which some keys have other destinations, or none.
 ///
-/// If an entry is left without keys, the last one takes its place: the order has no meaning, and so
-/// only two blocks of the map in a store change.
-pub(super) fn with_key(map: &SharedMap, key: &str, destination: Option<&Section>) -> SharedMap {
-    let mut new = destination.cloned().map(|mut new| {
-        new.insert("key".to_owned(), json!([key]));
-        Value::from(new)
-    });
-    let mut length = map.len();
-    let mut written = Vec::new();
-    if let Some(position) = map.position(key) {
+/// If an entry is left without keys, a new one or the last one takes its place: the order has no
+/// meaning, and so only few blocks of the map in a store change.
+fn with_destinations(map: &SharedMap, destinations: &Destinations) -> SharedMap {
+    let mut written = BTreeMap::new();
+    let mut vacant = BTreeSet::new();
+    let positions = destinations.keys().filter_map(|key| map.position(key));
+    for position in positions.collect::<BTreeSet<_>>() {
         let mut entry = map.entry(position);
-        let others = keys_of(&entry).iter().filter(|known| *known != key);
-        let others: Vec<Value> = others.cloned().collect();
-        if !others.is_empty() {
-            entry["key"] = others.into();
-            written.push((position, entry));
-        } else if let Some(new) = new.take() {
-            written.push((position, new));
+        let mut others = keys_of(&entry).to_vec();
+        others.retain(|key| {
+            key.as_str()
+                .is_none_or(|key| !destinations.contains_key(key))
+        });
+        if others.is_empty() {
+            vacant.insert(position);
         } else {
-            length -= 1;
-            written.extend((position < length).then(|| (position, map.entry(length))));
+            entry["key"] = others.into();
+            written.insert(position, entry);
         }
     }
-    if let Some(new) = new {
-        written.push((length, new));
-        length += 1;
+    let mut length = map.len();
+    for (key, destination) in destinations {
+        let Some(mut entry) = destination.clone() else {
+            continue;
+        };
+        entry.insert("key".to_owned(), json!([key]));
+        let position = vacant.pop_first().unwrap_or(length);
+        length = length.max(position + 1);
+        written.insert(position, entry.into());
+    }
+    while let Some(position) = vacant.pop_last() {
+        length -= 1;
+        if position < length {
+            let last = written.remove(&length).unwrap_or_else(|| map.entry(length));
+            written.insert(position, last);
+        }
     }
     map.changed(length, written.iter().map(|(at, entry)| (*at, entry)))
 }

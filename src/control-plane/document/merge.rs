@@ -12,15 +12,14 @@ use std::sync::Arc;
 
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
 use super::difference::changed_keys;
-use super::handover::placing;
 use super::renames::{PREVIOUS_NAMES_KEY, Renames};
 use super::{
-    DRAIN_KEYS, Document, Entry, Family, HANDOVER_KEY, HEALTH_KEY, ObjectPath, Section, Split,
-    moved_keys, unnamed,
+    DRAIN_KEYS, Document, Entry, Family, HEALTH_KEY, ObjectPath, Section, Split, kept_entries,
+    unnamed,
 };
 
 /// The states of backends, by path. A state consists of the keys in [`STATE_KEYS`]. That of a shard
-/// rule has its moved keys.
+/// rule has the keys that commands and rebalancing have moved.
 pub type BackendStates = BTreeMap<String, Section>;
 
 /// The keys of a backend that are changed in a running system, and stay when the file is read
@@ -70,8 +69,10 @@ pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
             value.extend(address.map(|address| ("address".to_owned(), address)));
         }
         let order = old.map_or(NEW, |old| old.order);
-        let maps = old.into_iter().chain([entry]).flat_map(|known| &known.maps);
-        let merged = Entry::at(path, order, value, maps);
+        let merged = match (path, old) {
+            (ObjectPath::Shard(_), Some(old)) => kept_entries::merged(entry, old, prune),
+            _ => Entry::at(path, order, value, &entry.maps),
+        };
         if old.is_none_or(|old| **old != merged) {
             document.entries.insert(path.clone(), Arc::new(merged));
         }
@@ -116,7 +117,9 @@ pub(super) fn states_since(
 ) -> BackendStates {
     let backends = document.entries.iter().filter_map(|(path, entry)| {
         if let ObjectPath::Shard(_) = path {
-            return Some((path.to_string(), moved_keys::state(&entry.value)?));
+            let in_file = file.entries.get(path).map(Arc::as_ref);
+            let state = kept_entries::state(entry, in_file, renames)?;
+            return Some((renames.path_of(path).to_string(), state));
         }
         let ObjectPath::Backend { .. } = path else {
             return None;
@@ -145,6 +148,10 @@ pub(super) fn with_states(document: &Document, states: &BackendStates) -> Docume
         if let Ok(path) = path.parse::<ObjectPath>()
             && let Some(entry) = next.entries.get_mut(&path)
         {
+            if let ObjectPath::Shard(_) = path {
+                *entry = Arc::new(kept_entries::with_state(entry, state));
+                continue;
+            }
             let mut value = entry.value.clone();
             let replaced = state.get(INSTEAD_OF);
             if replaced.is_some() && replaced == value.get("state") {
@@ -163,6 +170,9 @@ pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -
     let changed = document.differences_from(file);
     let undone = changed.filter(|(path, old, now)| {
         let is_undone = match (old, now, next.entries.get(renames.path_of(path))) {
+            (Some(old), Some(now), Some(next)) if matches!(path, ObjectPath::Shard(_)) => {
+                kept_entries::is_undone(old, now, next)
+            }
             (Some(old), Some(now), Some(next)) => {
                 let mut keys = changed_keys(&old.value, &now.value);
                 keys.any(|key| next.value.get(key) != now.value.get(key))
@@ -256,17 +266,10 @@ pub(super) fn merged(
         ObjectPath::Certificate(_) if file.contains_key("names") => {
             keep(&mut value, old, ORDER_KEYS);
         }
-        ObjectPath::Shard(_) => {
-            moved_keys::keep(&mut value, old);
-            if placing(&value) == placing(old) {
-                value.remove(HANDOVER_KEY);
-                let handover = old.get(HANDOVER_KEY).cloned();
-                value.extend(handover.map(|handover| (HANDOVER_KEY.to_owned(), handover)));
-            }
-        }
         ObjectPath::Certificate(_)
         | ObjectPath::Group(_)
         | ObjectPath::Route { .. }
+        | ObjectPath::Shard(_)
         | ObjectPath::Site(_) => {}
     }
     value

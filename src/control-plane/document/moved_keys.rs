@@ -3,13 +3,14 @@
 //! An entry with a time (`at`) was written by rebalancing. It outlasts a reload of a file that does
 //! not list its key, and never blocks a change of its rule: it is dropped when the hash no longer
 //! has its group, or the key is taken from another place. An entry without a time belongs to an
-//! operator, like any other setting.
+//! operator, like an entry of a map.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{Document, Entry, ObjectPath, Section};
+use super::map_entries::Destinations;
+use super::{Document, Entry, ObjectPath, Section, handover};
 
 const HASH_KEY: &str = "hash";
 const MOVED_KEY: &str = "moved";
@@ -19,24 +20,25 @@ pub(super) fn is_hash(rule: &Section) -> bool {
     rule.get(HASH_KEY).is_some_and(Value::is_object)
 }
 
-/// Returns the entry of a key, without the key itself.
-pub(super) fn entry(rule: &Section, key: &str) -> Option<Section> {
-    let found = entries(rule).iter().find(|entry| entry["key"] == key)?;
-    let mut entry = found.as_object()?.clone();
-    entry.remove("key");
-    Some(entry)
+/// Reports whether rebalancing has chosen the destination of a key.
+pub(super) fn is_automatic(destination: &Section) -> bool {
+    destination.contains_key("at")
 }
 
-/// Sets or removes the entry of a key.
-pub(super) fn set(rule: &mut Section, key: &str, destination: Option<Section>) {
+/// Sets or removes the entries of some keys.
+pub(super) fn set(rule: &mut Section, destinations: &Destinations) {
     let mut list = entries(rule).to_vec();
-    let position = list.iter().position(|entry| entry["key"] == key);
-    let new = destination.map(|mut entry| {
-        entry.insert("key".to_owned(), key.into());
-        Value::from(entry)
+    list.retain(|entry| {
+        entry["key"]
+            .as_str()
+            .is_none_or(|key| !destinations.contains_key(key))
     });
-    let replaced = position.map_or(list.len()..list.len(), |at| at..at + 1);
-    list.splice(replaced, new);
+    for (key, destination) in destinations {
+        if let Some(mut entry) = destination.clone() {
+            entry.insert("key".to_owned(), key.as_str().into());
+            list.push(entry.into());
+        }
+    }
     replace(rule, list);
 }
 
@@ -89,17 +91,11 @@ pub(super) fn without_stale(mut document: Document, before: &Document) -> Docume
             let mut value = new.value.clone();
             replace(&mut value, list);
             let entry = Entry::at(path, new.order, value, &new.maps);
-            cleaned.push((path.clone(), Arc::new(entry)));
+            cleaned.push((path.clone(), Arc::new(handover::carried_over(new, &entry))));
         }
     }
     document.insert_entries(cleaned);
     document
-}
-
-/// Returns the groups that the hash of a rule names, also for its moved keys.
-pub(super) fn groups(rule: &Section) -> impl Iterator<Item = &str> {
-    let listed = hashed_groups(rule).iter().chain(entries(rule));
-    listed.filter_map(|entry| entry["group"].as_str())
 }
 
 fn hashed_groups(rule: &Section) -> &[Value] {
@@ -107,22 +103,22 @@ fn hashed_groups(rule: &Section) -> &[Value] {
     groups.map_or(&[], as_list)
 }
 
-fn list_of(rule: &Section) -> Option<&Value> {
+pub(super) fn list_of(rule: &Section) -> Option<&Value> {
     rule.get(HASH_KEY)?.get(MOVED_KEY)
 }
 
-fn entries(rule: &Section) -> &[Value] {
+pub(super) fn entries(rule: &Section) -> &[Value] {
     list_of(rule).map_or(&[], as_list)
 }
 
 /// A list of one item may be written as that item.
-fn as_list(value: &Value) -> &[Value] {
+pub(super) fn as_list(value: &Value) -> &[Value] {
     value
         .as_array()
         .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-fn replace(rule: &mut Section, list: Vec<Value>) {
+pub(super) fn replace(rule: &mut Section, list: Vec<Value>) {
     let Some(Value::Object(hash)) = rule.get_mut(HASH_KEY) else {
         return;
     };
@@ -134,7 +130,7 @@ fn replace(rule: &mut Section, list: Vec<Value>) {
 }
 
 fn has_time(entry: &Value) -> bool {
-    entry.get("at").is_some()
+    entry.as_object().is_some_and(is_automatic)
 }
 
 /// Reports whether the hash of a rule gives keys to the group of an entry.
@@ -215,21 +211,6 @@ mod tests {
         let change = patch(json!({"hash": {"groups": [{"group": "a"}]}}));
         let changed = document.changed(&[change], Duration::ZERO).unwrap();
         assert_eq!(keys(changed.value(&path()).unwrap()), ["x"]);
-    }
-
-    #[test]
-    fn handover_of_a_round_protects_a_group_only_until_it_ends() {
-        let document = moved(&split(FILE).unwrap().document, "x", "b", 0);
-        let change = patch(json!({"hash": {"groups": [{"group": "a"}]}}));
-        let document = document.changed(&[change], Duration::ZERO).unwrap();
-        for (second, is_valid) in [(59, false), (60, true)] {
-            let path = ObjectPath::Group("b".into());
-            let now = Duration::from_secs(second);
-            let changed = document
-                .changed(&[Operation::Delete { path }], now)
-                .unwrap();
-            assert_eq!(validate(&Section::new(), &changed).is_ok(), is_valid);
-        }
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Lets the state that a document keeps follow a rename: the states of a group's backends, and the
-//! addresses that nodes have given to a listener.
+//! Lets the state that a document keeps follow a rename: the states of a group's backends, the
+//! entries of shard rules, and the addresses that nodes have given to a listener.
 //!
 //! [`weir_planner::renames`] defines a rename. Objects from Kubernetes are left out, because all of
 //! their keys come from there.
@@ -24,6 +24,8 @@ pub(super) struct Renames {
     /// The backends of renamed groups that keep their ids and addresses.
     backends: BTreeMap<ObjectPath, ObjectPath>,
     listeners: BTreeMap<ObjectPath, ObjectPath>,
+    /// Groups and shard rules.
+    destinations: BTreeMap<ObjectPath, ObjectPath>,
 }
 
 /// An object that exists in only one of two documents.
@@ -44,7 +46,10 @@ impl Renames {
                 (None, Some(new)) => (&mut added, after, new),
                 _ => continue,
             };
-            let is_followed = matches!(path, ObjectPath::Group(_) | ObjectPath::Listener(_));
+            let is_followed = matches!(
+                path,
+                ObjectPath::Group(_) | ObjectPath::Listener(_) | ObjectPath::Shard(_)
+            );
             if is_followed && !path.is_from_kubernetes() {
                 list.push(RenameCandidate {
                     document,
@@ -59,7 +64,8 @@ impl Renames {
         let mut found = Renames::default();
         for (old, new) in renames::find(&removed, &added, RenameCandidate::addresses) {
             match (removed[old].path, added[new].path) {
-                (ObjectPath::Group(old), ObjectPath::Group(new)) => {
+                (from @ ObjectPath::Group(old), to @ ObjectPath::Group(new)) => {
+                    found.destinations.insert(from.clone(), to.clone());
                     found
                         .backends
                         .extend(same_backends(before, old, after, new));
@@ -69,13 +75,48 @@ impl Renames {
                 }
             }
         }
+        let new_rules = rules_by_source(&added);
+        for (source, old) in rules_by_source(&removed) {
+            if let (&[old], Some(&[new])) = (&old[..], new_rules.get(&source).map(Vec::as_slice)) {
+                found.destinations.insert(old.clone(), new.clone());
+            }
+        }
         found
     }
 
-    /// Returns the path that a backend has after the change.
-    pub(super) fn path_of<'p>(&'p self, backend: &'p ObjectPath) -> &'p ObjectPath {
-        self.backends.get(backend).unwrap_or(backend)
+    /// Returns the path that a backend or a shard rule has after the change.
+    pub(super) fn path_of<'p>(&'p self, path: &'p ObjectPath) -> &'p ObjectPath {
+        let renamed = match path {
+            ObjectPath::Shard(_) => &self.destinations,
+            _ => &self.backends,
+        };
+        renamed.get(path).unwrap_or(path)
     }
+
+    /// Gives the group or rule in the entry of a shard key its new name.
+    pub(super) fn update_destination(&self, destination: &mut Section) {
+        for (key, family) in [("group", Family::Groups), ("shard", Family::Shards)] {
+            if let Some(Value::String(name)) = destination.get_mut(key)
+                && let Some(renamed) = self.destinations.get(&family.member(name))
+                && let Some(new_name) = renamed.name()
+            {
+                *name = new_name.to_string();
+            }
+        }
+    }
+}
+
+/// Groups the shard rules by their `key`, which identifies a rule if no other one has it.
+fn rules_by_source<'d>(
+    candidates: &[RenameCandidate<'d>],
+) -> BTreeMap<String, Vec<&'d ObjectPath>> {
+    let mut rules = BTreeMap::<_, Vec<_>>::new();
+    for RenameCandidate { path, entry, .. } in candidates {
+        if let (ObjectPath::Shard(_), Some(source)) = (path, entry.value.get("key")) {
+            rules.entry(source.to_string()).or_default().push(*path);
+        }
+    }
+    rules
 }
 
 impl<'d> RenameCandidate<'d> {

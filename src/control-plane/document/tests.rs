@@ -9,6 +9,7 @@ use super::*;
 mod changes;
 mod hostile;
 mod identity;
+mod shard_entries;
 
 const FILE: &str = r#"
 workers = 2

@@ -116,8 +116,8 @@ pub enum CtlCommand {
         /// The file, such as weir.toml; its sections for the process ([admin], [log], ...) are
         /// ignored
         file: PathBuf,
-        /// Also remove every listener, group, backend, route and shard rule that the file does not
-        /// have
+        /// Also remove every listener, group, backend, route, shard rule and entry of a shard key
+        /// that the file does not have
         #[arg(long)]
         prune: bool,
         /// Do not ask; required if there is no terminal
@@ -540,7 +540,7 @@ pub enum SettingsCommand {
 /// The commands for shard rules.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ShardCommand {
-    /// Abort a handover: return the keys to their previous groups
+    /// Abort a running handover: return its keys to their previous groups
     Abort(Name),
     /// Add a shard rule
     Add {

@@ -233,7 +233,12 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
         let mut states = ["/drain", "/maint", "/ready"].into_iter();
         // A route may have such a name, too.
         let is_state = request.method == Method::POST && states.any(|state| path.ends_with(state));
-        let until = if is_state { "" } else { "reload, upgrade or " };
+        let is_entry = path.starts_with("/v1/shards/") && path.split('/').nth(4) == Some("map");
+        let until = if is_state || is_entry {
+            ""
+        } else {
+            "reload, upgrade or "
+        };
         stderr::print_line(format_args!(
             "  not saved: without [store] the change lasts until the next {until}restart"
         ));

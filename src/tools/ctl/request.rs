@@ -281,8 +281,12 @@ fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
     Ok(match verb {
         ShardCommand::Abort(named) => {
             let target = path(&["shards", &named.name, "handover"]);
-            let shape = ResponseFormat::Change("has its previous placement");
-            (Method::DELETE, target, None, shape)
+            (
+                Method::DELETE,
+                target,
+                None,
+                ResponseFormat::AbortedHandover,
+            )
         }
         ShardCommand::Add { name, keys, .. } => {
             write(&path(&["shards", name]), section(keys)?, "added")

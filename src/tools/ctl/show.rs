@@ -28,6 +28,7 @@ const LISTED_CHANGES_MAX: usize = 20;
 /// The format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResponseFormat {
+    AbortedHandover,
     /// A configuration file was applied.
     Applied,
     Backends,
@@ -69,6 +70,11 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Backends => backends(&Backends::deserialize(body)?.items),
         ResponseFormat::Call => call(body),
         ResponseFormat::Certificates => certificates(&Certificates::deserialize(body)?.items),
+        ResponseFormat::AbortedHandover => {
+            let moves = Option::<Vec<_>>::deserialize(&body["moves"])?.unwrap_or_default();
+            change("has aborted its handover", &Change::deserialize(body)?)
+                + &plan_explain::moves(&moves)
+        }
         ResponseFormat::Change(what) => change(what, &Change::deserialize(body)?),
         ResponseFormat::Epoch => status::epoch(&Status::deserialize(body)?),
         ResponseFormat::Explain => plan_explain::explain(&Explanation::deserialize(body)?),

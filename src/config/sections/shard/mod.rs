@@ -232,7 +232,8 @@ section! {
         /// on this node, unless it has fewer than 8.
         bounded_load: Option<u32>, in 101..=1000, like 125;
         /// Up to 1000 keys to which the hash does not apply. Rebalancing and `weir ctl shard map
-        /// set` write them. A reload keeps the entries with "at", unless the list is written as [].
+        /// set` write them. They stay when a file that does not list their keys is reloaded or
+        /// applied. An empty list removes those with "at", and `weir ctl apply --prune` the others.
         moved: Vec<MovedKey>, like [{ key = "acme", group = "app" }];
     }
     then check_hash

@@ -6,25 +6,32 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use serde::Serialize;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_base::date::time_text;
 use weir_control::changes::request::ChangeError;
-use weir_document::{HANDOVER_KEY, Operation};
+use weir_document::{HANDOVER_KEY, Operation, Whole};
 use weir_planner::compare::handed_over;
 use weir_runtime::clock::unix_time;
-use weir_state::{Handover, HandoverWindow};
+use weir_state::{Handover, HandoverWindow, MovedKeys};
 
 use super::ApiContext;
 use super::extract::{ChangeParams, ObjectPathParam};
-use super::objects::changed;
 use super::pages;
 use super::plan::{moved_keys, share};
 use crate::problem::{problem, refused};
 
 /// Number of keys that are sampled for a shard rule that hashes keys.
 const KEYS: u32 = 4096;
+
+#[derive(Serialize)]
+struct AbortedHandover<'d> {
+    path: String,
+    value: Option<Whole<'d>>,
+    moves: Vec<MovedKeys>,
+}
 
 pub(super) async fn show(
     State(sources): State<Arc<ApiContext>>,
@@ -67,14 +74,31 @@ fn text_at(section: &Value, key: &str) -> Option<String> {
     Some(section.get(key)?.as_str()?.to_owned())
 }
 
-/// Aborts a handover: keys belong to their former groups again.
+/// Aborts a handover, and lists the keys that return to their previous groups.
 pub(super) async fn abort(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,
     params: ChangeParams,
 ) -> Response {
+    let table = sources.table();
     let op = Operation::AbortHandover { path: path.clone() };
-    changed(&sources, &params, path, op).await
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    let made = match params.change(&sources, vec![op], conditions).await {
+        Ok(made) => made,
+        Err(rejection) => return rejection,
+    };
+    let name = path.name().cloned().unwrap_or_default();
+    let aborted = spawn_blocking(move || progress(&table, &name, unix_time())).await;
+    let mut moves = aborted.ok().flatten().unwrap_or_default().moves;
+    for moved in &mut moves {
+        std::mem::swap(&mut moved.before, &mut moved.after);
+    }
+    let body = AbortedHandover {
+        path: path.to_string(),
+        value: made.done.after.document.whole(&path),
+        moves,
+    };
+    made.answer(StatusCode::OK, &body)
 }
 
 /// Returns the progress of a rule's handover on this node.

@@ -9,6 +9,8 @@ use axum::http::{StatusCode, header};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_control::interfaces::export::of_document;
 
@@ -16,6 +18,9 @@ use super::backends::BackendParams;
 use super::objects::tag;
 use crate::problem::problem;
 use crate::{ApiContext, answer, status};
+
+/// Held while an export is rendered.
+static EXPORTING: Mutex<()> = Mutex::const_new(());
 
 /// The description of every endpoint; a test compares it with the table of endpoints. Most schemas
 /// of responses are missing: `described` adds them.
@@ -54,8 +59,16 @@ pub(super) async fn export(
         Err(error) => return problem(StatusCode::BAD_REQUEST, &error.body_text()),
     };
     let snapshot = sources.node.handle.snapshot();
-    let text = of_document(&snapshot.process, &snapshot.document, wanted.secrets);
-    answer(StatusCode::OK, "application/toml", text)
+    // A long shard map takes seconds and much memory.
+    let turn = EXPORTING.lock().await;
+    let rendering = spawn_blocking(move || {
+        let _turn = turn;
+        of_document(&snapshot.process, &snapshot.document, wanted.secrets)
+    });
+    match rendering.await {
+        Ok(text) => answer(StatusCode::OK, "application/toml", text),
+        Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
+    }
 }
 
 /// Returns the description of the API. The schemas of responses that show the state of a node are

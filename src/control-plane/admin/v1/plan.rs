@@ -38,6 +38,9 @@ use crate::problem::{invalid, problem, refused};
 /// Maximum number of keys that can be requested.
 const KEYS_MAX: u32 = 1 << 20;
 
+/// Maximum number of kept keys of a shard rule that are listed one by one.
+const KEPT_KEYS_MAX: usize = 20;
+
 static PLACES: Semaphore = Semaphore::const_new(1);
 
 pub(super) async fn run(
@@ -172,13 +175,28 @@ fn is_reload(body: &mut Section) -> Result<bool, ObjectError> {
     }
 }
 
-/// Returns the objects that are kept although the merged files do not contain them.
+/// Returns the objects and shard keys that are kept although the merged files do not contain them.
 fn kept(ops: &[Operation], after: &Document) -> Vec<String> {
-    let kept = ops.iter().flat_map(|op| match op {
-        Operation::Merge { file, prune: false } => after.missing_in(&file.document),
-        _ => Vec::new(),
-    });
-    kept.map(|path| path.to_string()).collect()
+    let mut kept = Vec::new();
+    for op in ops {
+        let Operation::Merge { file, prune: false } = op else {
+            continue;
+        };
+        kept.extend(
+            after
+                .missing_in(&file.document)
+                .iter()
+                .map(ToString::to_string),
+        );
+        for (rule, keys) in after.entries_missing_in(&file.document) {
+            if keys.len() > KEPT_KEYS_MAX {
+                kept.push(format!("{rule}/map ({} keys)", keys.len()));
+            } else {
+                kept.extend(keys.iter().map(|key| format!("{rule}/map/{key}")));
+            }
+        }
+    }
+    kept
 }
 
 /// Returns the plan, and the table after the change.

@@ -281,7 +281,7 @@ impl fmt::Display for ChangeError {
                 _ => write!(f, "{} errors; nothing was changed", mistakes.len()),
             },
             ChangeError::NoBackend(id) => write!(f, "no group has a server {id}"),
-            ChangeError::NoHandover(path) => write!(f, "{path} has no handover"),
+            ChangeError::NoHandover(path) => write!(f, "{path} has no running handover"),
             ChangeError::NoMapEntry(path, key) => write!(f, "{path} has no entry for {key:?}"),
             ChangeError::NotAt(epoch) => write!(f, "the node is at epoch {epoch}"),
         }

@@ -158,16 +158,28 @@ pub async fn load_initial_config_from(
     settle(file, config, opened, &HandedState::default()).await
 }
 
-/// Adds the states that operators gave backends in the old process of an upgrade.
-fn with_states(process: &Section, document: &Document, states: &BackendStates) -> Document {
+/// Adds the states that operators gave backends and shard keys in the old process of an upgrade.
+/// Fails rather than move a key whose group the file does not have.
+fn with_states(
+    process: &Section,
+    document: &Document,
+    states: &BackendStates,
+) -> Result<Document, InitialConfigError> {
     let restored = document.with_states(states);
-    let Err(mistakes) = validate(process, &restored) else {
-        return restored;
+    let Err(errors) = validate(process, &restored) else {
+        return Ok(restored);
     };
-    for mistake in mistakes {
-        tracing::error!("states of backends are not taken over: {mistake}");
+    if restored
+        .changed_paths(document)
+        .any(|path| matches!(path, weir_document::ObjectPath::Shard(_)))
+    {
+        tracing::error!("the file does not fit the shard keys that were moved in the old process");
+        return Err(InitialConfigError::Mistakes(errors));
     }
-    document.clone()
+    for error in errors {
+        tracing::error!("states of backends are not taken over: {error}");
+    }
+    Ok(document.clone())
 }
 
 /// Adds the certificates in `acme.storage`, unless they make the document invalid.
@@ -212,7 +224,7 @@ async fn settle(
     } else if document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
         return Err(InitialConfigError::Empty(place.clone()));
     } else {
-        let restored = with_states(&process, &document, &before.states);
+        let restored = with_states(&process, &document, &before.states)?;
         let filed = if lasting {
             fit_to_last(&restored).with_applied(&document)
         } else {

@@ -212,7 +212,7 @@ fn shard_rule(shard: &ShardPlan) -> String {
     out
 }
 
-fn moves(moves: &[MovedKeys]) -> String {
+pub(super) fn moves(moves: &[MovedKeys]) -> String {
     let lines = moves.iter().map(|moved| {
         let [before, after] = [&moved.before, &moved.after]
             .map(|group| group.as_deref().map_or("rejected".to_owned(), in_one_line));
