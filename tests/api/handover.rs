@@ -205,3 +205,22 @@ fn one_entry_of_a_map_is_handed_over_and_removed_by_its_key() {
         .expect(200);
     assert_eq!(world.owner("w"), "old");
 }
+
+#[test]
+fn requests_that_can_hold_a_map_may_be_larger_than_others() {
+    let world = world();
+    let patch = json!({"default": "old"});
+    let transaction = json!({"operations": [{"op": "patch", "path": "shards/s", "value": patch}]});
+    for (method, target, body) in [
+        ("POST", "/v1/plan", &transaction),
+        ("POST", "/v1/transaction", &transaction),
+        ("PATCH", "/v1/shards/s", &patch),
+    ] {
+        let padded = body.to_string() + &" ".repeat(4 << 20);
+        world
+            .proxy
+            .api()
+            .ask(method, target, Some(padded))
+            .expect(200);
+    }
+}

@@ -171,7 +171,8 @@ impl Shown {
     }
 
     /// Converts the value so that it can be written inside of a list or an inline table.
-    pub(crate) fn into_value(self) -> toml::Value {
+    #[must_use]
+    pub fn into_value(self) -> toml::Value {
         match self {
             Shown::Flat(keys) | Shown::Table(keys) => inline_table(keys),
             Shown::Tables(list) => {

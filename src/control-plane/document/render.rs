@@ -5,7 +5,8 @@ use std::path::Path;
 use weir_config::{HIDDEN, SITE_DEFAULTS, Shown, ShownKey, complete_paths, sections_to_toml};
 
 use super::path::{Family, ObjectPath};
-use super::{Document, Entry, HEALTH_KEY, LISTS, Section, parts_of};
+use super::shared_map::{MAP_KEY, with_fingerprint};
+use super::{Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, parts_of};
 
 /// Returns the document as a file, with the sections of the process.
 #[must_use]
@@ -53,6 +54,30 @@ fn shown(key: &str, value: &serde_json::Value) -> ShownKey {
     (key.to_owned().into(), Shown::of_json(value))
 }
 
+/// Does the same as [`shown`], with the maps of a shard rule in place of their fingerprints. Their
+/// entries are converted one by one, because a whole map as JSON takes a kilobyte for each.
+fn shown_with_maps(entry: &Entry, key: &str, value: &serde_json::Value) -> ShownKey {
+    if key == MAP_KEY
+        && let Some(map) = with_fingerprint(&entry.maps, value)
+    {
+        let entries =
+            (0..map.len()).map(|position| Shown::of_json(&map.entry(position)).into_value());
+        (
+            MAP_KEY.into(),
+            Shown::Value(toml::Value::Array(entries.collect())),
+        )
+    } else if key == HANDOVER_KEY
+        && let Some(handover) = value.as_object()
+    {
+        let keys = handover
+            .iter()
+            .map(|(key, value)| shown_with_maps(entry, key, value));
+        (HANDOVER_KEY.into(), Shown::Table(keys.collect()))
+    } else {
+        shown(key, value)
+    }
+}
+
 fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
     let members = document.sorted(family).into_iter();
     members
@@ -64,7 +89,7 @@ fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
 
 /// Returns the keys of an object. Reported health is left out, as it is not configuration.
 fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKey> {
-    let value = entry.whole_value();
+    let value = &entry.value;
     let address = value.get("address").or_else(|| value.get("srv"));
     let name = path
         .name()
@@ -74,7 +99,7 @@ fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKe
     let keys = value
         .iter()
         .filter(|(key, _)| *key != HEALTH_KEY)
-        .map(|(key, value)| shown(key, value));
+        .map(|(key, value)| shown_with_maps(entry, key, value));
     let mut keys: Vec<ShownKey> = name.into_iter().chain(keys).collect();
     if let Some((key, family)) = parts_of(path) {
         let parts = sections(document, &family);

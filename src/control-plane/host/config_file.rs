@@ -12,7 +12,7 @@ use weir_runtime::files::{READ_WITHIN, read_text, within};
 use weir_runtime::user::Permission;
 
 /// Maximum size of a configuration file.
-const CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Maximum size of a file whose text is inserted for `file:PATH`.
 const TEXT_FILE_BYTES_MAX: usize = 1024 * 1024;

@@ -35,7 +35,7 @@ use self::client::{ApiReply, ApiRequest, ask};
 use self::show::{ResponseFormat, refusal, render};
 
 /// Maximum size of a file that is sent.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+const FILE_BYTES_MAX: u64 = config_file::CONFIG_BYTES_MAX as u64;
 
 /// The exit status; the numbers are part of the interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -365,7 +365,10 @@ fn read_text(path: &Path) -> io::Result<String> {
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
     };
     let result = match length {
-        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(io::Error::other("larger than 64 MiB")),
+        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(io::Error::other(format!(
+            "larger than {} MiB",
+            FILE_BYTES_MAX >> 20
+        ))),
         Ok(_) => Ok(text),
         Err(error) => Err(error),
     };

@@ -12,12 +12,14 @@ use axum::response::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
 use weir_control::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 use weir_document::{
     Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name, keys_set_by,
 };
+use weir_host::config_file::CONFIG_BYTES_MAX;
 
 use super::trial;
 use super::waiting::{self, Made};
@@ -383,8 +385,27 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     type Rejection = Response;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Response> {
-        let bytes = read_body(request, ADMIN_BODY_BYTES_MAX).await?;
-        JsonObject::parse(&bytes).map_err(|refusal| *refusal)
+        let bytes_max = body_bytes_max(request.uri().path());
+        let bytes = read_body(request, bytes_max).await?;
+        let parsed = if bytes.len() <= ADMIN_BODY_BYTES_MAX {
+            JsonObject::parse(&bytes)
+        } else {
+            spawn_blocking(move || JsonObject::parse(&bytes))
+                .await
+                .map_err(|_| {
+                    problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down")
+                })?
+        };
+        parsed.map_err(|rejection| *rejection)
+    }
+}
+
+/// Returns the maximum size of a body. One that can contain a shard map may be as large as a
+/// configuration file, so that an export can be restored.
+fn body_bytes_max(path: &str) -> usize {
+    match path.rsplit_once('/') {
+        Some(("/v1", "plan" | "transaction") | ("/v1/shards", _)) => CONFIG_BYTES_MAX,
+        _ => ADMIN_BODY_BYTES_MAX,
     }
 }
 
