@@ -70,6 +70,11 @@ impl ContentDigest {
         Ok(digest)
     }
 
+    /// Returns the size of all keys and records.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns the hash as a head has it.
     pub(super) fn hash(&self) -> String {
         STANDARD.encode(Sha256::digest(self.buckets.as_flattened()))

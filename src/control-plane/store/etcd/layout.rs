@@ -2,7 +2,7 @@
 //!
 //! | key below the prefix | value |
 //! |---|---|
-//! | `head` | revision, hash of its content (`digest`), base of the changes |
+//! | `head` | revision, hash of its content (`digest`), base of the changes, their `backlog` |
 //! | `change/REVISION` | the writes of that revision |
 //! | `hash/REVISION` | the hash of the content at one of the last revisions |
 //! | `part/ID/NUMBER` | a piece of a base, or of a large change |
@@ -33,6 +33,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use weir_cluster::STORE_FORMATS;
 
 use super::super::{Content, Revision, StoreError, Write};
+use super::backlog::ChangeBacklog;
 use super::signature::{self, SigningKeys};
 
 /// Maximum size of one value; etcd refuses requests over 1.5 MiB.
@@ -43,9 +44,6 @@ pub(super) const CHANGE_BYTES: usize = 4 * 1024;
 
 /// Maximum size of a head. Those that nodes write have a few hundred bytes.
 const HEAD_BYTES_MAX: usize = 4 * 1024;
-
-/// Number of changes that follow a base; the next change writes a new base.
-pub(super) const CHANGES_KEPT: u64 = 128;
 
 /// Number of revisions whose hashes are kept: those of the last quarter of an hour, while external
 /// health checks make eight revisions a second.
@@ -80,6 +78,9 @@ pub(super) struct Head {
     /// The base that changes are counted from; none until the first base is written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) base: Option<Base>,
+    /// The size of the changes since the base. Version 0.9.0 ignores it, and writes none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) backlog: Option<ChangeBacklog>,
     /// Whether a signature follows.
     #[serde(skip)]
     pub(super) is_signed: bool,
@@ -142,6 +143,7 @@ impl Head {
             revision: revision.0,
             hash,
             base,
+            backlog: None,
             is_signed: false,
         }
     }

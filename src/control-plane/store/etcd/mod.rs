@@ -13,6 +13,7 @@
 //! Each node limits the rate of its writes, but not of its reads, because etcd writes nothing to
 //! its log for a read.
 
+mod backlog;
 mod client;
 mod codec;
 mod digest;
@@ -44,6 +45,7 @@ use weir_cluster::STORE_FORMATS;
 use weir_config::StoreConfig;
 use weir_telemetry::stats::StoreStats;
 
+use self::backlog::{ChangeBacklog, is_base_due};
 use self::digest::ContentDigest;
 use self::kept::Kept;
 use self::layout::{
@@ -523,6 +525,7 @@ impl Shared {
             hash: made.head.hash.clone(),
             head_at,
             base: made.head.base.clone(),
+            backlog: made.head.backlog,
             is_signed: !self.signing.is_empty(),
         };
         self.take(seen).await;
@@ -569,6 +572,7 @@ impl Shared {
         let mut content = Arc::clone(&known.content);
         layout::apply(&mut content, revision, texts.clone());
         let digest = known.digest.follow(&content).await?;
+        let added = ChangeBacklog::new(&self.keys, &known.content, writes, encoded.len());
         let writes = if encoded.len() <= CHANGE_BYTES {
             Writes::Writes(texts)
         } else {
@@ -576,8 +580,11 @@ impl Shared {
         };
         let mut base = known.base.clone();
         let based_on = base.as_ref().map_or(0, |base| base.revision);
-        let is_due = is_anew || expected.0 >= based_on + layout::CHANGES_KEPT;
+        let changes = expected.0.saturating_sub(based_on);
+        let is_due = is_anew || is_base_due(known.backlog, changes, known.digest.bytes());
+        let mut backlog = known.backlog.map(|backlog| backlog.plus(added));
         if is_due {
+            backlog = Some(added);
             let all = layout::encoded(&layout::texts(&layout::everything(&known.content))?)?;
             base = Some(Base {
                 revision: expected.0,
@@ -590,6 +597,7 @@ impl Shared {
         };
         let mut head = Head::new(store, revision, digest.hash(), base);
         head.layout = format;
+        head.backlog = backlog;
         Ok(PreparedCommit {
             head,
             change: ChangeRecord {

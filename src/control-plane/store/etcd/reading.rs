@@ -13,6 +13,7 @@ use weir_runtime::clock::unix_time;
 
 use super::super::{Content, Reachability, Revision, StoreError};
 use super::Shared;
+use super::backlog::ChangeBacklog;
 use super::client::{Error, EtcdClient};
 use super::digest::ContentDigest;
 use super::layout::{
@@ -50,6 +51,8 @@ pub(super) struct SeenState {
     pub(super) head_at: Option<i64>,
     /// The base that changes are counted from.
     pub(super) base: Option<Base>,
+    /// The size of the changes since the base, if it is known.
+    pub(super) backlog: Option<ChangeBacklog>,
     /// Whether the head has a signature.
     pub(super) is_signed: bool,
 }
@@ -133,6 +136,7 @@ pub(super) async fn newest(etcd: &Shared, known: &SeenState) -> Result<SeenState
         return match marked {
             None if known.store == 0 => Ok(SeenState {
                 head_at: Some(0),
+                backlog: Some(ChangeBacklog::default()),
                 ..SeenState::default()
             }),
             _ => Err(ReadError::Emptied(Revision(have.max(marked.unwrap_or(0))))),
@@ -143,6 +147,7 @@ pub(super) async fn newest(etcd: &Shared, known: &SeenState) -> Result<SeenState
         return Ok(SeenState {
             head_at: Some(head_at),
             base: head.base,
+            backlog: head.backlog,
             is_signed: head.is_signed,
             ..known.clone()
         });
@@ -202,6 +207,7 @@ fn seen(head: Head, head_at: i64, digest: ContentDigest) -> SeenState {
         hash: head.hash,
         head_at: Some(head_at),
         base: head.base,
+        backlog: head.backlog,
         is_signed: head.is_signed,
     }
 }

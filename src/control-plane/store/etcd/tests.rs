@@ -118,7 +118,7 @@ async fn many_large_changes_are_whole_for_whoever_comes_late() {
     let many = (0..3000).map(|number| write(&format!("key/{number}"), &"x".repeat(1000)));
     commit(&one, many.collect()).await;
     two.load().await.unwrap();
-    for number in 0..layout::CHANGES_KEPT + 3 {
+    for number in 0..backlog::CHANGES_MIN + 3 {
         commit(
             &one,
             vec![
@@ -128,6 +128,14 @@ async fn many_large_changes_are_whole_for_whoever_comes_late() {
         )
         .await;
     }
+    // Small changes do not pay for a base, but the removal of most records does.
+    assert_eq!(one.shared.lock().base, None);
+    let late = store(&server, "late").await;
+    assert_eq!(late.load().await.unwrap(), one.load().await.unwrap());
+    let most = (1000..3000).map(|number| (format!("key/{number}"), None));
+    commit(&late, most.collect()).await;
+    one.load().await.unwrap();
+    commit(&one, vec![write("count", "last")]).await;
     let now = one.load().await.unwrap();
     // One node knows an old state, and one knows nothing.
     assert_eq!(two.load().await.unwrap(), now);
