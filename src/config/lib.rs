@@ -91,7 +91,7 @@ pub use sections::rules::{
     credential, without_credential,
 };
 pub use sections::shard::map::{MapChanges, ShardMap};
-pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance};
+pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance, may_name_secret};
 pub use sections::shard::ranges::{Bound, KeyRange};
 pub use sections::shard::{
     HandoverConfig, HashAlgorithm, HashGroup, KEY_SEPARATOR, MapEntry, OnMove, PrefixEntry,

@@ -224,3 +224,16 @@ fn requests_that_can_hold_a_map_may_be_larger_than_others() {
             .expect(200);
     }
 }
+
+#[test]
+fn rule_that_would_rebalance_credentials_serves_and_needs_attention() {
+    let rule = "name = 's'\nkey = { cookie = 'session' }\nrebalance = 'auto'\n\
+                hash = { groups = [{ group = 'old' }, { group = 'new' }] }";
+    let world = World::start(("web", "http"), rule, Upstream::named("old"));
+    let status = world.proxy.status().to_string();
+    assert!(
+        status.contains("credentials cannot be rebalanced"),
+        "{status}"
+    );
+    world.proxy.api().get("/v1/shards/s/rebalance").refused(409);
+}

@@ -80,6 +80,9 @@ pub(super) fn after_operation(op: &Operation, written: &Entry, old: &Entry) -> E
     {
         moved_keys::keep(&mut rule.value, &old.value);
         rule = with_unlisted(&rule, old);
+    } else if is_put && moved_keys::may_be_secret(&old.value) {
+        // The client has not seen these keys.
+        moved_keys::keep(&mut rule.value, &old.value);
     }
     let Some(section) = handover::section(written) else {
         return rule;

@@ -557,7 +557,13 @@ impl Document {
     /// Returns the document with every secret hidden.
     #[must_use]
     pub fn without_secrets(&self) -> Document {
-        secrets::with_each_secret(self, |_, _| Some(HIDDEN.to_owned()))
+        let mut document = secrets::with_each_secret(self, |_, _| Some(HIDDEN.to_owned()));
+        for (path, rule) in self.entries_of(&Family::Shards) {
+            let mut rule = rule.clone();
+            moved_keys::remove_secrets(&mut rule.value);
+            document.insert(path.clone(), Arc::new(rule));
+        }
+        document
     }
 
     /// Returns the same writes as [`Document::records_since`], with secrets sealed. `nonce` must

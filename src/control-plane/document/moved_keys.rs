@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::map_entries::Destinations;
-use super::{Document, Entry, ObjectPath, Section, handover};
+use super::{Document, Entry, HANDOVER_KEY, ObjectPath, Section, handover};
 
 const HASH_KEY: &str = "hash";
 const MOVED_KEY: &str = "moved";
@@ -96,6 +96,39 @@ pub(super) fn without_stale(mut document: Document, before: &Document) -> Docume
     }
     document.insert_entries(cleaned);
     document
+}
+
+/// Reports whether the keys of a rule may be credentials, as `KeySource::may_be_secret` does for a
+/// compiled rule.
+pub(super) fn may_be_secret(rule: &Section) -> bool {
+    let sources = rule.get("key").map_or(&[][..], as_list);
+    sources
+        .iter()
+        .filter_map(Value::as_object)
+        .flatten()
+        .any(|(kind, name)| {
+            let mut names = name.as_str().unwrap_or_default().split('/');
+            kind == "cookie" || kind == "url" || names.any(weir_config::may_name_secret)
+        })
+}
+
+/// Removes the keys that rebalancing has taken from requests, if they may be credentials. A rule
+/// that is written back without them keeps them.
+pub(super) fn remove_secrets(rule: &mut Section) {
+    let is_secret = may_be_secret(rule);
+    if is_secret {
+        remove_automatic(rule);
+    }
+    if let Some(Value::Object(previous)) = rule.get_mut(HANDOVER_KEY)
+        && (is_secret || may_be_secret(previous))
+    {
+        remove_automatic(previous);
+    }
+}
+
+fn remove_automatic(rule: &mut Section) {
+    let pinned = entries(rule).iter().filter(|entry| !has_time(entry));
+    replace(rule, pinned.cloned().collect());
 }
 
 fn hashed_groups(rule: &Section) -> &[Value] {
@@ -211,6 +244,37 @@ mod tests {
         let change = patch(json!({"hash": {"groups": [{"group": "a"}]}}));
         let changed = document.changed(&[change], Duration::ZERO).unwrap();
         assert_eq!(keys(changed.value(&path()).unwrap()), ["x"]);
+    }
+
+    #[test]
+    fn moved_keys_that_may_be_secret_are_not_shown_and_stay_when_the_rule_is_written_back() {
+        for source in ["cookie = 'id'", "json = '/api_key'"] {
+            let text = FILE
+                .replace("header = 'x-tenant'", source)
+                .replace("}] }", "}], moved = [{ key = 'pinned', group = 'a' }] }");
+            let first = moved(&split(&text).unwrap().document, "SECRET1", "a", 0);
+            let document = moved(&first, "SECRET2", "b", 100);
+            let export = crate::to_toml(&Section::new(), &document.without_secrets());
+            let shown = json!(document.whole(&path())).to_string();
+            for text in [&export, &shown] {
+                assert!(
+                    text.contains("pinned") && !text.contains("SECRET"),
+                    "{text}"
+                );
+            }
+            let file = split(&export).unwrap();
+            let value = serde_json::from_str(&shown).unwrap();
+            for op in [
+                Operation::Merge { file, prune: true },
+                Operation::Put {
+                    path: path(),
+                    value,
+                    place: None,
+                },
+            ] {
+                assert_eq!(document.apply(&[op]).unwrap(), document);
+            }
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::secrets::hidden;
-use super::{Document, Entry, Family, ObjectPath, parts_of};
+use super::{Document, Entry, Family, ObjectPath, moved_keys, parts_of};
 
 /// An object with its name and its parts.
 #[derive(Clone, Copy)]
@@ -48,7 +48,10 @@ fn wholes<'d>(document: &'d Document, family: &Family) -> Vec<Whole<'d>> {
 
 impl Serialize for Whole<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let value = self.entry.map(Entry::whole_value);
+        let mut value = self.entry.map(Entry::whole_value);
+        if let (ObjectPath::Shard(_), Some(rule)) = (self.path, &mut value) {
+            moved_keys::remove_secrets(rule.to_mut());
+        }
         let values = value.iter().flat_map(|value| value.iter());
         let mut keys: Vec<(&str, Part<'_>)> = values
             .map(|(key, value)| match hidden(key, value) {

@@ -16,6 +16,9 @@ pub struct ShardTopArgs {
     /// Number of keys of each group; at most 32 are known
     #[arg(short = 'n', long, value_name = "NUMBER", default_value_t = 5)]
     pub lines: usize,
+    /// Also show keys that may be credentials, such as cookies
+    #[arg(long)]
+    pub with_secrets: bool,
 }
 
 /// Arguments of `weir ctl shard rebalance`.

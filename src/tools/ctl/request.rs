@@ -324,7 +324,10 @@ fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
         ShardCommand::Set { name, changes } => set(&path(&["shards", name]), changes)?,
         ShardCommand::Show(named) => read(&path(&["shards", &named.name]), ResponseFormat::Object),
         ShardCommand::Top(args) => {
-            let query = json!({"by": args.by, "group": args.group, "limit": args.lines});
+            let mut query = json!({"by": args.by, "group": args.group, "limit": args.lines});
+            if args.with_secrets {
+                query["secrets"] = true.into();
+            }
             let target = with_query(&path(&["shards", &args.name, "top"]), &query);
             read(&target, ResponseFormat::ShardTop)
         }

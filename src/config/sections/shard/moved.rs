@@ -15,6 +15,9 @@ use crate::sections::listener::DestinationRef;
 /// Maximum number of moved keys of one rule.
 pub const MOVED_KEYS_MAX: usize = 1000;
 
+const CREDENTIALS: &str =
+    "credentials cannot be rebalanced, as moved keys are part of the configuration";
+
 section! {
     /// A key that goes to another group than its hash says.
     pub struct MovedKey (inline) {
@@ -53,14 +56,57 @@ impl ShardConfig {
         } else if sources.any(|source| matches!(source, ShardKeySource::Random(_))) {
             Some("random keys cannot be rebalanced")
         } else if self.key.iter().any(|key| is_credential(&key.source)) {
-            Some("credentials cannot be rebalanced, as moved keys are part of the configuration")
+            Some(CREDENTIALS)
         } else {
             None
         }
     }
 }
 
+/// Parts of the names of headers, cookies and fields that hold credentials, without punctuation.
+const CREDENTIAL_NAMES: [&str; 10] = [
+    "accesskey",
+    "apikey",
+    "authorization",
+    "cookie",
+    "credential",
+    "jwt",
+    "passw",
+    "secret",
+    "sess",
+    "token",
+];
+
+/// Parts of names that harmless values have too, such as `x-cache-key` and `author`.
+const DOUBTFUL_NAMES: [&str; 6] = ["auth", "cred", "key", "pass", "pw", "sig"];
+
+/// Reports whether the values of a header, parameter or field with this name should be hidden.
+#[must_use]
+pub fn may_name_secret(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    names_credential(&name) || DOUBTFUL_NAMES.iter().any(|part| name.contains(part))
+}
+
+fn names_credential(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let words: Vec<&str> = name.split(['-', '_', '.']).collect();
+    let joined = words.concat();
+    words.contains(&"sid") || CREDENTIAL_NAMES.iter().any(|part| joined.contains(part))
+}
+
 fn is_credential(source: &ShardKeySource) -> bool {
+    match source {
+        ShardKeySource::Cookie(name)
+        | ShardKeySource::Form(name)
+        | ShardKeySource::GrpcMetadata(name)
+        | ShardKeySource::Header(name)
+        | ShardKeySource::Query(name) => names_credential(name),
+        ShardKeySource::Json(pointer) => pointer.split('/').any(names_credential),
+        _ => false,
+    }
+}
+
+fn is_standard_credential(source: &ShardKeySource) -> bool {
     let (ShardKeySource::GrpcMetadata(name) | ShardKeySource::Header(name)) = source else {
         return false;
     };
@@ -74,7 +120,18 @@ pub(super) fn check_rebalance(shard: &ShardConfig, keys: &Value<'_>, reader: &mu
         return shard.refuse("rebalance_every", keys, what, "remove it", reader);
     }
     if let (Some(written), Some(what)) = (keys.get("rebalance"), shard.rebalancing_obstacle()) {
-        reader.error(written.place, what, "remove it, or change the rule");
+        let fix = "remove it, or change the rule";
+        // A name is only an indication, and stores may have such rules. They move no keys.
+        if what == CREDENTIALS
+            && !shard
+                .key
+                .iter()
+                .any(|key| is_standard_credential(&key.source))
+        {
+            reader.warning(written.place, what, fix);
+        } else {
+            reader.error(written.place, what, fix);
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use weir_balance::backends::policy::Avoidance;
 use weir_balance::table::{Backend, Group};
 use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
+use weir_planner::rebalance::LoadModel;
 use weir_state::Severity::{Critical, Notice, Warning};
 use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, Status};
 
@@ -82,6 +83,27 @@ pub(super) fn find(
         list.add(Warning, Kind::ShardKey, text)
             .about(AttentionSubject::Shard(rule.to_string()))
             .advise(format!("weir ctl shard top {}", quoted(&rule)));
+    }
+    suspended_rebalancing(list, sources);
+}
+
+/// Lists the rules with `rebalance = "auto"` whose keys must not be moved.
+fn suspended_rebalancing(list: &mut AttentionList, sources: &ApiContext) {
+    let snapshot = sources.node.handle.snapshot();
+    for rule in &sources.table().shards {
+        let name = &rule.name;
+        if let Err(reason) = LoadModel::hash_of(rule)
+            && let Some(settings) = snapshot.document.value(&Family::Shards.member(name))
+            && settings.get("rebalance").is_some_and(|mode| mode == "auto")
+        {
+            list.add(
+                Warning,
+                Kind::ShardKey,
+                format!("shard rule {name}: {reason}"),
+            )
+            .about(AttentionSubject::Shard(name.to_string()))
+            .advise("remove rebalance from the rule, or use another key".to_owned());
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use weir_balance::route::shard::ShardRule;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_base::key_load::{KeyUsage, shown_key};
+use weir_config::HIDDEN;
 use weir_control::changes::request::ChangeError;
 use weir_control::shard_keys::operations;
 use weir_document::ObjectPath;
@@ -36,6 +37,8 @@ pub(super) struct ShardTopParams {
     by: LoadFigure,
     group: Option<String>,
     limit: Option<usize>,
+    #[serde(default)]
+    secrets: bool,
 }
 
 #[derive(Deserialize)]
@@ -197,6 +200,7 @@ impl MeasuredRule {
             requests: usage.requests,
             connections: usage.connections,
         };
+        let hides_keys = self.rule.source.may_be_secret() && !params.secrets;
         let mut groups: Vec<_> = self.load.groups.iter().collect();
         groups.retain(|(name, _)| params.group.as_deref().is_none_or(|only| only == &***name));
         groups.sort_by_key(|(_, group)| Reverse(figure(group.total)));
@@ -205,7 +209,11 @@ impl MeasuredRule {
             keys.sort_by_key(|(_, usage)| Reverse(figure(*usage)));
             keys.truncate(params.limit.unwrap_or(KEYS));
             let keys = keys.into_iter().map(|(key, usage)| ShardKeyLoad {
-                key: shown_key(key),
+                key: if hides_keys {
+                    HIDDEN.to_owned()
+                } else {
+                    shown_key(key)
+                },
                 load: shown(*usage),
                 placed: self.placed(key).map(Into::into),
             });

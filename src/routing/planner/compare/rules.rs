@@ -9,6 +9,7 @@ use weir_balance::route::shard::key::Extracted;
 use weir_balance::route::shard::{ShardDecision, ShardRule, ShardTarget};
 use weir_balance::table::Table;
 use weir_base::id::GroupIndex;
+use weir_config::HIDDEN;
 
 use super::{Share, key, parts, share};
 
@@ -137,8 +138,9 @@ fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: u32) -> RuleChang
         if before != after {
             moved += probe.weight;
             if let Some(keys) = probe.keys.filter(|_| moves.len() < MOVES_MAX) {
+                let is_secret = is_secret(old, &probe.key) || is_secret(new, &probe.key);
                 moves.push(MovedKeys {
-                    keys,
+                    keys: if is_secret { HIDDEN.to_owned() } else { keys },
                     before,
                     after,
                 });
@@ -161,6 +163,14 @@ fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: u32) -> RuleChang
             Vec::new()
         },
     }
+}
+
+/// Reports whether rebalancing has taken a key from a request, and it may be a credential.
+fn is_secret(side: Side<'_>, key: &[u8]) -> bool {
+    side.is_some_and(|(_, rule)| {
+        let entry = rule.function.hashed().and_then(|hash| hash.exception(key));
+        entry.is_some_and(|entry| entry.at.is_some()) && rule.source.may_be_secret()
+    })
 }
 
 /// Returns the name of the group that gets a key, or of the rule that decides next; `None` if the

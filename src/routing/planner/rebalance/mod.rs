@@ -114,7 +114,11 @@ pub fn propose(mut model: LoadModel<'_>) -> (Vec<KeyMove>, RebalanceProposal) {
         moves.push(next);
     }
     let proposed = moves.iter().map(|next| ProposedMove {
-        key: next.key.clone(),
+        key: if next.may_be_secret {
+            HIDDEN.to_owned()
+        } else {
+            next.key.clone()
+        },
         from: next.from.to_string(),
         to: next.to.to_string(),
         share: next.share,

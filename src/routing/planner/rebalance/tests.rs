@@ -118,13 +118,31 @@ fn keys_that_may_be_secrets_stay_out_of_the_log_and_the_status() {
     let load = load(&[(&large, 5000), (&small, 300)]);
     for (source, is_shown) in [
         ("cookie = 'id'", false),
-        ("header = 'x-api-key'", false),
+        ("header = 'x-key'", false),
+        ("json = '/user/key'", false),
+        ("form = 'pw'", false),
         ("query = 'tenant'", true),
     ] {
         let table = table_by(source, "");
         let (moves, proposal) = propose(model(&table, &load, minute(0)));
         assert_eq!(moves[0].to_string().contains(&small), is_shown, "{source}");
         assert_eq!(proposal.attention[0].contains(&large), is_shown, "{source}");
+        assert_eq!(proposal.moves[0].key == small, is_shown, "{source}");
+    }
+}
+
+#[test]
+fn credentials_are_not_rebalanced() {
+    for source in [
+        "cookie = 'JSESSIONID'",
+        "cookie = 'connect.sid'",
+        "header = 'x-api-key'",
+        "json = '/api_key'",
+        "query = 'access_token'",
+    ] {
+        let table = table_by(source, "");
+        let rule = table.shards.iter().next().unwrap();
+        assert!(LoadModel::hash_of(rule).is_err(), "{source}");
     }
 }
 

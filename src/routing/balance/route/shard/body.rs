@@ -32,6 +32,16 @@ pub enum BodyScanner {
 }
 
 impl BodyKey {
+    pub(super) fn may_be_secret(&self) -> bool {
+        match &self.place {
+            BodyPlace::Form(name) => weir_config::may_name_secret(name),
+            BodyPlace::Json(pointer) => pointer
+                .tokens()
+                .iter()
+                .any(|token| weir_config::may_name_secret(&String::from_utf8_lossy(&token.name))),
+        }
+    }
+
     /// Extracts the key of a request, unless its head shows that the body cannot have one.
     #[inline(never)]
     pub(super) fn extract<'k, R: RequestView>(

@@ -183,15 +183,12 @@ impl KeySource {
     /// Reports whether its keys may be credentials, as far as its kind and its name tell.
     #[must_use]
     pub fn may_be_secret(&self) -> bool {
-        const SECRET_NAMES: [&str; 11] = [
-            "auth", "cookie", "cred", "jwt", "key", "pass", "pw", "secret", "sess", "sig", "token",
-        ];
         match self {
             KeySource::Cookie(_) | KeySource::Url => true,
             KeySource::GrpcMetadata(name) | KeySource::Header(name) | KeySource::Query(name) => {
-                let name = name.to_ascii_lowercase();
-                SECRET_NAMES.iter().any(|secret| name.contains(secret))
+                weir_config::may_name_secret(name)
             }
+            KeySource::Body(key) => key.may_be_secret(),
             KeySource::Joined(sources) => sources.iter().any(KeySource::may_be_secret),
             _ => false,
         }
