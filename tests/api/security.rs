@@ -48,7 +48,7 @@ fn api_request_without_the_right_token_gets_401() {
 }
 
 #[test]
-fn token_is_read_from_token_file() {
+fn token_is_read_from_token_file_and_a_reload_replaces_it_with_its_sessions() {
     let upstream = Upstream::named("x");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), format!("{TOKEN}\n")).unwrap();
@@ -57,6 +57,23 @@ fn token_is_read_from_token_file() {
     let api = proxy.api_without_token();
     api.get("/v1/groups").refused(401);
     proxy.api().get("/v1/groups").expect(200);
+
+    let with = |secret: &str| api.with("Authorization", format!("Bearer {secret}"));
+    let login = proxy.api().ask("POST", "/login", None).expect(200);
+    let session = with(login["session"].as_str().unwrap());
+    session.ask("POST", "/login", None).refused(401);
+    let new = "another-long-token";
+    for (content, warns) in [(TOKEN, false), ("short", true), (new, false)] {
+        std::fs::write(file.path(), content).unwrap();
+        let reload = session
+            .ask("POST", "/v1/reload", None)
+            .expect(200)
+            .to_string();
+        assert_eq!(reload.contains("token stays valid"), warns, "{reload}");
+    }
+    session.get("/v1/groups").refused(401);
+    with(TOKEN).get("/v1/groups").refused(401);
+    with(new).get("/v1/groups").expect(200);
 }
 
 #[test]

@@ -26,13 +26,10 @@ use serde_json::json;
 use super::answer;
 use super::problem::problem;
 use super::sessions::Sessions;
-use super::token::Token;
 
 /// The access rules of one admin listener.
 #[derive(Clone)]
 pub(super) struct Access {
-    /// Token that authenticates a client.
-    pub(super) token: Option<Token>,
     /// True for the unix socket, whose clients are all trusted.
     pub(super) is_socket: bool,
     /// True if backends sign their heartbeats. Signed heartbeats need no token: with the token, a
@@ -177,12 +174,12 @@ impl Access {
     }
 
     /// Starts a session if the request has the token or a login code, and responds with the secret
-    /// of the session.
+    /// of the session. A session cannot start another one, or it would never have to end.
     fn log_in(&self, headers: &HeaderMap) -> Response {
         let Some(secret) = secret_in(headers) else {
             return refuse(NO_TOKEN);
         };
-        if !self.is_known(secret) && !self.sessions.redeem(secret) {
+        if !self.sessions.is_token(secret) && !self.sessions.redeem(secret) {
             return refuse(WRONG_TOKEN);
         }
         match self.sessions.begin() {
@@ -196,8 +193,7 @@ impl Access {
 
     /// Reports whether `secret` is the token or the secret of a session.
     fn is_known(&self, secret: &str) -> bool {
-        let token = self.token.as_ref();
-        token.is_some_and(|token| token.is(secret.as_bytes())) || self.sessions.has(secret)
+        self.sessions.is_token(secret) || self.sessions.has(secret)
     }
 
     /// Reports whether the request was sent by a page of this interface.
@@ -257,7 +253,6 @@ mod tests {
 
     fn access() -> Access {
         Access {
-            token: None,
             is_socket: false,
             has_signed_heartbeats: false,
             host_names: vec!["weir1.example".into()],

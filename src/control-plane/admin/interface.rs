@@ -113,6 +113,10 @@ impl Interface {
             has_signed_heartbeats: sources.node.handle.health().has_signed_heartbeats(),
             ..interface.access(admin, is_taken_over)?
         };
+        sources
+            .node
+            .reloads
+            .set_token_holder(Arc::new(interface.sessions.clone()));
         let of_socket = Arc::new(Access {
             is_socket: true,
             ..access.clone()
@@ -138,8 +142,10 @@ impl Interface {
             }
             (None, None) => None,
         };
+        if let Some(token) = token {
+            self.sessions.set_token(token);
+        }
         Ok(Access {
-            token,
             is_socket: false,
             has_signed_heartbeats: false,
             host_names: admin.host_names.clone(),

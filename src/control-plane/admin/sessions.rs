@@ -1,7 +1,7 @@
-//! Sessions of the dashboard, and links that log in once.
+//! The token in effect, the sessions of the dashboard, and links that log in once.
 //!
-//! Both are kept in memory, limited in number and time. The oldest is dropped when there are too
-//! many, so that a login always succeeds.
+//! Sessions and links are kept in memory, limited in number and time, and end with the token. The
+//! oldest is dropped when there are too many, so that a login always succeeds.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,8 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weir_config::TokenSource;
+use weir_control::reload::TokenHolder;
 
-use super::token::{random_token, same};
+use super::token::{self, Token, random_token, same};
 
 const SESSIONS_MAX: usize = 64;
 
@@ -25,11 +27,42 @@ pub(crate) struct Sessions(Arc<Mutex<LoginSecrets>>);
 
 #[derive(Debug, Default)]
 struct LoginSecrets {
+    token: Option<Token>,
     links: Secrets<LINKS_MAX>,
     sessions: Secrets<SESSIONS_MAX>,
 }
 
+impl TokenHolder for Sessions {
+    fn reload(&self, source: &TokenSource) -> io::Result<()> {
+        let token = token::read(source)?;
+        if self.with(|known, _| known.token.as_ref() != Some(&token)) {
+            self.set_token(token);
+            tracing::info!("the admin token has changed, all sessions have ended");
+        }
+        Ok(())
+    }
+}
+
 impl Sessions {
+    /// Replaces the token, and ends all sessions and links.
+    pub(super) fn set_token(&self, token: Token) {
+        self.with(|known, _| {
+            *known = LoginSecrets {
+                token: Some(token),
+                ..LoginSecrets::default()
+            };
+        });
+    }
+
+    pub(super) fn is_token(&self, secret: &str) -> bool {
+        self.with(|known, _| {
+            known
+                .token
+                .as_ref()
+                .is_some_and(|token| token.is(secret.as_bytes()))
+        })
+    }
+
     /// Returns the path of a link that logs in once, within an hour. The code is in the fragment,
     /// which browsers do not send: the page reads it.
     ///

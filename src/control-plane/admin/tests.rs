@@ -97,7 +97,6 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
     let mut sources = ApiContext::new(node, BackendDetail::default());
     change(&mut sources);
     let access = Arc::new(Access {
-        token: None,
         is_socket: true,
         has_signed_heartbeats: false,
         host_names: Vec::new(),

@@ -14,8 +14,14 @@ use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
 use weir_runtime::user::Permission;
 
 /// The token of an address.
-#[derive(Clone)]
+#[derive(PartialEq)]
 pub(super) struct Token(Arc<str>);
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(weir_config::HIDDEN)
+    }
+}
 
 impl Token {
     /// Reports whether `shown` is this token.

@@ -1,14 +1,25 @@
 //! Reads the configuration file again, and finds changes that a reload cannot apply.
 
+use std::io;
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{Notify, watch};
-use weir_config::Config;
+use weir_config::{Config, TokenSource};
 use weir_document::Split;
 use weir_host::config_file;
 
 /// The warnings of a reload, or the reason why the configuration stays as it is.
 pub(crate) type ReloadResult = Result<Vec<String>, String>;
+
+/// The part of the admin interface that knows its token.
+pub trait TokenHolder: std::fmt::Debug + Send + Sync {
+    /// Reads the token again. If it has changed, the previous one and its sessions become invalid.
+    ///
+    /// # Errors
+    /// If the file has no valid token; then nothing changes.
+    fn reload(&self, source: &TokenSource) -> io::Result<()>;
+}
 
 /// Requests from the admin interface to reload the file, and their results.
 #[derive(Debug)]
@@ -16,6 +27,7 @@ pub struct ReloadRequests {
     requested: Notify,
     /// The result of the last reload.
     done: watch::Sender<ReloadResult>,
+    token_holder: OnceLock<Arc<dyn TokenHolder>>,
 }
 
 impl Default for ReloadRequests {
@@ -23,6 +35,7 @@ impl Default for ReloadRequests {
         ReloadRequests {
             requested: Notify::new(),
             done: watch::Sender::new(Ok(Vec::new())),
+            token_holder: OnceLock::new(),
         }
     }
 }
@@ -44,6 +57,15 @@ impl ReloadRequests {
     #[must_use]
     pub fn last_refusal(&self) -> Option<String> {
         self.done.borrow().as_ref().err().cloned()
+    }
+
+    /// Sets the receiver of the admin token of each reload. A process has only one.
+    pub fn set_token_holder(&self, holder: Arc<dyn TokenHolder>) {
+        self.token_holder.get_or_init(|| holder);
+    }
+
+    pub(crate) fn token_holder(&self) -> Option<&dyn TokenHolder> {
+        self.token_holder.get().map(Arc::as_ref)
     }
 
     /// Waits for the next request.

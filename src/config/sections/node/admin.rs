@@ -105,7 +105,8 @@ one_of! {
         /// The token itself: 16 to 512 visible ASCII characters. Without a token weir generates one
         /// at each start and writes it to /run/weir/ADDRESS.token, where weir ctl finds it.
         Text(Secret) = "token", as token, like "a-long-random-text";
-        /// Instead of token: a file with the token in its first line.
+        /// Instead of token: a file with the token in its first line. A reload applies a new token
+        /// from either key, and ends all sessions of the dashboard.
         File(PathBuf) = "token_file", like "/etc/weir/token";
     }
 }

@@ -47,7 +47,9 @@ impl ReloadedFile {
         self.split = split;
         self.warn_if_ignored(present);
         let logs = self.change_logs(&config);
+        let token = self.change_token(&config);
         self.report([
+            token,
             logs,
             self.restart_warning(&config),
             self.surplus_warning(present),
@@ -62,7 +64,9 @@ impl ReloadedFile {
     /// Reports a reload that has replaced the configuration `before` by the `present` one.
     pub(super) fn reloaded(&mut self, before: &Snapshot, present: &ValidConfig) {
         let logs = self.change_logs(&present.config);
+        let token = self.change_token(&present.config);
         self.report([
+            token,
             logs,
             undone_warning("reload", &before.document, &present.document, &before.file),
             self.restart_warning(&present.config),
@@ -86,6 +90,20 @@ impl ReloadedFile {
             }
             current.access_log.clone_from(&config.access_log);
         }
+        None
+    }
+
+    /// Applies the admin token of the file. Returns a warning if the previous one stays valid.
+    fn change_token(&mut self, config: &Config) -> Option<String> {
+        let current = &mut self.started_with.admin.as_mut()?.token;
+        let Some(source) = config.admin.as_ref().and_then(|admin| admin.token.as_ref()) else {
+            let warning = "the previous admin token stays valid, because the file has no new one";
+            return current.is_some().then(|| warning.to_owned());
+        };
+        if let Err(error) = self.reloads.token_holder()?.reload(source) {
+            return Some(format!("the previous admin token stays valid: {error}"));
+        }
+        *current = Some(source.clone());
         None
     }
 
@@ -132,7 +150,7 @@ impl ReloadedFile {
         is_ignored
     }
 
-    fn report(&self, warnings: [Option<String>; 3]) {
+    fn report(&self, warnings: [Option<String>; 4]) {
         let warnings: Vec<String> = warnings.into_iter().flatten().collect();
         for warning in &warnings {
             tracing::warn!("{warning}");
