@@ -59,7 +59,11 @@ section! {
         /// Permissions and owner of the file of a unix socket when weir creates it. A reload does
         /// not change them.
         unix_socket: SocketFile;
-        /// The protocol of the clients.
+        /// The protocol of the clients. The requests to an http listener go to its sites. A tcp
+        /// listener relays connections to its group, or by its shard rule, whose key is
+        /// client_address, random or sni. If a tcp listener has sites, its group or rule gets the
+        /// connections without a TLS handshake, and those whose server name (SNI) matches no site;
+        /// without either they are closed.
         protocol: Protocol = Protocol::Http;
         destination: Option<DestinationRef>;
         /// Maximum number of connections that the kernel queues until weir accepts them (capped by
@@ -174,16 +178,12 @@ choices! {
 }
 
 one_of! {
-    /// Where a tcp listener relays its connections to.
+    /// The target of a tcp listener, or of keys of a shard rule. Both share these descriptions.
     #[derive(Copy, Eq, Hash, PartialOrd, Ord)]
     pub enum DestinationRef {
-        /// The group that gets the connections of a tcp listener. If the listener has sites, this
-        /// group gets the connections without a TLS handshake, and those whose server name (SNI)
-        /// matches no site; without this key they are closed. The requests to an http listener go
-        /// to its sites.
+        /// The group that gets the traffic.
         Group(GroupRef) = "group", like "app";
-        /// Instead of group: the shard rule that selects the group. Its key is client_address,
-        /// random or sni.
+        /// Instead of group: the shard rule that selects the group.
         Shard(ShardRef) = "shard", like "by-tenant";
     }
 }
