@@ -284,22 +284,16 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
                 Some(pause) if !pause.is_zero() => pause.min(SLEEP_MAX),
                 _ if !records.is_next_node(next.state.failures) => PAUSE,
                 _ => {
-                    let is_recorded = attempt(&present, next, &records).await;
-                    // A received certificate that is not in use yet is still due. Without a pause
-                    // it would be ordered again at once.
-                    let now = unix_time();
-                    if is_recorded
-                        && records
-                            .latest(next)
-                            .is_none_or(|latest| latest.due(now) > now)
-                    {
-                        futile = 0;
-                        continue;
-                    }
-                    futile += 1;
+                    let outcome = attempt(&present, next, &records).await;
+                    // A received certificate that is not in use yet is still due, and so is an
+                    // order whose state was not stored. Without a pause, either would be ordered
+                    // again at once. `now` is from before the attempt, however long that took.
+                    let latest = records.latest(next);
+                    let is_futile = latest.is_some_and(|latest| latest.due(now) <= now);
+                    futile = if is_futile { futile + 1 } else { 0 };
                     // A configuration change does not end this pause, because the authority limits
                     // the attempts.
-                    sleep(state::pause(is_recorded, futile, random_bytes::<1>()[0])).await;
+                    sleep(outcome.pause(futile, random_bytes::<1>()[0])).await;
                     continue;
                 }
             },
@@ -313,8 +307,41 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
     }
 }
 
-/// Tries to get a certificate. Returns whether the result was recorded.
-async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> bool {
+/// The result of an attempt, as far as it affects the next one.
+#[derive(Clone, Copy)]
+struct AttemptOutcome {
+    /// True if the CA has completed or rejected the order, so that the next attempt would place a
+    /// new one, which counts against its limits.
+    is_order_closed: bool,
+    /// The time in which orders for other names would fail too.
+    outage: Duration,
+}
+
+impl AttemptOutcome {
+    fn failed(error: &OrderError, retry_after: Option<Duration>) -> AttemptOutcome {
+        let outage = match (retry_after, error) {
+            (Some(wait), _) => wait.min(LIMITED_PAUSE),
+            (None, OrderError::Failed(_)) => PAUSE,
+            (None, _) => Duration::ZERO,
+        };
+        AttemptOutcome {
+            is_order_closed: matches!(error, OrderError::Refused(_)),
+            outage,
+        }
+    }
+
+    /// Returns the pause of all orders. `futile` is the number of attempts in a row after which
+    /// their certificate was still due.
+    fn pause(self, futile: u32, chance: u8) -> Duration {
+        if futile == 0 {
+            return self.outage;
+        }
+        state::pause(self.is_order_closed, futile, chance).max(self.outage)
+    }
+}
+
+/// Tries to get a certificate, and records the result.
+async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> AttemptOutcome {
     let attempt = OrderAttempt::new(orders, records);
     let name = &wanted.name;
     let obtained = timeout(ATTEMPT_WITHIN, attempt.obtain(wanted))
@@ -323,7 +350,7 @@ async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> 
             let late = "the CA did not finish in time";
             Err(OrderError::Failed(late.to_owned()))
         });
-    let recorded = match obtained {
+    let (outcome, recorded) = match obtained {
         Ok(issued) => {
             let recorded = records.write(wanted, &issued).await;
             if recorded.is_ok() {
@@ -332,11 +359,16 @@ async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> 
                     orders.settings.directory
                 );
             }
-            recorded
+            let outcome = AttemptOutcome {
+                is_order_closed: recorded.is_ok(),
+                outage: Duration::ZERO,
+            };
+            (outcome, recorded)
         }
-        Err(OrderError::Elsewhere) => return false,
+        Err(error @ OrderError::Elsewhere) => return AttemptOutcome::failed(&error, None),
         Err(error) => {
             let wait = attempt.retry_after();
+            let outcome = AttemptOutcome::failed(&error, wait);
             let latest = records.latest(wanted);
             let state = latest.as_ref().unwrap_or(wanted).after_failure(
                 &error,
@@ -348,22 +380,15 @@ async fn attempt(orders: &OrderSettings, wanted: &Wanted, records: &Records) -> 
             tracing::warn!(
                 "certificate {name} not received: {error}; next attempt in {} s, or after weir ctl \
                  certificate renew {name}",
-                pause.as_secs()
+                pause.max(outcome.outage).as_secs()
             );
-            let recorded = records.write(wanted, &state.to_keys()).await;
-            // Orders for other names would fail, too.
-            match (wait, error) {
-                (Some(wait), _) => sleep(wait.min(LIMITED_PAUSE)).await,
-                (None, OrderError::Failed(_)) => sleep(PAUSE).await,
-                (None, _) => {}
-            }
-            recorded
+            (outcome, records.write(wanted, &state.to_keys()).await)
         }
     };
     if let Err(error) = &recorded {
         tracing::warn!("the state of the order for certificate {name} was not stored: {error}");
     }
-    recorded.is_ok()
+    outcome
 }
 
 #[cfg(test)]
@@ -375,6 +400,18 @@ mod tests {
     use weir_tls::{CertificateSet, CertificateSource};
 
     use crate::certificates::CertificateReader;
+
+    #[test]
+    fn unreachable_ca_pauses_orders_for_seconds_even_if_one_is_due_again() {
+        let unreachable = AttemptOutcome::failed(&OrderError::Failed("refused".into()), None);
+        let rejected = AttemptOutcome::failed(&OrderError::Refused("no".into()), None);
+        for chance in [0, 255] {
+            assert_eq!(unreachable.pause(0, chance), PAUSE);
+            assert!((PAUSE..2 * PAUSE).contains(&unreachable.pause(1, chance)));
+            assert_eq!(rejected.pause(0, chance), Duration::ZERO);
+            assert!(rejected.pause(1, chance) > LIMITED_PAUSE);
+        }
+    }
 
     #[test]
     fn nothing_is_ordered_before_the_present_certificates_were_read() {
