@@ -34,8 +34,8 @@ use weir_control::interfaces::export;
 use weir_control::process::log_level;
 use weir_control::process::signals::ControlSignal;
 use weir_control::startup::bootstrap::{self, InitialConfig, InitialConfigError};
-use weir_control::startup::named_files;
 use weir_control::startup::setup::{ControlSetup, ExitOutcome, ReadyNode};
+use weir_control::startup::{first_document, named_files};
 use weir_control::upgrade::{self, HandedState, TakeoverClaim, TakeoverError};
 use weir_document::Split;
 use weir_host::admin_paths;
@@ -74,7 +74,7 @@ pub type OnReady = Box<dyn FnOnce(ReadyNode)>;
 /// settings.
 #[must_use]
 pub fn check(file: &Path, print: bool) -> Exit {
-    let read = config_file::load(file);
+    let read = config_file::read(file);
     if let Err(errors) = &read
         && errors.are_unknown_names()
         && config_file::is_part(file)
@@ -88,7 +88,7 @@ pub fn check(file: &Path, print: bool) -> Exit {
         ));
         return Exit::Ok;
     }
-    let Some((_, mut config)) = reported(file, read) else {
+    let Some((split, mut config)) = reported(file, read) else {
         return Exit::Config;
     };
     let mut mistakes = files_mistakes(&config);
@@ -108,7 +108,8 @@ pub fn check(file: &Path, print: bool) -> Exit {
     if let Some(warning) = buffer_warning(&config) {
         stderr::print_line(format_args!("warning: {warning}"));
     }
-    for hint in weir_config::advice(&config) {
+    let seed_hint = first_document::seed_hint(&split.document, &config);
+    for hint in weir_config::advice(&config).into_iter().chain(seed_hint) {
         stderr::print_line(format_args!("hint: {hint}"));
     }
     for line in host_certificates(&config, &tls_files(&config)) {
@@ -374,6 +375,7 @@ fn exit_of(error: &InitialConfigError) -> Exit {
         | InitialConfigError::Empty(_)
         | InitialConfigError::Mistakes(_)
         | InitialConfigError::Runtime(_)
+        | InitialConfigError::Seed(_)
         | InitialConfigError::Strange(..) => Exit::Config,
     }
 }

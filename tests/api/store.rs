@@ -76,6 +76,23 @@ fn each_store_has_its_own_hash_seed_and_export_includes_it() {
 }
 
 #[test]
+fn store_that_a_reload_finds_in_the_file_is_not_taken_to_be_in_use() {
+    let upstream = Upstream::named("one");
+    let settings = Settings::http_to(&[&upstream])
+        .shard("name = 's'\nkey.path = true\nhash.groups = [{ group = 'app' }]");
+    let mut proxy = settings.start();
+    proxy.reload(settings.with_store());
+    let ctl = proxy.ctl();
+    let change = ctl.weir(&["ctl", "group", "set", "app", "retries=5"]);
+    assert!(change.err.contains(NOT_SAVED), "{change:?}");
+    let file = proxy.directory().join("weir.toml").display().to_string();
+    let plan = ctl.weir(&["plan", &file]);
+    assert!(plan.out.contains("only with hash_seed = 0"), "{plan:?}");
+    let check = ctl.weir(&["check", "-c", &file]);
+    assert!(check.err.contains("write hash_seed = 0"), "{check:?}");
+}
+
+#[test]
 fn change_without_a_store_is_lost_at_a_restart() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let mut proxy = Settings::http_to(&[&one]).start();

@@ -72,6 +72,7 @@ fn one_of_two_hot_keys_moves_also_after_the_deciding_node_is_killed() {
         .with("shard", "\"s\"")
         .shard(RULE)
         .section(&etcd.section());
+    settings.hash_seed = Some(7);
     for (name, upstream) in GROUPS.iter().zip(&upstreams) {
         settings = settings.group(name, &[upstream]);
     }

@@ -20,6 +20,8 @@ pub struct Settings {
     pub admin_lines: Vec<String>,
     /// Whether there is a persistent store.
     pub store: bool,
+    /// A new store needs a seed if a shard rule hashes its keys.
+    pub hash_seed: Option<u64>,
     /// `workers` as TOML; one worker by default.
     pub workers: String,
     /// Format of the access log, if enabled.
@@ -118,6 +120,7 @@ impl Settings {
             admin: Port::fresh(),
             admin_lines: Vec::new(),
             store: false,
+            hash_seed: None,
             workers: format!("[{worker}]"),
             access_log: None,
             sections: Vec::new(),
@@ -316,6 +319,9 @@ impl Settings {
     /// Returns the file that weir reads; the access log goes to `directory`.
     pub fn toml(&self, directory: &Path) -> String {
         let mut out = format!("workers = {}\n", self.workers);
+        if let Some(seed) = self.hash_seed {
+            let _ = writeln!(out, "hash_seed = {seed}");
+        }
         let _ = writeln!(out, "[admin]\naddress = \"{}\"", self.admin.address());
         if !self.admin_lines.iter().any(|line| line.contains("token")) {
             let _ = writeln!(out, "token = {TOKEN:?}");

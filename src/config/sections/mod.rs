@@ -88,9 +88,11 @@ section! {
         /// Seed of all hashes that map keys to groups and backends: those of shard rules, hashing
         /// policies and stickiness by address. Nodes that should map a key alike need the same
         /// seed. A different seed moves nearly every key, so the API cannot change it. A store
-        /// keeps the seed it was filled with: the one in the file or, if the file has none, a
-        /// random one, so that clients cannot choose keys that all go to one backend. `weir export`
-        /// includes the seed, so a node that is restored from its output maps keys as before.
+        /// keeps the seed it was filled with: that of the previous store, of the file, or of the
+        /// old process in an upgrade. Without any of these, weir asks for this key if a shard rule
+        /// hashes its keys. Otherwise it draws a random seed, so that clients cannot choose keys
+        /// that all go to one backend. `weir export` includes the seed, so a node that is restored
+        /// from its output maps keys as before.
         hash_seed: u64 = 0, in 0..=i64::MAX as u64;
         admin: Option<Admin>, needs restart;
         heartbeat: Option<HeartbeatConfig>, needs restart;

@@ -321,7 +321,7 @@ impl Document {
 
     /// Returns the seed of every placement, if there is one.
     #[must_use]
-    pub(crate) fn hash_seed(&self) -> Option<&Value> {
+    pub fn hash_seed(&self) -> Option<&Value> {
         self.value(&ObjectPath::Settings)?.get(SEED_KEY)
     }
 

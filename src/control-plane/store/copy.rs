@@ -46,6 +46,22 @@ fn read_existing(path: &Path) -> Result<Option<Copied>, StoreError> {
     }
 }
 
+/// Returns the content of the file if it is a local store rather than a copy. Blocks.
+///
+/// # Errors
+/// If the file exists, but cannot be read.
+pub(super) fn read_local_store(path: &Path) -> Result<Option<Content>, StoreError> {
+    if !path.exists() {
+        return Ok(None);
+    }
+    let embedded = Embedded::open(path)?;
+    if embedded.origin()?.is_some() {
+        return Ok(None);
+    }
+    let content = embedded.read_all()?;
+    Ok((!content.records.is_empty()).then_some(content))
+}
+
 /// Writes the copy. `written` is the state that this process has copied last. Blocks.
 ///
 /// # Errors

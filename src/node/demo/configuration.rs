@@ -89,6 +89,7 @@ pub(super) fn configuration(
     Ok(format!(
         r#"# Written by `weir demo`; deleted when it exits.
 workers = {workers}
+hash_seed = 0
 
 [admin]
 address = "{admin}"

@@ -172,8 +172,9 @@ fn merging(path: &Path, prune: bool, is_reload: bool) -> io::Result<Value> {
         file.map_err(|error| io::Error::other(error.to_string()))
     };
     let mut file = parse(false)?;
+    let has_store = file.get("store").is_some();
     // What the file lacks comes from the configuration that it is merged into.
-    if !prune && (!is_reload || file.get("store").is_some()) {
+    if !prune && (!is_reload || has_store) {
         file = parse(true)?;
     }
     let keys = file
@@ -181,9 +182,13 @@ fn merging(path: &Path, prune: bool, is_reload: bool) -> io::Result<Value> {
         .into_iter()
         .flatten()
         .filter(|(key, _)| *key == "listen" || !PROCESS_KEYS.contains(&key.as_str()));
-    let file: Map<String, Value> = keys
+    let mut file: Map<String, Value> = keys
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
+    if is_reload && has_store {
+        // The plan warns if the store is new. It does not need the keys, which may be secret.
+        file.insert("store".to_owned(), json!({}));
+    }
     Ok(json!({"operations": [{"op": "merge", "value": file, "prune": prune}]}))
 }
 

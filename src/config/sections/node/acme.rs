@@ -24,8 +24,8 @@ section! {
         /// those that the system trusts. With this key, or if the directory's own host is not
         /// public, weir also orders for hosts below private domains such as .internal and .lan.
         ca_file: Option<PathBuf>, like "/etc/weir/private-ca.pem";
-        /// File that keeps the certificates and their private keys. Not used with [store], which
-        /// keeps them instead.
+        /// File that keeps the certificates and their private keys. A new [store] is filled from
+        /// it, and then keeps them instead.
         storage: PathBuf = "/var/lib/weir/acme.json".into();
         /// The account at the CA, with its key. weir writes it when it registers.
         account: Option<Secret>, like "{}";

@@ -313,7 +313,7 @@ impl ChangeParams {
         let trial = done.after.document.running_trial().filter(|_| has_begun);
         Ok(Made {
             trial: trial.map(|trial| crate::status::trial(sources, trial)),
-            saved: done.after.process.contains_key("store"),
+            saved: done.after.store_path.is_some(),
             done,
             not_waited_for,
             set_keys: Vec::new(),

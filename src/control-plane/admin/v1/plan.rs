@@ -50,7 +50,7 @@ pub(super) async fn run(
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
     let read = keys_of(&mut body).and_then(|keys| {
-        let prunes = is_reload(&mut body)? && !snapshot.process.contains_key("store");
+        let prunes = is_reload(&mut body)? && snapshot.store_path.is_none();
         Ok((keys, prunes, transaction::read(body)?))
     });
     let (keys, prunes, mut ops) = match read {
@@ -69,6 +69,7 @@ pub(super) async fn run(
         }
         _ => None,
     };
+    let store_warning = store_warning(&snapshot, &ops);
     let removed = removed_by(&ops);
     let conditions = params.conditions(&transaction::paths(&ops));
     let Ok(_place) = PLACES.acquire().await else {
@@ -98,6 +99,7 @@ pub(super) async fn run(
     match tried {
         Ok(Ok((mut plan, table))) => {
             forecast::add_to(&mut plan, &sources, &table).await;
+            plan.warnings.extend(store_warning);
             let plan = Plan {
                 epoch: epoch.revision(),
                 kept,
@@ -108,6 +110,29 @@ pub(super) async fn run(
         Ok(Err(mistakes)) => refused(&ChangeError::Invalid(mistakes), &removed),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
     }
+}
+
+/// Returns what the plan cannot show of a file that adds a store, because it depends on how the
+/// next process is started.
+fn store_warning(snapshot: &Snapshot, ops: &[Operation]) -> Option<String> {
+    let [Operation::Merge { file, .. }] = ops else {
+        return None;
+    };
+    if snapshot.store_path.is_some() || !file.process.contains_key("store") {
+        return None;
+    }
+    let mut warning = "this is the plan of a reload, which does not add [store]. An upgrade adds \
+        it, and keeps the changes made by command if the rest of the file is unchanged. A restart \
+        loses them"
+        .to_owned();
+    if file.document.hash_seed().is_none() {
+        let seed = snapshot.document.hash_seed().and_then(Value::as_u64);
+        warning += &format!(
+            ", and keeps hashed keys in place only with hash_seed = {} at the top of the file",
+            seed.unwrap_or_default()
+        );
+    }
+    Some(warning)
 }
 
 /// Returns the document that would be stored: after the operations, or the `reloaded` one.

@@ -79,7 +79,7 @@ pub(super) fn terms(
 /// from that file, so a crash would give the change to all clients.
 pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Result<(), Response> {
     let snapshot = sources.node.handle.snapshot();
-    if snapshot.process.contains_key("store") {
+    if snapshot.store_path.is_some() {
         return Ok(());
     }
     // The caller reports the mistakes of the change.

@@ -179,7 +179,7 @@ impl Records {
 
     /// Writes the state of all orders to a file, unless the configuration is in a store.
     async fn save(&self, made: &Snapshot) -> Result<(), OrderError> {
-        if made.process.contains_key("store") {
+        if made.store_path.is_some() {
             return Ok(());
         }
         let path = self.orders.borrow().settings.storage.clone();

@@ -34,6 +34,11 @@ impl ReloadedFile {
         &self.split.document
     }
 
+    /// Returns the file of the store that is in use.
+    pub(super) fn store_path(&self) -> Option<PathBuf> {
+        Some(self.started_with.store.as_ref()?.path.clone())
+    }
+
     /// Reads the file again, and returns it if it must be applied. With a persistent store it is
     /// not, but its differences from the `present` objects cause warnings.
     pub(super) fn read(&mut self, present: &Document) -> Option<Split> {
@@ -68,7 +73,7 @@ impl ReloadedFile {
         self.report([
             token,
             logs,
-            undone_warning("reload", &before.document, &present.document, &before.file),
+            undone_warning(&before.document, &present.document, &before.file),
             self.restart_warning(&present.config),
         ]);
     }
@@ -111,17 +116,6 @@ impl ReloadedFile {
         self.stats.reload_failures.inc();
         tracing::error!("configuration not reloaded: {why}");
         self.reloads.report(Err(why.to_string()));
-    }
-
-    /// Warns about what is lost because the new process of an upgrade has read the file.
-    pub(super) fn replaced(&self, present: &Document) {
-        if self.is_overridden {
-            return;
-        }
-        let next = present.reloaded(self.document(), &self.split);
-        if let Some(warning) = undone_warning("upgrade", present, &next, self.document()) {
-            tracing::warn!("{warning}");
-        }
     }
 
     /// Warns if the file was changed since it was applied. An operator who has done that may expect
@@ -182,16 +176,11 @@ impl ReloadedFile {
 }
 
 /// Returns a warning about changes made through the API that are lost because the file is read
-/// again. `by` names the cause, and `file` has the objects of the file as it was before.
-fn undone_warning(
-    by: &str,
-    before: &Document,
-    after: &Document,
-    file: &Document,
-) -> Option<String> {
+/// again. `file` has the objects of the file as it was before.
+fn undone_warning(before: &Document, after: &Document, file: &Document) -> Option<String> {
     let names = listed(before.undone_by(after, file))?;
     Some(format!(
-        "the {by} undoes changes made with weir ctl or the API to {names}; with [store] such \
+        "the reload undoes changes made with weir ctl or the API to {names}; with [store] such \
          changes are kept"
     ))
 }

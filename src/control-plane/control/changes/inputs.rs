@@ -88,8 +88,8 @@ impl Changes {
             self.supervisor.pause(self.store.close_file()).await;
         } else if mode == ChangeMode::Open {
             self.store.reopen_file(self.revision);
-        } else if mode.is_replaced() && self.store.release() {
-            self.file.replaced(&self.present.document);
+        } else if mode.is_replaced() {
+            self.store.release();
         }
     }
 

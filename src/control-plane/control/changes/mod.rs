@@ -358,6 +358,7 @@ impl Changes {
             revision: self.revision,
             epoch,
             process: self.present.process.clone(),
+            store_path: self.file.store_path(),
             document: self.present.document.clone(),
             file: self.file.document().clone(),
             facts: self.discovery.facts(),
@@ -570,7 +571,7 @@ fn log_new_warnings(before: &Config, after: &Config) {
 }
 
 /// Lists the first ten of these objects and the number of the others; `None` if there are none.
-fn listed(objects: impl IntoIterator<Item = impl Display>) -> Option<String> {
+pub(crate) fn listed(objects: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let mut objects = objects.into_iter();
     let first = objects.by_ref().take(10);
     let mut names: Vec<String> = first.map(|object| object.to_string()).collect();

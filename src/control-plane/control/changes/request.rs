@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::pending;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -312,6 +313,8 @@ pub struct Snapshot {
     pub process: Section,
     /// All other settings.
     pub document: Document,
+    /// The file of the store that is in use. `process` may have another one after a reload.
+    pub store_path: Option<PathBuf>,
     /// The objects of the configuration file when it was last read.
     pub file: Document,
     /// Backends from files and addresses from DNS.

@@ -374,11 +374,10 @@ impl StoreSync {
         }
     }
 
-    /// Leaves the store to the process that has taken over. Returns false if that was done before.
-    pub(super) fn release(&mut self) -> bool {
+    /// Leaves the store to the process that has taken over.
+    pub(super) fn release(&mut self) {
         self.following = None;
-        let before = std::mem::replace(&mut self.access, StoreAccess::Released);
-        !matches!(before, StoreAccess::Released)
+        self.access = StoreAccess::Released;
     }
 }
 

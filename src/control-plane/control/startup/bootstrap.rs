@@ -1,13 +1,7 @@
 //! Loads the configuration at the start: process settings from the file, and everything else from
-//! the store, which is filled from the file if it is empty.
-//!
-//! When a store is filled it gets a random hash seed, unless the file has one. Without that seed,
-//! clients that choose their keys could aim all of them at one backend. An exported file contains
-//! the seed, so each key stays at its backend. Without a store the seed is 0, so that nodes with
-//! the same file place keys alike.
+//! the store. `first_document` decides what an empty store is filled with.
 
 use std::fmt;
-use std::hash::{BuildHasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +9,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weir_config::Config;
 use weir_document::{
-    BackendStates, CorruptRecord, Document, Family, NotOpened, ObjectError, Section, Split, Vault,
-    validate,
+    CorruptRecord, Document, Family, NotOpened, ObjectError, Section, Split, Vault, validate,
 };
-use weir_runtime::clock::unix_time;
 use weir_store::{
-    Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, SigningKeys,
-    Store, StoreError,
+    Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, Store,
+    StoreError,
 };
 
-use crate::acme;
-use crate::certificates::CertificateReader;
+use super::first_document;
 use crate::changes::apply_marker::ApplyMarker;
 use crate::cluster;
 use crate::upgrade::HandedState;
@@ -76,6 +67,8 @@ pub enum InitialConfigError {
     Runtime(String),
     /// The store has secrets that this node cannot decrypt.
     Sealed(String, NotOpened),
+    /// The file needs a `hash_seed`, because shard keys would move otherwise.
+    Seed(String),
     /// The store holds a record that cannot be decoded.
     Strange(String, CorruptRecord),
     /// The store cannot be opened, read or written.
@@ -92,7 +85,8 @@ impl fmt::Display for InitialConfigError {
             ),
             InitialConfigError::Certificates(error)
             | InitialConfigError::Keys(error)
-            | InitialConfigError::Runtime(error) => f.write_str(error),
+            | InitialConfigError::Runtime(error)
+            | InitialConfigError::Seed(error) => f.write_str(error),
             InitialConfigError::Mistakes(mistakes) => {
                 f.write_str(
                     "the configuration in the store conflicts with the file, or is for another \
@@ -113,8 +107,7 @@ impl std::error::Error for InitialConfigError {}
 
 /// Loads the initial configuration from a file, already validated as `config`, and from its store.
 /// `before` is the state of the old process in an upgrade. Without a persistent store, revisions
-/// continue after its epoch. If the store has no configuration yet, backends keep the states that
-/// operators gave them in the old process.
+/// continue after its epoch.
 ///
 /// # Errors
 /// If the store cannot be used, or is not valid together with the file. In an upgrade, this process
@@ -127,10 +120,15 @@ pub async fn load_initial_config(
     let place = place_of(config);
     let signing = cluster::signing_keys_of(config.cluster.as_ref())
         .map_err(|error| InitialConfigError::Keys(error.to_string()))?;
-    let mut opened = open(config, signing, before)
+    let shared = config.store.as_ref().filter(|store| store.is_shared());
+    let etcd = shared.map(|shared| Etcd::new(shared, signing));
+    if let Some(etcd) = &etcd {
+        move_local_store(etcd, &file.process, config).await?;
+    }
+    let mut opened = open(config, etcd, before)
         .await
         .map_err(|error| InitialConfigError::Unusable(place, error))?;
-    if file.document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
+    if lacks_listeners(&file.document, config) && before.store_path.is_none() {
         opened.wait_until_filled().await;
     }
     settle(file, config, opened, before).await
@@ -158,40 +156,58 @@ pub async fn load_initial_config_from(
     settle(file, config, opened, &HandedState::default()).await
 }
 
-/// Adds the states that operators gave backends and shard keys in the old process of an upgrade.
-/// Fails rather than move a key whose group the file does not have.
-fn with_states(
+/// Fills etcd from the file in `store.path`, if the node has used that as a local store so far.
+async fn move_local_store(
+    etcd: &Etcd,
     process: &Section,
-    document: &Document,
-    states: &BackendStates,
-) -> Result<Document, InitialConfigError> {
-    let restored = document.with_states(states);
-    let Err(errors) = validate(process, &restored) else {
-        return Ok(restored);
+    config: &Config,
+) -> Result<(), InitialConfigError> {
+    let place = place_of(config);
+    let unusable = |error| InitialConfigError::Unusable(place.clone(), error);
+    let Some(content) = etcd.local_store().await.map_err(unusable)? else {
+        return Ok(());
     };
-    if restored
-        .changed_paths(document)
-        .any(|path| matches!(path, weir_document::ObjectPath::Shard(_)))
-    {
-        tracing::error!("the file does not fit the shard keys that were moved in the old process");
-        return Err(InitialConfigError::Mistakes(errors));
-    }
-    for error in errors {
-        tracing::error!("states of backends are not taken over: {error}");
-    }
-    Ok(document.clone())
+    let vault = vault(config)?;
+    let (document, _) = read(&place, process, &vault, &content)?;
+    let nothing = Document::default();
+    let records = document.sealed_records_since(&nothing, &vault, cluster::random_bytes);
+    etcd.move_local_store(content.revision, &records)
+        .await
+        .map_err(unusable)?;
+    tracing::info!(revision = %content.revision, "moved the local store to etcd");
+    Ok(())
 }
 
-/// Adds the certificates in `acme.storage`, unless they make the document invalid.
-fn with_ordered_certificates(process: &Section, document: &Document, config: &Config) -> Document {
-    let recalled = acme::recall(document.clone(), &config.acme.storage);
-    let Err(mistakes) = validate(process, &recalled) else {
-        return recalled;
+/// Returns the objects in the store of the old process of an upgrade, if this one has another.
+async fn previous_store(
+    process: &Section,
+    config: &Config,
+    vault: &Vault,
+    before: &HandedState,
+) -> Result<Option<Document>, InitialConfigError> {
+    let (Some(store), Some(path)) = (&config.store, &before.store_path) else {
+        return Ok(None);
     };
-    for mistake in mistakes {
-        tracing::error!("acme.storage is not used: {mistake}");
+    if !path.exists() || path.canonicalize().ok() == store.path.canonicalize().ok() {
+        return Ok(None);
     }
-    document.clone()
+    let place = path.display().to_string();
+    let unusable = |error| InitialConfigError::Unusable(place.clone(), error);
+    let previous = open_embedded(path.clone()).await.map_err(unusable)?;
+    let content = previous.load().await.map_err(unusable)?;
+    let (document, _) = read(&place, process, vault, &content)?;
+    tracing::info!("filling the new store from {place}");
+    Ok(Some(document))
+}
+
+fn vault(config: &Config) -> Result<Vault, InitialConfigError> {
+    cluster::vault_of(config.cluster.as_ref())
+        .map_err(|error| InitialConfigError::Keys(error.to_string()))
+}
+
+/// Reports whether a file leaves all objects to the store.
+fn lacks_listeners(file: &Document, config: &Config) -> bool {
+    file.members(&Family::Listeners).is_empty() && config.kubernetes.is_none()
 }
 
 async fn settle(
@@ -200,9 +216,8 @@ async fn settle(
     opened: OpenedStore,
     before: &HandedState,
 ) -> Result<InitialConfig, InitialConfigError> {
-    let Split { process, document } = file;
-    let vault = cluster::vault_of(config.cluster.as_ref())
-        .map_err(|error| InitialConfigError::Keys(error.to_string()))?;
+    let process = file.process.clone();
+    let vault = vault(config)?;
     let place = place_of(config);
     let OpenedStore {
         store,
@@ -219,21 +234,17 @@ async fn settle(
     // A persistent store is filled from the file only at revision 0. If all of its records were
     // removed later, it stays empty.
     let is_new = !lasting || newest.revision == Revision(0);
-    let newest = if !is_new {
-        newest
-    } else if document.members(&Family::Listeners).is_empty() && config.kubernetes.is_none() {
-        return Err(InitialConfigError::Empty(place.clone()));
-    } else {
-        let restored = with_states(&process, &document, &before.states)?;
-        let filed = if lasting {
-            fit_to_last(&restored).with_applied(&document)
+    let newest = if is_new {
+        let filed = if let Some(stored) = previous_store(&process, config, &vault, before).await? {
+            stored
+        } else if lacks_listeners(&file.document, config) {
+            return Err(InitialConfigError::Empty(place));
+        } else if lasting {
+            first_document::for_store(&file, config, before)?
         } else {
-            with_ordered_certificates(&process, &restored, config)
+            first_document::for_memory(&file, config, before)?
         };
         validate(&process, &filed).map_err(InitialConfigError::Mistakes)?;
-        if lasting {
-            check_certificates(config)?;
-        }
         let nothing = Document::default();
         let writes = filed.sealed_records_since(&nothing, &vault, cluster::random_bytes);
         match store.commit(newest.revision, writes).await {
@@ -242,16 +253,23 @@ async fn settle(
             Err(error) => Err(error),
         }
         .map_err(|error| InitialConfigError::Unusable(place.clone(), error))?
+    } else {
+        if let Some(unsaved) = &before.unsaved {
+            unsaved.warn_of_loss();
+        }
+        newest
     };
     states.insert(0, newest);
     let (revision, stored, config) = first_usable(&place, &process, &vault, &mut states, before)?;
     if let Some(etcd) = etcd {
         etcd.disconnect();
     }
-    let file = Split {
-        process: process.clone(),
-        document,
-    };
+    if before
+        .hash_seed
+        .is_some_and(|seed| seed != config.hash_seed)
+    {
+        tracing::warn!("hash_seed differs from that of the old process: most hashed keys move");
+    }
     Ok(InitialConfig {
         store,
         lasting,
@@ -264,16 +282,6 @@ async fn settle(
         states,
         marker,
     })
-}
-
-/// Refuses unusable certificates: in the store only the API could correct them.
-fn check_certificates(config: &Config) -> Result<(), InitialConfigError> {
-    let mistakes = CertificateReader::default().mistakes(config);
-    if mistakes.is_empty() {
-        Ok(())
-    } else {
-        Err(InitialConfigError::Certificates(mistakes.join("\n")))
-    }
 }
 
 /// Removes states, newest first, until the first one left is a valid configuration together with
@@ -370,11 +378,10 @@ impl OpenedStore {
 
 async fn open(
     config: &Config,
-    signing: SigningKeys,
+    etcd: Option<Etcd>,
     before: &HandedState,
 ) -> Result<OpenedStore, StoreError> {
     let shared = config.store.as_ref().filter(|store| store.is_shared());
-    let etcd = shared.map(|shared| Etcd::new(shared, signing));
     let store: Arc<dyn Store> = match (&etcd, &config.store) {
         (Some(etcd), _) => Arc::new(etcd.clone()),
         (None, Some(store)) => open_embedded(store.path.clone()).await?,
@@ -442,177 +449,5 @@ pub(crate) async fn open_embedded(path: PathBuf) -> Result<Arc<dyn Store>, Store
     Ok(Arc::new(opened?))
 }
 
-/// Prepares the document for a persistent store: adds a hash seed and the start times of drains.
-fn fit_to_last(document: &Document) -> Document {
-    let seeded = document.clone().or_hash_seed(fresh_seed().into());
-    seeded.with_drains_since(&Document::default(), unix_time())
-}
-
-/// Returns an unpredictable seed that fits into an integer of TOML.
-fn fresh_seed() -> u64 {
-    RandomState::new().hash_one(0) >> 1
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::etcd_settings;
-    use weir_base::epoch::Epoch;
-    use weir_document::{ObjectPath, Operation, split};
-    use weir_fixtures::etcd::EtcdServer;
-    use weir_store::StoreFeed;
-
-    const FILE: &str = "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"web\"\n\
-        address = \"127.0.0.1:1\"\n\
-                        [[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:9\"]\n";
-
-    async fn initial(text: &str) -> Result<InitialConfig, InitialConfigError> {
-        let config = weir_config::load(text, "weir.toml").unwrap();
-        load_initial_config(split(text).unwrap(), &config, &HandedState::default()).await
-    }
-
-    #[tokio::test]
-    async fn file_fills_only_an_empty_store() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("store.redb");
-        let text = format!("[store]\npath = {path:?}\n{FILE}");
-        let first = initial(&text).await.unwrap();
-        assert_eq!((first.revision, first.lasting), (Revision(1), true));
-        let path: ObjectPath = "groups/app".parse().unwrap();
-        let value = [("retries".to_owned(), 7.into())].into_iter().collect();
-        let changed = first
-            .document
-            .apply(&[Operation::Patch { path, value }])
-            .unwrap();
-        let writes = changed.records_since(&first.document);
-        first.store.commit(Revision(1), writes).await.unwrap();
-        assert!(matches!(
-            initial(&text).await,
-            Err(InitialConfigError::Unusable(_, StoreError::Busy))
-        ));
-        drop(first);
-        let other = text
-            .replace("127.0.0.1:9", "127.0.0.1:10")
-            .replace("[store]", "workers = 3\n[store]");
-        let again = initial(&other).await.unwrap();
-        assert_eq!((again.revision, &again.document), (Revision(2), &changed));
-        assert_eq!(again.config.groups[0].retries, 7);
-        assert_eq!(again.config.workers, weir_config::Workers::Count(3));
-        drop(again);
-        let clash = "[admin]\naddress = \"127.0.0.1:1\"\n[store]\npath";
-        let clash = other.replace("[store]\npath", clash);
-        let clash = clash.replace(
-            "address = \"127.0.0.1:1\"\n[[group",
-            "address = \"127.0.0.1:2\"\n[[group",
-        );
-        let told = initial(&clash).await.err().unwrap().to_string();
-        assert!(
-            told.contains("listeners/web: address: 127.0.0.1:1 is already"),
-            "{told}"
-        );
-    }
-
-    #[test]
-    fn takeover_is_refused_if_it_would_lose_the_store() {
-        let format = StoreError::Format {
-            found: 7,
-            reads: weir_cluster::Formats::new(5, 6),
-            is_forged: true,
-        };
-        let unsigned = |has_signature| StoreError::Unsigned {
-            revision: Revision(3),
-            has_signature,
-        };
-        for (error, is_refused) in [
-            (format, [true, true]),
-            (StoreError::Failed("no response".into()), [true, false]),
-            (unsigned(true), [true, false]),
-            (unsigned(false), [false, false]),
-        ] {
-            let found = [true, false].map(|is_current| prevents_takeover(&error, is_current));
-            assert_eq!(found, is_refused, "{error}");
-        }
-    }
-
-    #[tokio::test]
-    async fn file_is_used_at_every_start_without_a_store() {
-        for _ in 0..2 {
-            let initial = initial(FILE).await.unwrap();
-            assert_eq!(
-                (initial.revision.epoch(), initial.lasting),
-                (Epoch::of(1), false)
-            );
-        }
-    }
-
-    #[tokio::test]
-    #[ignore = "needs etcd"]
-    async fn only_the_first_node_needs_listeners_in_its_file() {
-        let server = EtcdServer::start();
-        let settings = etcd_settings(&server, "one");
-        let (path, etcd) = (&settings.path, &settings.etcd);
-        let text = format!(
-            "listen = [{{ listener = \"web\", address = \"127.0.0.1:3\" }}]\n[store]\n\
-             path = {path:?}\netcd = {etcd:?}\nprefix = \"/listeners/\"\n"
-        );
-        let early = async {
-            loop {
-                match initial(&text).await {
-                    Err(InitialConfigError::Unusable(..)) => sleep(LOAD_EVERY / 10).await,
-                    other => break other.unwrap(),
-                }
-            }
-        };
-        let late = async {
-            sleep(4 * LOAD_EVERY).await;
-            initial(&format!("{text}{FILE}")).await.unwrap()
-        };
-        let (second, first) = tokio::join!(early, late);
-        assert_eq!(second.document, first.document);
-        let address = &second.config.listeners[0].addresses[0];
-        assert_eq!(address.to_string(), "127.0.0.1:3");
-    }
-
-    #[tokio::test]
-    #[ignore = "needs etcd"]
-    async fn restart_after_unreadable_revisions_uses_the_last_served_one() {
-        let server = EtcdServer::start();
-        let settings = etcd_settings(&server, "one");
-        let text = format!(
-            "[store]\npath = {:?}\netcd = {:?}\nprefix = \"/test/\"\n{FILE}",
-            settings.path, settings.etcd
-        );
-        let first = loop {
-            match initial(&text).await {
-                Ok(initial) => break initial,
-                Err(_) => sleep(Duration::from_millis(50)).await,
-            }
-        };
-        // Mark the first revision as served, as the control loop does.
-        let mut following = first.store.follow().unwrap();
-        let is_first = |feed: &StoreFeed| feed.content.revision == first.revision;
-        let served = following.feed.wait_for(is_first).await.unwrap().clone();
-        let served = served.content;
-        following.served.store(Some(Arc::clone(&served)));
-        let write = |record: &str| {
-            let record = record.as_bytes().to_vec();
-            vec![("groups/app".to_owned(), Some(record))]
-        };
-        let records = served.records.keys();
-        let nothing = records.map(|key| (key.clone(), None)).collect();
-        let invalid = [
-            write("{"),
-            write("{\"order\":0,\"value\":{\"retries\":-1}}"),
-            nothing,
-        ];
-        for (number, writes) in (0..).zip(invalid) {
-            let now = Revision(first.revision.0 + number);
-            first.store.commit(now, writes).await.unwrap();
-            let again = initial(&text).await.unwrap();
-            assert_eq!(
-                (again.revision, &again.document),
-                (first.revision, &first.document)
-            );
-        }
-    }
-}
+mod tests;

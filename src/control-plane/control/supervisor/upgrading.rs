@@ -7,7 +7,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{PathBuf, absolute};
 use std::process::Child;
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use crate::changes::supervision::ChangeMode;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
-    self, HandedState, Handoff, TakeoverClaim, UpgradeChannel, UpgradeOutbox, UpgradeSocket,
-    UpgradeStep, conclude, spawn,
+    self, HandedState, Handoff, TakeoverClaim, UnsavedChanges, UpgradeChannel, UpgradeOutbox,
+    UpgradeSocket, UpgradeStep, conclude, spawn,
 };
 
 /// Maximum number of queued steps.
@@ -369,6 +369,13 @@ impl Supervisor {
                 states: snapshot.document.states_since(&snapshot.file),
                 quic: tables.planner.quic.layouts(),
                 is_store_current: store.is_some_and(ReachabilityLog::is_current),
+                hash_seed: Some(self.changes.status.borrow().config.hash_seed),
+                // The new process may have another working directory.
+                store_path: snapshot
+                    .store_path
+                    .as_ref()
+                    .and_then(|path| absolute(path).ok()),
+                unsaved: UnsavedChanges::new(&snapshot),
             },
         })
     }

@@ -31,6 +31,7 @@ mod outbox;
 mod predecessor;
 mod protocol;
 mod successor;
+mod unsaved;
 mod upgrade_socket;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ pub use outbox::UpgradeOutbox;
 pub use predecessor::{Handoff, UpgradeStep, give};
 pub use protocol::{FollowedConfig, HandedState};
 pub use successor::{TakeoverClaim, TakeoverError, claim, conclude};
+pub use unsaved::UnsavedChanges;
 pub use upgrade_socket::{UpgradeSocket, spawn};
 use weir_base::address::Address;
 

@@ -13,6 +13,7 @@ use weir_base::epoch::Epoch;
 use weir_cluster::quota::{SlotGrant, SlotUse};
 use weir_document::{BackendStates, Section};
 
+use super::UnsavedChanges;
 use crate::cluster::HandedLimits;
 use crate::health::BackendSnapshot;
 use crate::process::signals::ControlSignal;
@@ -119,6 +120,15 @@ pub struct HandedState {
     /// True if the old process follows a shared store.
     #[serde(default)]
     pub is_store_current: bool,
+    /// The seed of hashes. weir 0.9.0 sends neither this nor the following fields.
+    #[serde(default)]
+    pub hash_seed: Option<u64>,
+    /// The file of the store, or of the copy of etcd.
+    #[serde(default)]
+    pub store_path: Option<PathBuf>,
+    /// The changes that the old process has only in memory, because it has no store.
+    #[serde(default)]
+    pub unsaved: Option<UnsavedChanges>,
 }
 
 impl HandedState {

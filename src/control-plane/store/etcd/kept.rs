@@ -34,6 +34,8 @@ pub(super) struct Kept {
     pub(super) written: Option<Instant>,
     /// Time of the last message that the copy cannot be written.
     pub(super) logged: Option<Instant>,
+    /// True while the file is still a local store, which no state of etcd may overwrite.
+    pub(super) is_local_store: bool,
 }
 
 /// Writes the newest state to the local copy, unless it is there already. Returns the state,
@@ -59,7 +61,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
     let is_kept = content.revision == kept.content.revision
         && (revision_served == kept.served || is_recent)
         && since < KEEP_VERIFIED_EVERY;
-    if is_kept || store == 0 {
+    if is_kept || store == 0 || kept.is_local_store {
         return (content, true);
     }
     let path = shared.members.settings().path.clone();
@@ -80,6 +82,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
                 verified_unix_millis: verified,
                 written: Some(Instant::now()),
                 logged: kept.logged,
+                is_local_store: false,
             };
             shared.faults.copy.store(None);
             return (content, true);

@@ -23,6 +23,7 @@ mod layout;
 mod member_status;
 mod members;
 mod messages;
+mod moving;
 mod rate_limit;
 mod reading;
 mod registration;
