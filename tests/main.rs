@@ -26,6 +26,7 @@ mod kernel;
 mod kubernetes;
 mod l4;
 mod l7;
+mod life;
 mod observability;
 mod overload;
 mod recorded;

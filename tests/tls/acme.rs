@@ -24,7 +24,7 @@ const PUBLIC: &str = "shop.weir-tests.net";
 const REFUSED: &str = "refused.weir-tests.net";
 
 /// An ACME authority; dropping it stops it.
-struct Pebble {
+pub struct Pebble {
     child: Child,
     /// Its own certificate, and the authority that issued that.
     own: Certificates,
@@ -35,7 +35,7 @@ struct Pebble {
 
 impl Pebble {
     /// Starts an authority that connects to the listeners of these settings.
-    fn start(settings: &Settings) -> Pebble {
+    pub fn start(settings: &Settings) -> Pebble {
         let port = |name: &str| {
             let mut listeners = settings.listeners.iter();
             let listener = listeners.find(|listener| listener.name == name);
@@ -90,7 +90,7 @@ impl Pebble {
     }
 
     /// Returns the `[acme]` section that makes weir use this authority.
-    fn section(&self) -> String {
+    pub fn section(&self) -> String {
         let ca = self.own.file("ca", &self.own.authority.pem);
         let port = self.directory.address().port();
         format!(
@@ -100,14 +100,14 @@ impl Pebble {
     }
 
     /// Returns the settings of clients that trust the certificates it issues.
-    fn clients(&self) -> ClientConfig {
+    pub fn clients(&self) -> ClientConfig {
         let wire = self.own.connect(self.management.address(), "localhost");
         let root = Client::on(wire).get("/roots/0");
         clients_of_authority(&root.text())
     }
 
     /// Returns the number of certificates that it has issued.
-    fn issued(&self) -> usize {
+    pub fn issued(&self) -> usize {
         let log = fs::read_to_string(self.own.directory.path().join("log")).unwrap();
         log.matches("Issued certificate serial").count()
     }
@@ -125,7 +125,7 @@ fn served(trusting: &ClientConfig, proxy: &Proxy, name: &str) -> Option<Vec<u8>>
     served_at(proxy.address_of("secure"), trusting, name)
 }
 
-fn served_at(address: SocketAddr, trusting: &ClientConfig, name: &str) -> Option<Vec<u8>> {
+pub fn served_at(address: SocketAddr, trusting: &ClientConfig, name: &str) -> Option<Vec<u8>> {
     let wire = Wire::connect(address);
     let mut wire = wire.over_tls(client(trusting.clone(), name));
     let request = format!("GET / HTTP/1.1\r\nHost: {name}\r\n\r\n");

@@ -1,6 +1,6 @@
 //! TLS with clients: real handshakes, certificates from files.
 
-mod acme;
+pub mod acme;
 mod automatic;
 mod backends;
 mod certificates;
