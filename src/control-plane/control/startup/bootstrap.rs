@@ -18,6 +18,7 @@ use weir_store::{
 
 use super::first_document;
 use crate::changes::apply_marker::ApplyMarker;
+use crate::changes::listed;
 use crate::cluster;
 use crate::upgrade::HandedState;
 
@@ -254,13 +255,13 @@ async fn settle(
         }
         .map_err(|error| InitialConfigError::Unusable(place.clone(), error))?
     } else {
-        if let Some(unsaved) = &before.unsaved {
-            unsaved.warn_of_loss();
-        }
         newest
     };
     states.insert(0, newest);
     let (revision, stored, config) = first_usable(&place, &process, &vault, &mut states, before)?;
+    if !is_new && before.unsaved.is_some() {
+        check_states_are_stored(&place, &stored, before)?;
+    }
     if let Some(etcd) = etcd {
         etcd.disconnect();
     }
@@ -282,6 +283,27 @@ async fn settle(
         states,
         marker,
     })
+}
+
+/// Rejects an upgrade that adds a filled store, if that would undo drains or moves of shard keys.
+/// An earlier attempt may have filled the store and then failed.
+fn check_states_are_stored(
+    place: &str,
+    stored: &Document,
+    before: &HandedState,
+) -> Result<(), InitialConfigError> {
+    let restored = stored.with_states(&before.states);
+    let Some(objects) = listed(restored.changed_paths(stored)) else {
+        tracing::warn!(
+            "the store {place} is filled already, and replaces what the old process served"
+        );
+        return Ok(());
+    };
+    let error = StoreError::Failed(format!(
+        "it is filled already, and lacks changes that the running process has made to {objects}. \
+         To keep them, use an empty store; to serve this one, restart weir"
+    ));
+    Err(InitialConfigError::Unusable(place.to_owned(), error))
 }
 
 /// Removes states, newest first, until the first one left is a valid configuration together with

@@ -162,6 +162,32 @@ async fn new_store_gets_unsaved_changes_unless_the_objects_of_the_file_were_edit
 }
 
 #[tokio::test]
+async fn store_that_a_failed_upgrade_has_filled_does_not_undo_later_moves() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store.redb");
+    let text = format!("hash_seed = 0\n[store]\npath = {path:?}\n{FILE}{HASHED}");
+    for (key, takes_over) in [("early", true), ("early", true), ("late", false)] {
+        let served = format!("{text}hash.moved = [{{ key = '{key}', group = 'app' }}]\n");
+        let snapshot = Snapshot {
+            file: split(&text).unwrap().document,
+            document: split(&served).unwrap().document,
+            ..Snapshot::default()
+        };
+        let before = HandedState {
+            pid: 1,
+            states: snapshot.document.states_since(&snapshot.file),
+            unsaved: UnsavedChanges::new(&snapshot),
+            ..HandedState::default()
+        };
+        assert_eq!(
+            initial_after(&text, &before).await.is_ok(),
+            takes_over,
+            "{key}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn new_store_gets_ordered_certificates_and_the_account() {
     let (certificate, key) = weir_tls::self_signed(&["a.test"]).unwrap();
     let records = serde_json::json!({
