@@ -297,6 +297,12 @@ impl ChangedConfig<'_> {
         if group.backends.len() > BACKENDS_MAX {
             return None;
         }
+        // The routes of any site may test the headers in which a group gets certificates.
+        let previous = self.config.groups.get(at).into_iter();
+        let headers = previous.flat_map(|previous| previous.request.certificate_headers());
+        if !headers.eq(group.request.certificate_headers()) {
+            return None;
+        }
         if known.is_none() {
             let positions = &mut self.index.positions.groups;
             positions.insert(Arc::clone(&group.name), at);

@@ -5,12 +5,14 @@
 //! that the reader need not guess.
 
 use std::fmt::{self, Display};
+use std::sync::Arc;
 
 use super::declare::{Key, Shape};
 use super::references::References;
 use super::source::File;
 use super::value::{Place, TableEntry, Value};
 use crate::sections::site::defaults::KnownDefaults;
+use crate::sections::site::identity::SharedIdentityHeaders;
 
 /// An error or a warning, with its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +44,11 @@ pub enum ProblemKind {
     UnknownCertificate(String),
     /// Earlier routes take all requests of this route.
     UnreachableRoute,
+    /// A route of this site tests an identity header. This is an error, but a stored configuration
+    /// loads with a warning, and the route responds with 503.
+    ClosedRoute {
+        site: Arc<str>,
+    },
     /// Nothing uses the group with this name.
     UnusedGroup(String),
     /// Nothing uses the shard rule with this name.
@@ -156,6 +163,8 @@ pub struct Reader<'v> {
     pub(crate) references: References<'v>,
     /// The defaults of all sites, once they are read.
     pub(crate) site_defaults: Option<KnownDefaults>,
+    /// Collected for the first site that needs them.
+    pub(crate) shared_identity_headers: Option<SharedIdentityHeaders>,
     /// The first errors, and the number of the others.
     errors: Vec<Note>,
     more: usize,
@@ -175,6 +184,7 @@ impl<'v> Reader<'v> {
             keys: Vec::new(),
             references: References::default(),
             site_defaults: None,
+            shared_identity_headers: None,
             errors: Vec::new(),
             more: 0,
             warnings: Vec::new(),

@@ -75,6 +75,7 @@ pub fn advice(config: &Config) -> Vec<String> {
         hint(&php, FASTCGI),
         hint(&unbuffered, BUFFER),
         rebalancing_hint(config),
+        super::identity::key_hint(config),
     ];
     let for_http3 = config
         .listeners

@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 pub(crate) mod bypassed_routes;
 pub(crate) mod certificates;
+mod identity;
 pub(crate) mod labels;
 mod listeners;
 pub(crate) mod own_interfaces;

@@ -68,7 +68,7 @@ pub use render::{to_movable_toml, to_toml};
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
-pub use validate::{ObjectError, validate, validate_change};
+pub use validate::{ObjectError, require_open_routes, validate, validate_change};
 pub use whole::Whole;
 
 /// The value of one object.

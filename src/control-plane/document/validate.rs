@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use weir_config::{
-    BackendChanges, Config, ConfigErrors, MapChanges, Object, ObjectChanges, Problem, ProblemKind,
-    SITE_DEFAULTS, ShardChanges,
+    BackendChanges, Config, ConfigErrors, KUBERNETES_PREFIX, MapChanges, Object, ObjectChanges,
+    Problem, ProblemKind, SITE_DEFAULTS, ShardChanges,
 };
 use weir_planner::compile::RefusedBackend;
 
@@ -82,6 +82,7 @@ fn missing_object(kind: &ProblemKind) -> Option<ObjectPath> {
             .map(|(_, family)| family.member(name)),
         ProblemKind::UnknownCertificate(name) => Some(Family::Certificates.member(name)),
         ProblemKind::UnreachableRoute
+        | ProblemKind::ClosedRoute { .. }
         | ProblemKind::UnusedGroup(_)
         | ProblemKind::UnusedShard(_)
         | ProblemKind::Other => None,
@@ -135,6 +136,27 @@ pub fn validate_change(
     match changed {
         Some(config) => Ok(config),
         None => Ok(validate(process, after)?.sharing(config)),
+    }
+}
+
+/// Checks that a change closes no further route. Only a configuration that is already stored may
+/// have closed routes, and so may the sites of Kubernetes, which combine resources of many authors.
+///
+/// # Errors
+/// The routes that the change would close.
+pub fn require_open_routes(before: &Config, after: &Config) -> Result<(), Vec<ObjectError>> {
+    let is_new = |warning: &&Problem| match &warning.kind {
+        ProblemKind::ClosedRoute { site } => {
+            !site.starts_with(KUBERNETES_PREFIX) && !before.warnings.contains(warning)
+        }
+        _ => false,
+    };
+    let closed = after.warnings.iter().filter(is_new).cloned();
+    let errors: Vec<_> = closed.map(ObjectError::from).collect();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors)
     }
 }
 

@@ -59,11 +59,24 @@ pub fn version_of(path: &Path) -> FileVersion {
 /// Same as [`read`], but returns the text of the files instead of their objects.
 ///
 /// # Errors
-/// As for [`read`].
+/// As for [`read`], and for closed routes, with which a node that has a store would still start.
 pub fn load(path: &Path) -> Result<(Source, Config), ConfigErrors> {
     let source = OpenedFiles::default().source(path)?;
     let config = weir_config::load_source(&source)?;
-    Ok((source, config))
+    let (errors, warnings): (Vec<_>, Vec<_>) = config
+        .warnings
+        .iter()
+        .cloned()
+        .partition(|warning| matches!(warning.kind, ProblemKind::ClosedRoute { .. }));
+    if errors.is_empty() {
+        Ok((source, config))
+    } else {
+        Err(ConfigErrors {
+            errors,
+            more: 0,
+            warnings,
+        })
+    }
 }
 
 /// Returns a configuration as JSON. It may be incomplete: its values are not validated. A part of a

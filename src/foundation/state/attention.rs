@@ -62,6 +62,7 @@ pub enum AttentionKind {
     BackendAvoided,
     BackendRejected,
     Certificate,
+    RouteClosed,
     SiteErrors,
     ListenerErrors,
     Store,

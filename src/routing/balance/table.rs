@@ -33,7 +33,7 @@ use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};
 use weir_tls::{Challenges, ClientTls, ServerTls, VerifiedName};
 use weir_trial::LiveTrial;
 
-use crate::admission::access::{AccessRules, ClientConnections, DeniedBy};
+use crate::admission::access::{AccessRules, ClientConnections, ClientRate, DeniedBy};
 use crate::admission::client_limits::ClientLimits;
 use crate::admission::network_set::NetworkSet;
 use crate::backends::auto_limit::AutoLimit;
@@ -343,7 +343,7 @@ impl Listener {
     }
 
     /// Checks whether the client of a request may use the listener, the site and this route, and
-    /// counts the request for the rate limits.
+    /// counts the request for the rate limits that are due.
     ///
     /// # Errors
     /// If the client may not use them.
@@ -352,9 +352,10 @@ impl Listener {
         request: &R,
         at: Option<RoutePosition>,
         now_micros: u64,
+        is_due: impl Fn(&ClientRate) -> bool,
     ) -> Result<(), DeniedBy> {
         let mut rules = self.access_rules(at);
-        rules.try_for_each(|rules| rules.check(request, now_micros))
+        rules.try_for_each(|rules| rules.check(request, now_micros, &is_due))
     }
 
     /// Reports whether the listener, the site and this route admit a client with this address. It

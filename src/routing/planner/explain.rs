@@ -33,6 +33,7 @@ use weir_tls::ClientCertificate;
 mod access;
 mod changes;
 mod handling;
+mod identity;
 mod responses;
 #[cfg(test)]
 mod tests;
@@ -60,6 +61,16 @@ pub struct HypotheticalRequest {
     pub certificate: Option<ClientCertificate>,
     /// A random number, for rules with a random key.
     pub chance: u64,
+}
+
+impl HypotheticalRequest {
+    fn head(&self) -> Vec<u8> {
+        let fields = self
+            .fields
+            .iter()
+            .map(|(name, value)| (&**name, value.as_bytes()));
+        copy_request(self.method(), self.target(), self.authority(), fields)
+    }
 }
 
 impl RequestView for HypotheticalRequest {
@@ -245,13 +256,14 @@ pub fn explain(
     now_micros: u64,
 ) -> Explanation {
     let mut explanation = explain_destination(table, listener, sketch, now_micros);
+    let visible = identity::filtered(listener, explanation.route, sketch);
     if let RouteOutcome::Group(group) = explanation.outcome {
         let group = table.group(group);
         let protocol = listener.config.protocol;
-        explanation.choice = Some(choice(group, protocol, sketch, now_micros));
+        explanation.choice = Some(choice(group, protocol, &visible, now_micros));
     }
     if listener.config.protocol == Protocol::Http {
-        explanation.changes = changes_of(table, listener, &explanation, sketch);
+        explanation.changes = changes_of(table, listener, &explanation, sketch, &visible);
     }
     explanation
 }
@@ -269,10 +281,13 @@ pub fn explain_destination(
     // Most clients ask for the host of their request in the handshake.
     let name = sketch.server_name.as_ref().unwrap_or(&sketch.host);
     let route = match listener.config.protocol {
-        Protocol::Http if !is_own => route_of(listener, sketch),
+        Protocol::Http if !is_own => {
+            route_of(listener, &identity::filtered(listener, None, sketch))
+        }
         Protocol::Http => None,
         Protocol::Tcp => listener.site_of_connection(name.as_bytes()),
     };
+    let sketch = &identity::filtered(listener, route, sketch);
     let is_misdirected = sketch.server_name.is_some()
         && listener.config.protocol == Protocol::Http
         && listener.is_misdirected(route, Some(name));
@@ -327,6 +342,9 @@ pub fn explain_destination(
         changes: Vec::new(),
         handling: handling::explain(table, listener, route, outcome, sketch),
     };
+    explanation
+        .handling
+        .extend(identity::assumption(listener, route));
     if outcome == RouteOutcome::Local {
         explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
     }
@@ -380,6 +398,7 @@ fn changes_of(
     listener: &Listener,
     explanation: &Explanation,
     sketch: &HypotheticalRequest,
+    visible: &HypotheticalRequest,
 ) -> Vec<RuleChanges> {
     let group = match explanation.outcome {
         RouteOutcome::Group(group) => Some(table.group(group)),
@@ -404,9 +423,8 @@ fn changes_of(
     let backend = group
         .zip(pick)
         .map(|(group, at)| &*group.backends[at.index()].id);
-    let fields = sketch.fields.iter();
-    let fields = fields.map(|(name, value)| (&**name, value.as_bytes()));
-    let request = copy_request(sketch.method(), sketch.target(), sketch.authority(), fields);
+    let sent = sketch.head();
+    let request = visible.head();
     let variables = Variables {
         client: sketch.client.map(|client| (client, 0).into()),
         certificate: sketch.certificate.as_ref(),
@@ -422,11 +440,12 @@ fn changes_of(
             .as_ref()
             .map_or(200, |(status, _)| *status),
         request: HeadText(&request),
+        credentials: Some(HeadText(&sent)),
     };
     let levels = [of_site, of_route, of_group];
     let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| *rules).collect();
     let site = explanation.route.map(|at| listener.site(at));
-    let identity_headers = site.and_then(|site| site.identity_headers.as_ref());
+    let identity_headers = site.and_then(|site| site.identity_removal.as_ref());
     let mut changes = changes::changes(
         identity_headers,
         levels.into_iter().flatten(),

@@ -64,6 +64,7 @@ section! {
         /// With "ext_authz", the service is asked as by Envoy over HTTP: with the method and host
         /// of the request, and its target after the path of url. Only 200 admits it. Without
         /// set_header, all headers of that response are copied, except those that describe it.
+        /// weir then cannot remove a forged header that the response lacks, and warns about that.
         protocol: AuthProtocol = AuthProtocol::AuthRequest;
         /// Maximum time until the response of the service is complete.
         timeout: Duration = 2 * SECOND;
@@ -75,8 +76,9 @@ section! {
         /// Headers that weir copies from the response of the service to the request for the
         /// backend. With "X-User: X-Auth-User", the backend gets X-Auth-User as X-User. weir
         /// removes the client's headers of the names that it sets from all requests to the site,
-        /// also on routes without authentication. A route that needs one of them can restore it:
-        /// request.set_header = "Authorization: {http_authorization}".
+        /// also on routes without authentication. Keys and variables get the service's values, and
+        /// the conditions of routes cannot test them. A route that needs the client's Authorization
+        /// or Cookie can restore it: request.set_header = "Authorization: {http_authorization}".
         set_header: Vec<CopiedHeader>, distinct 32, like ["remote-user"];
         /// Where to redirect the client (302) if the service responds with 401. The address may
         /// contain the variables of request.set_header, which are percent-encoded in its query.
@@ -86,6 +88,7 @@ section! {
         /// the response for the client, with Cache-Control: private.
         pass_cookies: bool = true;
     }
+    then check_service
 }
 
 choices! {
@@ -176,6 +179,14 @@ fn login(text: &str) -> Result<Login, Refusal> {
     } else {
         let fix = "write it like \"https://login.example.org/?rd={target}\"";
         refuse("is not the address of a page", fix)
+    }
+}
+
+fn check_service(service: &mut ForwardAuth, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if service.protocol == AuthProtocol::ExtAuthz && service.set_header.is_empty() {
+        let what = "clients can forge the headers of this service, because their names are unknown";
+        let fix = "list them in set_header, such as set_header = [\"x-user\"]";
+        reader.warning(keys.place, what, fix);
     }
 }
 

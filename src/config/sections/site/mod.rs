@@ -11,6 +11,7 @@ pub(crate) mod certificate;
 pub(crate) mod compression;
 pub(crate) mod cors;
 pub(crate) mod defaults;
+pub(crate) mod identity;
 pub(crate) mod mirror;
 pub(crate) mod replies;
 pub(crate) mod route;

@@ -71,9 +71,10 @@ section! {
         /// anywhere in the path: "^/api" matches paths that begin with /api, '\.php$' paths that
         /// end with .php. It is an alternative to path and path_prefix.
         path_regex: Vec<RegexText>, distinct 4096, like "^/api-v[0-9]+/";
-        /// A method, or a list. Case-sensitive.
+        /// A method, or a list. A request that has one of them in other letter case gets 400.
         methods["method"]: Vec<Arc<str>>, as method, distinct 64, like ["GET", "HEAD"];
-        /// Headers, all of which must match.
+        /// Headers, all of which must match. Those that a login sets cannot be tested. A request
+        /// gets 400 if another spelling of a name, such as X_Beta, would change the result.
         headers["header"]: Vec<HeaderCondition>, distinct 16, like [
             { name = "x-beta", value = "yes" }
         ];

@@ -5,6 +5,7 @@
 mod groups;
 mod hanging;
 mod node;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -44,6 +45,7 @@ pub(crate) fn list(
     if let Some(view) = view {
         groups::find(&mut list, sources, view, status);
         hanging::find(&mut list, sources, view);
+        routes::find(&mut list, &view.table);
         traffic::find(&mut list, sources, view, status);
     }
     list.into_items()
@@ -155,6 +157,10 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         Kind::Certificate => (
             "certificates are unusable or expire soon",
             "weir ctl certificate list",
+        ),
+        Kind::RouteClosed => (
+            "routes are closed",
+            "remove the condition; a shard rule can decide by the header of a login",
         ),
         Kind::SiteErrors => ("sites respond with 5xx", "weir ctl top host --by errors"),
         Kind::ListenerErrors => (

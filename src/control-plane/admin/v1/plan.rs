@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
-    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, require_effect, validate,
-    validate_trial,
+    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, require_effect,
+    require_open_routes, validate, validate_trial,
 };
 use weir_planner::compare::{
     self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
@@ -232,6 +232,7 @@ fn tried(
 ) -> Result<(Plan, Arc<Table>), Vec<ObjectError>> {
     let before = validate(&snapshot.process, &snapshot.document)?;
     let after = validate(&snapshot.process, document)?;
+    require_open_routes(&before, &after)?;
     let trial = dry_run::run(&before, &after, &snapshot.facts, keys);
     let Comparison {
         routes,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::{Document, require_effect};
+use weir_document::{Document, require_effect, require_open_routes, validate_change};
 use weir_runtime::clock::unix_time;
 use weir_runtime::yield_cpu::yield_to_workers;
 use weir_telemetry::stats::ControlStats;
@@ -126,6 +126,12 @@ fn evaluate(
     request.conditions.check(snapshot, &before.document)?;
     let mut changed = before.document.changed(&request.ops, unix_time())?;
     if let Some(terms) = request.conditions.trial {
+        // Other errors are reported below, as those of the trial.
+        if let Ok(accepted) =
+            validate_change(&before.process, &before.document, &before.config, &changed)
+        {
+            require_open_routes(&before.config, &accepted).map_err(ChangeError::Invalid)?;
+        }
         changed = before.document.with_trial(&changed, terms, unix_time())?;
     }
     yield_to_workers();
@@ -135,6 +141,7 @@ fn evaluate(
     let after = before.followed_by(before.process.clone(), changed);
     yield_to_workers();
     let after = after.map_err(ChangeError::Invalid)?;
+    require_open_routes(&before.config, &after.config).map_err(ChangeError::Invalid)?;
     if request.conditions.trial.is_some() {
         require_effect(after.with_trial.as_ref()).map_err(ChangeError::Invalid)?;
     }

@@ -77,7 +77,7 @@ pub(super) use events::{
     Action, DispatchReason, Event, Fallback, NextAttempt, Silence, failure_of,
 };
 pub(super) use exchanges::Exchanges;
-pub(super) use facts::RequestFacts;
+pub(super) use facts::{HeadCopy, RequestFacts};
 pub(super) use info::RequestInfo;
 pub(super) use limits::{
     AUTHENTICATION_WAIT, END_WAIT, LONG_AFTER, has_lasted_long, head_limits, is_trickling,

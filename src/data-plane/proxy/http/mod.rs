@@ -379,7 +379,8 @@ impl Http {
                     listener,
                     head,
                     routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
-                    authenticated_by: None,
+                    identity_headers: None,
+                    grant: None,
                 };
                 match route_request(parts, &mut self.authentications, &request, bytes) {
                     Some(routed) => self.begin(parts, &request, routed, bytes),
@@ -408,9 +409,10 @@ impl Http {
             .and_then(|client| client.scan.take());
         let continued = unlikely(scan.as_ref()).filter(|scan| scan.continued);
         let without_expectation = continued.map(|_| request.head.without_expectation());
+        let grant = route::authentication::grant(parts, request, matched.route);
         let request = &IncomingRequest {
             head: without_expectation.as_ref().unwrap_or(request.head),
-            ..*request
+            ..request.on_route(matched.route, grant.as_deref())
         };
 
         let exchange = begin_exchange(&mut self.exchanges, parts, request, matched.route)?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
-use weir_balance::rules::head::{HeadText, copy_request};
+use weir_balance::rules::head::HeadText;
 use weir_balance::rules::{self, MessageRules, Variables, compression, cors, webdav};
 use weir_base::cold::unlikely;
 use weir_base::hex;
@@ -49,16 +49,7 @@ pub(super) fn collect_facts<D: Driver>(
             .any(|rules| rules.needs_request);
     let view = HeadView::new(request, &parts.conns);
     Box::new(RequestFacts {
-        head: if needs_head {
-            copy_request(
-                head.method_text(),
-                head.target(),
-                head.authority(),
-                head.fields(),
-            )
-        } else {
-            Vec::new()
-        },
+        head: needs_head.then(|| request.copy_head()),
         is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),
         client: source.client.or(peer),
         host: head.host().into(),
@@ -131,7 +122,7 @@ pub(crate) fn edit_request(
     let of_authentication = facts.grant().map(|grant| &grant.request);
     let levels: Vec<_> = exchange
         .site()
-        .and_then(|site| site.identity_headers.as_ref())
+        .and_then(|site| site.identity_removal.as_ref())
         .into_iter()
         .chain(of_authentication)
         .chain(levels.iter().flatten().map(|rules| &rules.request))
@@ -220,9 +211,10 @@ fn route_of(exchange: &Exchange) -> Option<&Route> {
     Some(exchange.listener()?.route(exchange.info().route?))
 }
 
-/// Returns the head of the request as the client sent it; it is empty unless something needs it.
+/// Returns the head of the request as rules see it; it is empty unless something needs it.
 pub(super) fn request_of(exchange: &Exchange) -> HeadText<'_> {
-    HeadText(exchange.facts().map_or(&[], |facts| &facts.head))
+    let copy = exchange.facts().and_then(|facts| facts.head.as_ref());
+    HeadText(copy.map_or(&[], |copy| &copy.visible))
 }
 
 /// Returns the rules of site, route and group.
@@ -259,5 +251,8 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
         backend: placement.backend().map_or("", |backend| &backend.id),
         status: exchange.outcome().status,
         request: request_of(exchange),
+        credentials: facts
+            .and_then(|facts| facts.head.as_ref()?.credentials.as_deref())
+            .map(HeadText),
     })
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use weir_balance::admission::access::DeniedBy;
 use weir_balance::backends::sticky::Sticky;
-use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
@@ -33,6 +32,7 @@ use self::refusals::RecentRefusals;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
 use crate::exchange::{Exchange, RequestFacts, RequestLog};
+use crate::http::route::incoming_request::IncomingRequest;
 use crate::transport::clock::{IterationSample, LoopTime};
 use crate::upstreams::placement::Placement;
 
@@ -111,19 +111,18 @@ impl Journal {
     }
 
     /// Begins the record of a request: its number, its trace, and the texts of its head.
-    /// `is_trusted` is true if it comes from a trusted proxy; `shard` is the rule that routed it.
+    /// `shard` is the rule that routed it.
     #[inline(always)]
     pub(super) fn begin(
         &mut self,
         exchange: &mut Exchange,
-        listener: &Listener,
-        head: &RequestHead<'_, '_>,
-        is_trusted: bool,
+        request: &IncomingRequest<'_, '_, '_>,
         shard: Option<&str>,
     ) -> Option<Trace> {
+        let IncomingRequest { listener, head, .. } = *request;
         let (info, log) = exchange.info_and_log_mut();
         let trace = self.traces.as_mut().map(|traces| {
-            let may_decide = is_trusted || listener.trusted_proxies.is_empty();
+            let may_decide = request.source.is_trusted || listener.trusted_proxies.is_empty();
             traces.of(head, may_decide)
         });
         let sampled = trace.filter(|trace| trace.context.is_sampled());
@@ -155,7 +154,7 @@ impl Journal {
                 .iter()
                 .flat_map(|sender| &sender.captured().request)
             {
-                record.capture(head.field(name).unwrap_or_default());
+                record.capture(request.logged_field(name).unwrap_or_default());
             }
         }
         trace

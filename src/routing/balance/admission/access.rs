@@ -13,6 +13,7 @@ use weir_config::{Network, RateLimit};
 use weir_hashing::hash_key;
 
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
+use super::identity::HeaderFilter;
 use super::network_set::NetworkSet;
 use super::own_rates::RateCounter;
 use super::rate_table::{Pace, RateOwner};
@@ -100,12 +101,20 @@ impl AccessRules {
         &self.rates
     }
 
-    /// Checks whether the client of a request may pass, and counts the request for the rate limits.
+    /// Checks whether the client of a request may pass, and counts the request for the rate limits
+    /// that are due.
     ///
     /// # Errors
     /// If the client may not pass.
-    pub fn check<R: RequestView>(&self, request: &R, now_micros: u64) -> Result<(), DeniedBy> {
-        self.check_with(request.client(), now_micros, |rate| rate.hash_of(request))
+    pub fn check<R: RequestView>(
+        &self,
+        request: &R,
+        now_micros: u64,
+        is_due: impl Fn(&ClientRate) -> bool,
+    ) -> Result<(), DeniedBy> {
+        self.check_with(request.client(), now_micros, is_due, |rate| {
+            rate.hash_of(request)
+        })
     }
 
     /// Checks whether a client may connect, and counts the connection for the rate limits.
@@ -113,13 +122,14 @@ impl AccessRules {
     /// # Errors
     /// If the client may not pass.
     pub fn check_connection(&self, client: IpAddr, now_micros: u64) -> Result<(), DeniedBy> {
-        self.check_with(Some(client), now_micros, |_| None)
+        self.check_with(Some(client), now_micros, |_| true, |_| None)
     }
 
     fn check_with(
         &self,
         client: Option<IpAddr>,
         now_micros: u64,
+        is_due: impl Fn(&ClientRate) -> bool,
         hash_of: impl Fn(&ClientRate) -> Option<u64>,
     ) -> Result<(), DeniedBy> {
         // A connection that has already ended has no address.
@@ -129,7 +139,10 @@ impl AccessRules {
                 denial: Denial::Address,
                 counter: None,
             })?;
-        let mut rates = self.rates.iter().filter(|rate| rate.counts(client));
+        let mut rates = self
+            .rates
+            .iter()
+            .filter(|rate| is_due(rate) && rate.counts(client));
         rates.try_for_each(|rate| {
             let hash = hash_of(rate).unwrap_or_else(|| hash_of_client(rate.seed, client));
             rate.take(rate.counter(hash), now_micros)
@@ -181,6 +194,13 @@ impl ClientRate {
     pub fn shown_as(self, name: &str) -> ClientRate {
         let name = name.into();
         ClientRate { name, ..self }
+    }
+
+    /// Reports whether the key is an identity header, so that the limit counts after the login.
+    #[must_use]
+    pub fn follows_login(&self, filter: HeaderFilter<'_>) -> bool {
+        let header = self.key.as_ref().and_then(KeySource::header);
+        header.is_some_and(|name| filter.is_identity(name))
     }
 
     /// Reports whether the limit applies to a client.
@@ -449,7 +469,7 @@ mod tests {
         let check = |last, key| {
             let client = [10, 0, 0, last];
             rules
-                .check(&Sketch { client, key }, 5)
+                .check(&Sketch { client, key }, 5, |_| true)
                 .map_err(|by| by.denial)
         };
         assert_eq!(check(1, b"a"), Ok(()));

@@ -56,7 +56,7 @@ pub struct PasswordAttempt {
 #[derive(Debug)]
 pub enum AuthResult {
     /// The request may pass.
-    Admitted(Box<AuthGrant>),
+    Admitted(Arc<AuthGrant>),
     /// The client gets this response instead.
     Refused(Box<AuthRefusal>),
     /// The client has tried too many wrong passwords, or tries too many at once.
@@ -171,7 +171,7 @@ impl AuthRules {
     pub fn admit_user(&self, name: &str) -> AuthResult {
         let headers = self.headers.iter();
         let lines = headers.map(|header| HeaderLine::new(header, name));
-        AuthResult::Admitted(Box::new(AuthGrant {
+        AuthResult::Admitted(Arc::new(AuthGrant {
             request: self.request_with(lines.collect()),
             response: None,
             user: name.into(),
@@ -189,7 +189,7 @@ impl AuthRules {
             cookies.push(HeaderLine::new("Cache-Control", "private"));
             FieldChanges::new(&[], cookies)
         });
-        AuthResult::Admitted(Box::new(AuthGrant {
+        AuthResult::Admitted(Arc::new(AuthGrant {
             request: self.request_with(lines),
             response,
             user: Box::default(),

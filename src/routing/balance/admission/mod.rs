@@ -7,6 +7,7 @@ pub mod access;
 pub mod authentication;
 pub mod client_limits;
 pub mod fair_queue;
+pub mod identity;
 pub mod memory_reserve;
 pub mod network_set;
 pub mod overload;

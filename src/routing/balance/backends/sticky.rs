@@ -146,7 +146,7 @@ impl Sticky {
 
 impl CookieTable {
     fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
-        let sent = self.read(request.fields_named("cookie"));
+        let sent = self.read(request.sent_cookies());
         self.find(sent.suffixed.or(sent.plain)?)
     }
 

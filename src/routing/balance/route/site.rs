@@ -8,7 +8,8 @@ use std::sync::Arc;
 use weir_base::id::{GroupIndex, RouteSerial};
 use weir_base::ticks::Timeout;
 use weir_config::{
-    BufferLimit, Compression, Cors, MirrorConfig, Priority, RouteAction, RouteTimeouts, SiteConfig,
+    BufferLimit, Compression, Cors, IdentityHeaders, MirrorConfig, Priority, RouteAction,
+    RouteTimeouts, SiteConfig,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_telemetry::stats::{PerWorker, StatusCounts};
@@ -36,9 +37,11 @@ pub struct Site {
     pub matcher: RouteSet,
     /// The rules for all requests to this site.
     pub rules: Option<Arc<MessageRules>>,
-    /// Removes the headers in which weir identifies clients on any route of the site. Applications
-    /// trust them on every path, so this comes before all other changes of every request.
-    pub identity_headers: Option<RequestChanges>,
+    /// The headers in which weir identifies clients on any route of the site.
+    pub identity_headers: IdentityHeaders,
+    /// Removes the client's copies of those. Applications trust them on every path, so this comes
+    /// before all other changes of every request.
+    pub identity_removal: Option<RequestChanges>,
     /// True if the site or one of its routes has rules. Authentication counts as a rule, because
     /// its result can change the heads of messages, and so does [`RouteResponses`].
     pub has_rules: bool,
@@ -47,7 +50,7 @@ pub struct Site {
     /// The clients that may use the site.
     pub access: Option<AccessRules>,
     /// True if the site or one of its routes has access rules or authentication, or CORS, whose
-    /// preflights are answered between the two.
+    /// preflights are answered between the two. Identity headers count as authentication.
     pub has_access_rules: bool,
     /// True if one of its routes compresses responses.
     pub compresses: bool,
@@ -168,6 +171,13 @@ impl Site {
                 .hosts
                 .iter()
                 .any(|host| hosts.contains(host))
+    }
+
+    /// Returns the routes that respond with 503 because they test an identity header, each with the
+    /// name of that header.
+    pub fn closed_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
+        let routes = self.routes.iter().zip(&self.config.routes);
+        routes.filter_map(|(route, config)| Some((route, self.identity_headers.tested_by(config)?)))
     }
 
     /// Returns the name of the site.

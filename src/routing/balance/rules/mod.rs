@@ -29,6 +29,7 @@ use self::addresses::AddressRules;
 use self::head::{HeadText, split_field, write_field};
 use self::path::PathChange;
 use self::substitution::Substitution;
+use crate::admission::identity::is_credential;
 use crate::expression::MatchBudget;
 
 pub mod addresses;
@@ -195,6 +196,17 @@ impl RequestChanges {
         }
     }
 
+    /// Returns the added fields whose values have no variables.
+    pub(crate) fn fixed_fields(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.fields
+            .added
+            .iter()
+            .filter_map(|line| match &line.value[..] {
+                [TemplatePart::Text(text)] => Some((&*line.name, text.as_bytes())),
+                _ => None,
+            })
+    }
+
     /// Reports whether a request stays as it is.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -332,8 +344,10 @@ pub struct Variables<'v> {
     pub backend: &'v str,
     /// The status of the response; 0 before there is one.
     pub status: u16,
-    /// The head of the request as the client sent it.
+    /// The head of the request with the headers that rules can see.
     pub request: HeadText<'v>,
+    /// A head with the client's own credentials, if a login replaces them.
+    pub credentials: Option<HeadText<'v>>,
 }
 
 impl Variables<'_> {
@@ -490,7 +504,15 @@ fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
     out.extend_from_slice(b": ");
     let value = out.len();
     for part in &line.value {
-        variables.write(part, out);
+        match (part, variables.credentials) {
+            // "Authorization: {http_authorization}" restores the client's header.
+            (TemplatePart::Header(name), Some(sent))
+                if is_credential(name) && line.name.eq_ignore_ascii_case(name) =>
+            {
+                write_joined(out, name, sent.values(name));
+            }
+            _ => variables.write(part, out),
+        }
     }
     while let Some(b' ' | b'\t') = out[value..].last() {
         out.pop();

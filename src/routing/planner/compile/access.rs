@@ -4,12 +4,8 @@ use std::sync::Arc;
 
 use weir_balance::admission::access::{AccessRules, ClientConnections, ClientRate};
 use weir_balance::admission::client_limits::ClientLimits;
-use weir_balance::rules::{FieldChanges, RequestChanges};
 use weir_base::id::RouteSerial;
-use weir_config::{
-    Authentication, DestinationRef, GroupRef, HeaderLine, ListenerConfig, RateLimit, RequestRules,
-    RouteAction, RouteConfig, SiteConfig, TemplatePart, Variable,
-};
+use weir_config::{ListenerConfig, RateLimit, RouteConfig, SiteConfig};
 
 use super::identities;
 use super::routes::source_of;
@@ -46,70 +42,6 @@ pub(super) fn of_route(
     let shown_scope = format!("{}/{}", site.name, name.shown);
     let rates = rates_of(&route.rate_limits, &scope, &shown_scope, serial, registry);
     AccessRules::new(&route.allow, &route.deny, rates)
-}
-
-/// Returns the removal of all headers in which a site or one of its routes identifies the client:
-/// by the result of an authentication, or by the client's certificate.
-pub(super) fn identity_headers(
-    site: &SiteConfig,
-    shared: &SharedIdentityHeaders,
-) -> Option<RequestChanges> {
-    let methods = site.routes.iter().flat_map(|route| &route.authentication);
-    let of_authentication = methods
-        .chain(&site.authentication)
-        .flat_map(Authentication::headers);
-    let rules = site.routes.iter().map(|route| &route.request);
-    let of_certificate = rules.chain([&site.request]).flat_map(certificate_headers);
-    let of_groups = shared
-        .of_groups
-        .iter()
-        .filter(|(group, _)| may_reach(site, *group));
-    let mut names: Vec<Arc<str>> = of_certificate
-        .chain(&shared.of_defaults)
-        .chain(of_groups.map(|(_, name)| name))
-        .cloned()
-        .chain(of_authentication)
-        .collect();
-    names.sort_unstable();
-    names.dedup();
-    (!names.is_empty()).then(|| RequestChanges::of_fields(FieldChanges::new(&names, Vec::new())))
-}
-
-/// The identity headers that are configured outside a site, and that its backends trust as well.
-#[derive(Clone, Default, PartialEq)]
-pub(super) struct SharedIdentityHeaders {
-    /// Those of the authentication in `[site_defaults]`, which a site may have turned off.
-    pub(super) of_defaults: Vec<Arc<str>>,
-    pub(super) of_groups: Vec<(GroupRef, Arc<str>)>,
-}
-
-/// Reports whether requests to a site may get to a group. Those for a shard rule may get to any.
-fn may_reach(site: &SiteConfig, group: GroupRef) -> bool {
-    let of_routes = site.routes.iter().filter_map(|route| route.action.as_ref());
-    let mut destinations = of_routes
-        .chain(&site.action)
-        .filter_map(RouteAction::destination);
-    destinations.any(|destination| match destination {
-        DestinationRef::Group(destination) => destination == group,
-        DestinationRef::Shard(_) => true,
-    })
-}
-
-/// Returns the names of the headers in which these rules send the client's certificate.
-pub(super) fn certificate_headers(rules: &RequestRules) -> impl Iterator<Item = &Arc<str>> {
-    let lines = rules.set_header.iter().chain(&rules.add_header);
-    lines
-        .filter(|line| has_certificate(line))
-        .map(|line| &line.name)
-}
-
-fn has_certificate(line: &HeaderLine) -> bool {
-    line.value.iter().any(|part| {
-        matches!(
-            part,
-            TemplatePart::Variable(Variable::ClientSubject | Variable::ClientFingerprint)
-        )
-    })
 }
 
 /// Returns the limit on the connections of each client. It is identified by the `serial` of the

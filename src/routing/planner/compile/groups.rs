@@ -22,7 +22,6 @@ use weir_config::{
 };
 use weir_hashing::hash_key;
 
-use super::access::certificate_headers;
 use super::backends::{self, PlannedBackend};
 use super::reuse::{CompiledList, Outdated};
 use super::subsets::{self, GroupSubsets};
@@ -282,7 +281,7 @@ impl CompiledGroups {
         for (at, group) in special.filter_map(|at| Some((*at, self.list.get(*at)?))) {
             all.warnings.extend(group.warnings.iter().cloned());
             all.replace_paths |= group.replaces_path;
-            let names = certificate_headers(&group.whole.config.request);
+            let names = group.whole.config.request.certificate_headers();
             all.certificate_headers
                 .extend(names.map(|name| (GroupRef(at), Arc::clone(name))));
             all.are_cut |= group.is_cut;
@@ -297,7 +296,11 @@ impl CompiledGroup {
         self.warnings.is_empty()
             && !self.replaces_path
             && !self.is_cut
-            && certificate_headers(&self.whole.config.request)
+            && self
+                .whole
+                .config
+                .request
+                .certificate_headers()
                 .next()
                 .is_none()
     }

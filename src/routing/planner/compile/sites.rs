@@ -6,17 +6,16 @@ use weir_balance::admission::authentication::AuthRules;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::path_guard::PathGuard;
 use weir_balance::route::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
-use weir_balance::rules::MessageRules;
 use weir_balance::rules::redirect::RedirectTarget;
+use weir_balance::rules::{FieldChanges, MessageRules, RequestChanges};
 use weir_config::{
-    Authentication, Config, FixedResponse, ListenerConfig, Protocol, Redirect, RouteAction,
-    RouteConfig, RouteTimeouts, Scheme, SiteAccessLog, SiteCertificate, SiteConfig, Switch,
-    Template, is_trial_name,
+    Config, FixedResponse, IdentityHeaders, ListenerConfig, Protocol, Redirect, RouteAction,
+    RouteConfig, RouteTimeouts, Scheme, SharedIdentityHeaders, SiteAccessLog, SiteCertificate,
+    SiteConfig, Switch, Template, is_trial_name,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
 
-use super::access::SharedIdentityHeaders;
 use super::groups::CompiledGroups;
 use super::reuse::{CompiledList, Outdated};
 use super::routes::{CompiledShards, destination_of};
@@ -86,14 +85,13 @@ impl CompiledSites {
     ) -> Vec<SiteChange> {
         let config = context.config;
         let files = &context.resolved.tls.files;
-        let default_method = config.site_defaults.authentication.iter();
         let inputs = SiteInputs {
             https_port: https_port(config),
             shard_path_guard: path_guard::of_shards(config, shards, groups),
-            identity_headers: SharedIdentityHeaders {
-                of_defaults: default_method.flat_map(Authentication::headers).collect(),
-                of_groups: groups.all.certificate_headers.clone(),
-            },
+            identity_headers: SharedIdentityHeaders::new(
+                &config.site_defaults,
+                groups.all.certificate_headers.clone(),
+            ),
         };
         let of_shards = inputs.shard_path_guard;
         let former_guard = std::mem::replace(&mut self.inputs.shard_path_guard, of_shards);
@@ -250,7 +248,8 @@ fn closed(site: &Site) -> Site {
         log: site.log,
         matcher: RouteSet::default(),
         rules: None,
-        identity_headers: None,
+        identity_headers: IdentityHeaders::default(),
+        identity_removal: None,
         has_rules: false,
         access: None,
         has_access_rules: false,
@@ -268,13 +267,8 @@ fn site_of(
     registry: &mut Registry,
 ) -> Site {
     let rest = RouteConfig::default();
-    let mut rules: Vec<RouteRule> = Vec::new();
-    let mut routes = Vec::new();
-    for (route, name) in site.routes.iter().zip(identities::of_routes(site)) {
-        let action = site.action_of(route);
-        rules.push(rule_of(route, action, subsets));
-        routes.push(route_of(site, route, name, action, subsets, registry));
-    }
+    let identity_headers = IdentityHeaders::new(site, &inputs.identity_headers);
+    let (mut rules, mut routes) = configured_routes(site, &identity_headers, subsets, registry);
     let action = site.action.as_ref();
     routes.push(route_of(
         site,
@@ -313,15 +307,18 @@ fn site_of(
     let compresses = routes
         .iter()
         .any(|route| route.responses.compression.is_some());
-    let identity_headers = access::identity_headers(site, &inputs.identity_headers);
-    let edits = identity_headers.is_some() || routes.iter().any(Route::changes_messages);
+    let identifies = !identity_headers.names().is_empty();
+    let edits = identifies || routes.iter().any(Route::changes_messages);
     Site {
         config: Arc::clone(site),
         matcher,
         has_rules: authenticates || of_site.is_some() || edits,
         rules: of_site,
+        identity_removal: identifies.then(|| {
+            RequestChanges::of_fields(FieldChanges::new(identity_headers.names(), Vec::new()))
+        }),
         identity_headers,
-        has_access_rules: authenticates || restricts || has_cors,
+        has_access_rules: identifies || authenticates || restricts || has_cors,
         log: match (&site.access_log, routes.last()) {
             (Some(SiteAccessLog::Off), _) => SiteLog::Off,
             (Some(SiteAccessLog::File(_)), Some(rest)) => SiteLog::Own(rest.account.serial),
@@ -334,6 +331,43 @@ fn site_of(
         rest,
         to_https,
     }
+}
+
+/// Compiles the routes in the configuration of a site, and their conditions.
+///
+/// A stored configuration may have a route that tests an identity header. Skipping it could open
+/// what it protects, so it rejects all requests that it might match.
+fn configured_routes(
+    site: &SiteConfig,
+    identity_headers: &IdentityHeaders,
+    subsets: &GroupSubsets,
+    registry: &mut Registry,
+) -> (Vec<RouteRule>, Vec<Route>) {
+    let mut rules = Vec::new();
+    let mut routes = Vec::new();
+    for (route, name) in site.routes.iter().zip(identities::of_routes(site)) {
+        if identity_headers.tested_by(route).is_some() {
+            let action = RouteAction::Return(FixedResponse {
+                status: 503,
+                body: Template::new("this route is closed until its configuration is corrected\n"),
+                ..FixedResponse::default()
+            });
+            rules.push(rule_of(&identity_headers.widen(route), None, subsets));
+            routes.push(route_of(
+                site,
+                route,
+                name,
+                Some(&action),
+                subsets,
+                registry,
+            ));
+        } else {
+            let action = site.action_of(route);
+            rules.push(rule_of(route, action, subsets));
+            routes.push(route_of(site, route, name, action, subsets, registry));
+        }
+    }
+    (rules, routes)
 }
 
 /// Returns the route for requests without TLS that get a redirect to https.

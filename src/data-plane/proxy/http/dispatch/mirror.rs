@@ -119,7 +119,7 @@ fn write_copy<D: Driver>(
     } else if let Some(facts) = exchange.facts_mut()
         && rules.is_some_and(|rules| rules.needs_request)
     {
-        facts.keep_head(request.head);
+        facts.head.get_or_insert_with(|| request.copy_head());
     }
     let written = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)

@@ -11,12 +11,15 @@ use std::time::Duration;
 
 use weir_balance::admission::access::Denial;
 use weir_balance::admission::authentication::{
-    AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId, with_headers,
+    AuthGrant, AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId,
+    with_headers,
 };
+use weir_balance::admission::identity::is_credential;
 use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::RoutePosition;
-use weir_balance::rules::head::{HeadText, copy_request};
+use weir_balance::rules::head::HeadText;
 use weir_balance::rules::{Variables, is_same};
+use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_config::{AuthProtocol, Authentication, ForwardAuth};
@@ -28,7 +31,7 @@ use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 use super::RouteDecision;
 use super::client_access::Passage;
 use super::incoming_request::{HeadView, IncomingRequest};
-use crate::exchange::AUTHENTICATION_WAIT;
+use crate::exchange::{AUTHENTICATION_WAIT, Exchange};
 use crate::http::request::address_text;
 use crate::parts::Parts;
 use crate::transport::{Connections, Role, Roles};
@@ -54,6 +57,8 @@ pub(crate) struct PendingAuthentication {
     result: Option<AuthResult>,
     /// Whether its route has `ignore_client_abort`.
     outlives_client: bool,
+    /// Whether the rate limits that follow the login have counted the request.
+    is_counted: bool,
 }
 
 impl Authentications {
@@ -113,6 +118,26 @@ impl Authentications {
 }
 
 impl PendingAuthentication {
+    /// Returns the authentication that the request of an exchange has passed, to route it again.
+    pub(super) fn passed_by(exchange: &Exchange) -> Option<Box<PendingAuthentication>> {
+        let route = exchange.matched_route()?;
+        let grant = exchange.facts()?.grant()?;
+        Some(Box::new(PendingAuthentication {
+            rules: Arc::clone(route.authentication.as_ref()?),
+            number: 0,
+            password: None,
+            result: Some(AuthResult::Admitted(Arc::clone(grant))),
+            outlives_client: route.ignores_client_abort,
+            is_counted: true,
+        }))
+    }
+
+    /// Records that the rate limits that follow the login count the request. Returns false if they
+    /// have already done so.
+    pub(super) fn count_once(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_counted, true)
+    }
+
     /// Returns the longest time that the request may wait; `None` if it has a result.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.result.is_none().then_some(AUTHENTICATION_WAIT)
@@ -181,7 +206,6 @@ pub(crate) fn check<D: Driver>(
     route: Option<RoutePosition>,
 ) -> Passage {
     let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
-    let rules = rules.filter(|rules| request.authenticated_by != Some(&rules.method));
     let Some(client) = parts.conns.client(request.client) else {
         return refused(Fault::AuthUnavailable);
     };
@@ -194,6 +218,7 @@ pub(crate) fn check<D: Driver>(
     if let Some(begun) = &client.authentication {
         return begun.passage();
     }
+    let is_counted = client.exchange.is_some();
     authentications.last_number += 1;
     let mut password = None;
     let result = match &rules.method {
@@ -210,6 +235,7 @@ pub(crate) fn check<D: Driver>(
         number: authentications.last_number,
         password,
         result,
+        is_counted,
         outlives_client: route.is_some_and(|at| request.listener.route(at).ignores_client_abort),
     };
     let passage = authentication.passage();
@@ -217,6 +243,30 @@ pub(crate) fn check<D: Driver>(
         client.authentication = Some(Box::new(authentication));
     }
     passage
+}
+
+/// Returns the result of the login of this route, if the request has passed it.
+#[inline(always)]
+pub(crate) fn grant<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+) -> Option<Arc<AuthGrant>> {
+    if !unlikely(request.listener.has_access_rules) {
+        return None;
+    }
+    let rules = request.listener.route(route?).authentication.as_ref()?;
+    let pending = parts
+        .conns
+        .client(request.client)?
+        .authentication
+        .as_ref()?;
+    match &pending.result {
+        Some(AuthResult::Admitted(grant)) if pending.rules.method == rules.method => {
+            Some(Arc::clone(grant))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the result for a name and a password, if it is known; otherwise asks for it.
@@ -281,6 +331,20 @@ const LEFT_OUT: [&str; 23] = [
     "x-rewrite-url",
 ];
 
+/// Reports whether the service may see the client's header of this name.
+fn is_visible_to_service(request: &IncomingRequest<'_, '_, '_>, name: &str) -> bool {
+    is_credential(name) || !request.filter().hides(name)
+}
+
+/// Reports whether the service gets this line of a head that weir has written.
+fn is_for_service(request: &IncomingRequest<'_, '_, '_>, line: &[u8]) -> bool {
+    let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+    let is_own = matches!(name, b"X-Forwarded-For" | b"X-Forwarded-Proto");
+    is_own
+        || !LEFT_OUT.iter().any(|known| is_same(name, known.as_bytes()))
+            && str::from_utf8(name).is_ok_and(|name| is_visible_to_service(request, name))
+}
+
 /// Returns the request that asks the service of `forward_auth` whether `request` may pass.
 fn write_question<D: Driver>(
     parts: &mut Parts<D>,
@@ -344,17 +408,15 @@ fn write_question<D: Driver>(
         question.extend_from_slice(value);
         question.extend_from_slice(b"\r\n");
     }
-    for line in lines {
-        let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
-        if !LEFT_OUT.iter().any(|known| is_same(name, known.as_bytes())) {
-            question.extend_from_slice(line);
-        }
+    for line in lines.filter(|line| is_for_service(request, line)) {
+        question.extend_from_slice(line);
     }
     if forward.send_header.is_empty() {
         return question;
     }
     let view = HeadView::new(request, &parts.conns);
-    let copy = copy_request(head.method_text(), target, head.authority(), head.fields());
+    let fields = head.fields();
+    let copy = request.head_with(fields.filter(|(name, _)| is_visible_to_service(request, name)));
     let variables = Variables {
         client,
         certificate: view.client_certificate(),

@@ -1,13 +1,14 @@
 //! Access rules and limits of clients, which are checked for each request. Authentication comes
-//! after them.
+//! after them, except for the rate limits whose key it sets.
 
-use weir_balance::admission::access::Denial;
+use weir_balance::admission::access::ClientRate;
 use weir_balance::route::shard::key::RequestView as _;
+use weir_balance::route::site::RoutePosition;
 use weir_runtime::driver::Driver;
 
+use super::RouteDecision;
 use super::authentication::{self, Authentications};
 use super::incoming_request::{HeadView, IncomingRequest};
-use super::{FoundRoute, MatchedBy, RouteDecision};
 use crate::parts::Parts;
 use crate::transport::Roles;
 
@@ -21,58 +22,67 @@ pub(crate) enum Passage {
     Waits,
 }
 
-/// Checks whether the client of a request may use its listener and route; returns the route as
-/// well. A request that is routed again is not counted for the rate limits a second time.
+/// Checks whether the client of a request may use its listener and route. A request that is routed
+/// again is not counted for the rate limits a second time.
 #[cold]
 pub(crate) fn check_request<D: Driver>(
     parts: &mut Parts<D>,
     authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
-    found: &FoundRoute,
-) -> (Passage, MatchedBy) {
-    let route = match found {
-        // The client is checked when it repeats the request over another connection.
-        FoundRoute::Decided(RouteDecision::Misdirected, matched) => {
-            return (Passage::Passes, *matched);
-        }
-        // A monitor has no route.
-        FoundRoute::Decided(RouteDecision::Local, matched) if matched.route.is_none() => {
-            return (Passage::Passes, *matched);
-        }
-        FoundRoute::Decided(_, matched) => matched.route,
-        FoundRoute::NeedsBody(start) => start.route,
-    };
-    let matched = MatchedBy {
-        route,
-        ..MatchedBy::default()
-    };
+    route: Option<RoutePosition>,
+) -> Passage {
+    let listener = request.listener;
     let client = parts.conns.client(request.client);
-    let is_counted = client.is_some_and(|client| client.has_routed_request());
+    let is_new = !client.is_some_and(|client| client.has_routed_request());
     parts.conns.remember_address(request.client);
-    let view = HeadView::new(request, &parts.conns);
-    let now = parts.conns.clock.now.unix_micros();
-    let denial = if is_counted {
-        let is_admitted = request.listener.admits_address(view.client(), route);
-        (!is_admitted).then_some(Denial::Address)
-    } else if let Err(by) = request.listener.check_access(&view, route, now) {
-        parts.journal.count_denied(view.client(), by);
-        Some(by.denial)
-    } else {
-        None
-    };
-    if let Some(denial) = denial {
-        return (Passage::Refused(RouteDecision::Denied(denial)), matched);
+    let passage = check_rules(parts, request, route, |rate| {
+        is_new && !rate.follows_login(request.filter())
+    });
+    if passage != Passage::Passes {
+        return passage;
     }
-    // It gets 400. With ext_authz, its `..` would lead out of the path of the service.
-    if matches!(found, FoundRoute::Decided(RouteDecision::Ambiguous, _)) {
-        return (Passage::Passes, matched);
+    let view = HeadView::new(request, &parts.conns);
+    // With ext_authz, a `..` would lead out of the path of the service.
+    if route.is_some_and(|at| listener.site(at).refuses_path(view.path())) {
+        return Passage::Refused(RouteDecision::Ambiguous);
     }
     // Browsers send no credentials with a preflight.
-    if route.is_some_and(|at| request.listener.route(at).answers_preflight(&view)) {
-        return (Passage::Refused(RouteDecision::Local), matched);
+    if route.is_some_and(|at| listener.route(at).answers_preflight(&view)) {
+        return Passage::Refused(RouteDecision::Local);
     }
-    (
-        authentication::check(parts, authentications, request, route),
-        matched,
-    )
+    let passage = authentication::check(parts, authentications, request, route);
+    if passage != Passage::Passes {
+        return passage;
+    }
+    let client = parts.conns.client(request.client);
+    let is_due = match client.and_then(|client| client.authentication.as_mut()) {
+        Some(login) => login.count_once(),
+        None => is_new && route.is_some_and(|at| listener.site(at).identity_removal.is_some()),
+    };
+    if !is_due {
+        return Passage::Passes;
+    }
+    let grant = authentication::grant(parts, request, route);
+    let request = request.on_route(route, grant.as_deref());
+    check_rules(parts, &request, route, |rate| {
+        rate.follows_login(request.filter())
+    })
+}
+
+/// Checks the address of a client, and counts its request for the rate limits that are due.
+fn check_rules<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+    is_due: impl Fn(&ClientRate) -> bool,
+) -> Passage {
+    let view = HeadView::new(request, &parts.conns);
+    let now = parts.conns.clock.now.unix_micros();
+    match request.listener.check_access(&view, route, now, is_due) {
+        Ok(()) => Passage::Passes,
+        Err(by) => {
+            parts.journal.count_denied(view.client(), by);
+            Passage::Refused(RouteDecision::Denied(by.denial))
+        }
+    }
 }

@@ -2,16 +2,21 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use weir_balance::admission::authentication::AuthGrant;
+use weir_balance::admission::identity::{HeaderFilter, is_credential};
 use weir_balance::route::shard::body::BodyKey;
 use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, chance};
+use weir_balance::route::site::RoutePosition;
+use weir_balance::rules::head::copy_request;
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;
-use weir_config::Authentication;
+use weir_config::IdentityHeaders;
 use weir_http::{self as http, RequestHead};
 use weir_runtime::driver::Driver;
 use weir_tls::{ClientCertificate, ClientHandshake};
 
+use crate::exchange::HeadCopy;
 use crate::exchange::body_key::ArrivedBody;
 use crate::transport::{Connections, tls};
 use crate::upstreams::placement::PinnedTable;
@@ -25,12 +30,74 @@ pub(crate) struct IncomingRequest<'r, 's, 'b> {
     /// The table by which it is routed.
     pub(crate) table: &'r PinnedTable,
     pub(crate) listener: &'r Listener,
+    /// The head as the client sent it. Rules read it only through the [`HeaderFilter`].
     pub(crate) head: &'r RequestHead<'s, 'b>,
     /// When it was first routed, in microseconds since 1970. Its random number is drawn from this,
     /// and so stays the same when it is routed again.
     pub(crate) routed_micros: u64,
-    /// The authentication that it has passed, if it is routed again.
-    pub(crate) authenticated_by: Option<&'r Authentication>,
+    /// The identity headers of its site, once that is known.
+    pub(crate) identity_headers: Option<&'r IdentityHeaders>,
+    /// The result of its login, once it has passed one.
+    pub(crate) grant: Option<&'r AuthGrant>,
+}
+
+impl<'r> IncomingRequest<'r, '_, '_> {
+    /// Returns the request as the rules of this route see it.
+    #[inline(always)]
+    pub(crate) fn on_route(
+        mut self,
+        route: Option<RoutePosition>,
+        grant: Option<&'r AuthGrant>,
+    ) -> Self {
+        if unlikely(self.listener.has_access_rules) {
+            self.identity_headers = route.map(|at| &self.listener.site(at).identity_headers);
+            self.grant = grant;
+        }
+        self
+    }
+
+    #[inline]
+    pub(crate) fn filter(&self) -> HeaderFilter<'r> {
+        HeaderFilter {
+            listener: &self.listener.config,
+            is_trusted: self.source.is_trusted,
+            identity_headers: self.identity_headers,
+            grant: self.grant,
+        }
+    }
+
+    /// Returns the value of a header for the access log. The log shows the user that the login has
+    /// found, but forwarding headers as they arrived.
+    pub(crate) fn logged_field(&self, name: &str) -> Option<&[u8]> {
+        let filter = HeaderFilter {
+            is_trusted: true,
+            ..self.filter()
+        };
+        filter
+            .values(name, self.head.field(name).into_iter())
+            .next()
+    }
+
+    /// Returns a copy of the head for variables.
+    pub(crate) fn copy_head(&self) -> HeadCopy {
+        let head: &RequestHead<'_, '_> = self.head;
+        let filter = self.filter();
+        let replaces_credentials = filter.hides("authorization") || filter.hides("cookie");
+        let credentials = head.fields().filter(|(name, _)| is_credential(name));
+        HeadCopy {
+            visible: self.head_with(filter.fields(head.fields())),
+            credentials: replaces_credentials.then(|| self.head_with(credentials)),
+        }
+    }
+
+    /// Returns a copy of the head with other fields.
+    pub(super) fn head_with<'f>(
+        &self,
+        fields: impl Iterator<Item = (&'f str, &'f [u8])>,
+    ) -> Vec<u8> {
+        let head = self.head;
+        copy_request(head.method_text(), head.target(), head.authority(), fields)
+    }
 }
 
 /// The origin of a request, as shown by its connection or by a trusted proxy in front of the
@@ -131,6 +198,13 @@ impl<'v, 's, 'b, D> HeadView<'v, 's, 'b, D> {
         tls::handshake(self.conns, self.request.client)
     }
 
+    /// Reports whether the site of this route needs a connection with other TLS settings.
+    #[inline(always)]
+    pub(super) fn is_misdirected(&self, route: Option<RoutePosition>) -> bool {
+        let listener = self.request.listener;
+        unlikely(listener.tls.is_some()) && !listener.has_accepted(route, self.handshake())
+    }
+
     /// Adds the keys in the body.
     pub(super) fn with_body(self, body: ArrivedBody<'v>) -> Self {
         let body = Some(body);
@@ -151,7 +225,12 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
     }
 
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
-        self.request.head.fields_named(name)
+        let sent = self.request.head.fields_named(name);
+        self.request.filter().values(name, sent)
+    }
+
+    fn sent_cookies(&self) -> impl Iterator<Item = &[u8]> {
+        self.request.head.fields_named("cookie")
     }
 
     fn host(&self) -> &[u8] {

@@ -33,7 +33,7 @@ use self::body_key::{route_by_body, search_for_policy, searched_body, text_for};
 use self::client_access::{Passage, check_request};
 use self::connection_needs::connection_needs;
 use self::incoming_request::{HeadView, IncomingRequest};
-use self::trials::route_on_trial;
+use self::trials::site_on_trial;
 use super::client::verify_client;
 use crate::exchange::Exchange;
 use crate::journal::shard_keys::routed_key;
@@ -107,23 +107,9 @@ pub(crate) struct ShardedRoute {
     pub(crate) rule: ShardIndex,
 }
 
-/// Finds the route of a request, and the group to which it leads.
-#[inline(always)]
-fn find_route<D: Driver>(
-    table: &Table,
-    listener: &Listener,
-    view: &HeadView<'_, '_, '_, D>,
-    now: LoopTime,
-) -> FoundRoute {
-    if listener.owns_path(view.path()) {
-        return FoundRoute::Decided(RouteDecision::Local, MatchedBy::default());
-    }
-    follow_route(table, listener, listener.choose(view), view, now)
-}
-
 /// Finds the group to which the route of a request leads.
 #[inline(always)]
-pub(super) fn follow_route<D: Driver>(
+fn follow_route<D: Driver>(
     table: &Table,
     listener: &Listener,
     route: Option<RoutePosition>,
@@ -134,7 +120,7 @@ pub(super) fn follow_route<D: Driver>(
         route,
         ..MatchedBy::default()
     };
-    if unlikely(listener.tls.is_some()) && !listener.has_accepted(route, view.handshake()) {
+    if view.is_misdirected(route) {
         return FoundRoute::Decided(RouteDecision::Misdirected, matched);
     }
     let is_ambiguous = route.is_some_and(|at| listener.site(at).refuses_path(view.path()));
@@ -191,23 +177,71 @@ pub(super) fn route_request<D: Driver>(
     if unlikely(request.listener.tls.is_some()) && !verify_client(parts, request) {
         return Some(Routed::without_route(RouteDecision::Misdirected));
     }
-    let view = HeadView::new(request, &parts.conns);
-    let mut found = find_route(
-        request.table,
-        request.listener,
-        &view,
-        parts.conns.clock.now,
-    );
+    if request.listener.owns_path(request.head.path()) {
+        return Some(Routed::without_route(RouteDecision::Local));
+    }
     if unlikely(request.listener.looks_at_clients) {
-        found = route_on_trial(parts, request, &found).unwrap_or(found);
-        if request.listener.has_access_rules {
-            match check_request(parts, authentications, request, &found) {
-                (Passage::Passes, _) => {}
-                (Passage::Refused(decision), matched) => return Some(Routed { decision, matched }),
-                (Passage::Waits, _) => return None,
+        return route_for_client(parts, authentications, request, received);
+    }
+    let route = request
+        .listener
+        .choose(&HeadView::new(request, &parts.conns));
+    find_group(parts, request, route, received)
+}
+
+/// Routes a request on a listener with access rules or a trial. The login comes before the shard
+/// rules, because it may set their keys.
+#[inline(never)]
+fn route_for_client<D: Driver>(
+    parts: &mut Parts<D>,
+    authentications: &mut Authentications,
+    request: &IncomingRequest<'_, '_, '_>,
+    received: &[u8],
+) -> Option<Routed> {
+    let listener = request.listener;
+    let current = listener.hosts.site_of(request.head.host());
+    let site = current.map(|site| site_on_trial(parts, request, site).unwrap_or(site));
+    let request = &IncomingRequest {
+        identity_headers: site.map(|site| &listener.sites[site as usize].identity_headers),
+        ..*request
+    };
+    let view = HeadView::new(request, &parts.conns);
+    let route = site.and_then(|site| listener.choose_in(site, &view));
+    // A misdirected client is checked when it repeats the request over another connection.
+    if listener.has_access_rules && !view.is_misdirected(route) {
+        match check_request(parts, authentications, request, route) {
+            Passage::Passes => {}
+            Passage::Refused(decision) => {
+                let matched = MatchedBy {
+                    route,
+                    ..MatchedBy::default()
+                };
+                return Some(Routed { decision, matched });
             }
+            Passage::Waits => return None,
         }
     }
+    let grant = authentication::grant(parts, request, route);
+    find_group(
+        parts,
+        &request.on_route(route, grant.as_deref()),
+        route,
+        received,
+    )
+}
+
+/// Finds the group for a request that may use its route. Returns `None` if that needs more of its
+/// body.
+#[inline(always)]
+fn find_group<D: Driver>(
+    parts: &mut Parts<D>,
+    request: &IncomingRequest<'_, '_, '_>,
+    route: Option<RoutePosition>,
+    received: &[u8],
+) -> Option<Routed> {
+    let view = HeadView::new(request, &parts.conns);
+    let now = parts.conns.clock.now;
+    let found = follow_route(request.table, request.listener, route, &view, now);
     let mut routed = match found {
         FoundRoute::Decided(decision, matched) => Routed { decision, matched },
         FoundRoute::NeedsBody(start) => route_by_body(parts, request, start, received)?,

@@ -22,7 +22,6 @@
 //! has moved to another host or listener and left its host to another site.
 
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::route::shard::key::RequestView;
@@ -31,7 +30,7 @@ use weir_base::fault::Fault;
 use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
 use weir_runtime::driver::Driver;
 
-use super::authentication::Authentications;
+use super::authentication::{self, Authentications, PendingAuthentication};
 use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use super::{RouteDecision, Routed, route_request};
 use crate::exchange::detached::is_given_up;
@@ -147,8 +146,6 @@ fn apply_latest_table<D: Driver>(
     };
     // Only the backend may send 100 (Continue) now, and only if weir has not done so.
     let without_expectation = head.without_expectation();
-    let route = exchange.matched_route();
-    let passed = route.and_then(|route| route.authentication.as_ref().map(Arc::clone));
     let mut request = IncomingRequest {
         client,
         source: RequestSource::of(&mut parts.conns, client, listener, &head),
@@ -156,7 +153,8 @@ fn apply_latest_table<D: Driver>(
         listener,
         head: &without_expectation,
         routed_micros: exchange.info().original.routed_micros(),
-        authenticated_by: passed.as_ref().map(|rules| &rules.method),
+        identity_headers: None,
+        grant: None,
     };
     let rerouted = decide(parts, authentications, exchange, &request, &received);
     if exchange.info().wants_continue {
@@ -170,8 +168,15 @@ fn apply_latest_table<D: Driver>(
             Break(Step::Continue(Progress::Dispatched))
         }
         Rerouted::AsBefore => Continue(()),
-        Rerouted::SiteMoved => Break(Step::respond(NO_LONGER_SERVED)),
+        Rerouted::SiteMoved => {
+            if let Some(client) = parts.conns.client(client) {
+                client.forget_authentication();
+            }
+            Break(Step::respond(NO_LONGER_SERVED))
+        }
         Rerouted::To(routed) => {
+            let grant = authentication::grant(parts, &request, routed.matched.route);
+            let request = request.on_route(routed.matched.route, grant.as_deref());
             switch_table(parts, exchange, &request, routed);
             let body_bytes_max = listener.body_bytes_max(exchange.info().route);
             if !matches!(routed.decision, RouteDecision::Group(_)) {
@@ -203,6 +208,9 @@ fn decide<D: Driver>(
 ) -> Rerouted {
     if let Some(client) = parts.conns.client(request.client) {
         client.scan = exchange.original_mut().scan.take();
+        if client.authentication.is_none() {
+            client.authentication = PendingAuthentication::passed_by(exchange);
+        }
     }
     let routed = route_request(parts, authentications, request, received);
     let mut waits = false;
@@ -253,7 +261,7 @@ fn switch_table<D: Driver>(
     routed: Routed,
 ) {
     let previous = exchange.change_table(PinnedTable::clone(request.table), request.listener.slot);
-    let previous_facts = exchange.facts_mut().take();
+    *exchange.facts_mut() = None;
     let number = exchange.log().number;
 
     let trace = apply_route(parts, exchange, request, routed);
@@ -274,12 +282,6 @@ fn switch_table<D: Driver>(
     }
     if exchange.placement().group.is_none() {
         return;
-    }
-    let route = exchange.matched_route();
-    if route.is_some_and(|route| route.authentication.is_some())
-        && let (Some(facts), Some(previous)) = (exchange.facts_mut(), previous_facts)
-    {
-        facts.inherit_authentication(*previous);
     }
     let head = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)

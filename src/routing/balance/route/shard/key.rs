@@ -55,6 +55,12 @@ pub trait RequestView {
     /// Returns the values of all fields of that name, case-insensitive, in order.
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]>;
 
+    /// Returns the client's own `Cookie` fields, even if a login replaces them. They are for the
+    /// cookies that weir has signed.
+    fn sent_cookies(&self) -> impl Iterator<Item = &[u8]> {
+        self.fields_named("cookie")
+    }
+
     /// Returns the host, with or without port; empty if there is none.
     fn host(&self) -> &[u8];
 
@@ -326,6 +332,16 @@ impl KeySource {
             KeySource::Url => Extracted::Key(request.target()),
         };
         bounded(extracted, bytes_max)
+    }
+
+    /// Returns the header that has the key; `None` for a joined key.
+    #[must_use]
+    pub fn header(&self) -> Option<&str> {
+        match self {
+            KeySource::Cookie(_) => Some("cookie"),
+            KeySource::GrpcMetadata(name) | KeySource::Header(name) => Some(name),
+            _ => None,
+        }
     }
 
     /// Reports whether the body must be read for the key.

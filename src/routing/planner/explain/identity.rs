@@ -1,0 +1,54 @@
+//! The headers of a hypothetical request that rules can see.
+//!
+//! No login is asked. If the login of its route sets a header, the request's value stands for that
+//! of the login, because there would be no other way to ask where a tenant goes.
+
+use std::sync::Arc;
+
+use weir_balance::admission::identity::HeaderFilter;
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::Listener;
+
+use super::HypotheticalRequest;
+
+/// Returns a request as rules see it: on a route, or before it has one.
+pub(super) fn filtered(
+    listener: &Listener,
+    route: Option<RoutePosition>,
+    sent: &HypotheticalRequest,
+) -> HypotheticalRequest {
+    let proxies = &listener.trusted_proxies;
+    let filter = HeaderFilter {
+        listener: &listener.config,
+        is_trusted: sent
+            .client
+            .map_or(!proxies.is_empty(), |client| proxies.contains(client)),
+        identity_headers: route.map(|at| &listener.site(at).identity_headers),
+        grant: None,
+    };
+    let of_login = login_headers(listener, route);
+    let mut request = sent.clone();
+    request.fields.retain(|(name, _)| {
+        !filter.hides(name)
+            || of_login
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
+    });
+    request
+}
+
+/// Returns a sentence about the headers that the login of a route sets, if it sets any.
+pub(super) fn assumption(listener: &Listener, route: Option<RoutePosition>) -> Option<String> {
+    let names = login_headers(listener, route).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "the login sets {names}, and a client's copy is ignored; here, a header of this \
+             request stands for the login's value"
+        )
+    })
+}
+
+fn login_headers(listener: &Listener, route: Option<RoutePosition>) -> Vec<Arc<str>> {
+    let login = route.and_then(|at| listener.route(at).authentication.as_ref());
+    login.map_or_else(Vec::new, |login| login.method.headers())
+}
