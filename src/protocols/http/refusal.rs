@@ -80,6 +80,8 @@ reasons! {
     NoCloseNotify = "no-close-notify",
     ObsFold = "obs-fold",
     RequestLine = "request-line",
+    /// The body has a second value for the key by which a shard rule has routed it.
+    ShardKeyRepeated = "shard-key-repeated",
     StatusLine = "status-line",
     TargetByte = "target-byte",
     TargetForm = "target-form",

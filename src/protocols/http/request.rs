@@ -150,11 +150,18 @@ impl<'s, 'b> RequestHead<'s, 'b> {
     /// nominated by Connection, and fields such as `Content_Length`, whose name equals one that we
     /// act on if `_` is read as `-`.
     pub fn fields_named(&self, name: &str) -> impl DoubleEndedIterator<Item = &'b [u8]> {
+        self.fields_where(move |field| field.eq_ignore_ascii_case(name))
+    }
+
+    /// Does the same as [`RequestHead::fields_named`] for all names that pass a test.
+    #[inline]
+    pub fn fields_where(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> impl DoubleEndedIterator<Item = &'b [u8]> {
         let all = self.fields.iter().enumerate();
-        all.filter(move |(index, field)| {
-            field.name.eq_ignore_ascii_case(name) && !self.hidden.contains(*index)
-        })
-        .map(|(_, field)| field.value)
+        all.filter(move |(index, field)| is_wanted(field.name) && !self.hidden.contains(*index))
+            .map(|(_, field)| field.value)
     }
 
     /// Returns the same head for a client that has already received 100 (Continue).

@@ -77,6 +77,12 @@ impl MatchBudget {
         self.0.get() == 0
     }
 
+    /// Spends all steps, because the phase cannot have a result that is safe to use.
+    #[cold]
+    pub(crate) fn give_up(&self) {
+        self.0.set(0);
+    }
+
     /// Takes some steps; returns false if there are not enough.
     #[inline]
     pub(crate) fn charge(&self, steps: usize) -> bool {

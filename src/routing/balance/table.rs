@@ -20,12 +20,13 @@ use weir_base::id::{
 };
 use weir_base::ticks::Timeout;
 use weir_config::ObjectList;
+use weir_config::{
+    Authentication, GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Priority, Retry,
+    SiteConfig,
+};
 pub use weir_config::{
     BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
     ProxyProtocol, RouteAction,
-};
-use weir_config::{
-    GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Priority, Retry, SiteConfig,
 };
 pub use weir_config::{OnDown, Reuse};
 use weir_hashing::hash_key;
@@ -356,6 +357,18 @@ impl Listener {
     ) -> Result<(), DeniedBy> {
         let mut rules = self.access_rules(at);
         rules.try_for_each(|rules| rules.check(request, now_micros, &is_due))
+    }
+
+    /// Reports whether a request could evade a rate limit or a login service by the spelling of its
+    /// method or of a header. A service often has rules for methods, which weir cannot see.
+    #[must_use]
+    pub fn rejects_spelling(&self, request: &impl RequestView, at: Option<RoutePosition>) -> bool {
+        let login = at.and_then(|at| self.route(at).authentication.as_ref());
+        let asks_service =
+            login.is_some_and(|login| matches!(login.method, Authentication::Forward(_)));
+        let mut rates = self.access_rules(at).flat_map(AccessRules::rates);
+        asks_service && KeySource::Method.is_misspelled(request)
+            || rates.any(|rate| rate.is_evaded_by(request))
     }
 
     /// Reports whether the listener, the site and this route admit a client with this address. It

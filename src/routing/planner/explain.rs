@@ -18,7 +18,7 @@ use weir_balance::backends::sticky::{affinity, affinity_of_client};
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::BodyKey;
 use weir_balance::route::shard::chain::FormerOwner;
-use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView};
+use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, is_twin};
 use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 use weir_balance::route::site::{Route, RoutePosition};
 use weir_balance::rules::head::{HeadText, copy_request};
@@ -89,6 +89,14 @@ impl RequestView for HypotheticalRequest {
         values.into_iter()
     }
 
+    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+        let twins = self
+            .fields
+            .iter()
+            .filter(move |(field, _)| is_twin(field, name));
+        twins.map(|(_, value)| value.as_bytes())
+    }
+
     fn host(&self) -> &[u8] {
         self.host.as_bytes()
     }
@@ -147,7 +155,7 @@ pub struct Explanation {
 /// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteOutcome {
-    /// The backends may read the path differently: it has a `..` segment or begins with `//`.
+    /// The backends may read the path, the method or a header differently.
     Ambiguous,
     /// The client may not use the listener or the route.
     Denied,
@@ -291,7 +299,9 @@ pub fn explain_destination(
     let is_misdirected = sketch.server_name.is_some()
         && listener.config.protocol == Protocol::Http
         && listener.is_misdirected(route, Some(name));
-    let is_ambiguous = route.is_some_and(|at| listener.site(at).refuses_path(sketch.path()));
+    let is_ambiguous = route.is_some_and(|at| {
+        listener.site(at).refuses_path(sketch.path()) || listener.rejects_spelling(sketch, route)
+    });
     let destination = if is_ambiguous || is_misdirected {
         None
     } else if is_own {

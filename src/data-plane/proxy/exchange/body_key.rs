@@ -12,6 +12,7 @@ use std::cell::{RefCell, RefMut};
 use weir_balance::backends::prefix::text::{MarkedText, TextScanner, TextSource};
 use weir_balance::route::shard::body::{BodyKey, BodyScanner};
 use weir_balance::route::shard::json::Scan;
+use weir_balance::route::shard::json::guard::KeyGuard;
 use weir_balance::route::shard::key::{Extracted, KeyRoom};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
@@ -61,6 +62,8 @@ struct BodySearch {
     scanned: usize,
     /// True if the rest of the content is not scanned.
     is_cut: bool,
+    /// True if a shard rule has asked for its key.
+    chooses_group: bool,
     /// Set if the framing is invalid.
     refusal: Option<Refusal>,
 }
@@ -120,6 +123,17 @@ impl BodyKeyScan {
         (!store.has_memory(self.memory.client())).then_some(Fault::Overload)
     }
 
+    /// Returns guards against second values of the keys that have chosen the group.
+    #[cold]
+    pub(crate) fn guards(&self) -> Vec<KeyGuard> {
+        let searches = self.searches.borrow();
+        let guards = searches.iter().filter_map(|search| match &search.target {
+            SearchTarget::Key { scanner, .. } if search.chooses_group => scanner.guard(),
+            _ => None,
+        });
+        guards.collect()
+    }
+
     /// Stops counting the bytes that were collected.
     pub(crate) fn release_memory(&mut self) {
         self.memory.resize(0);
@@ -139,6 +153,8 @@ pub(crate) struct ArrivedBody<'a> {
     pub(crate) request: &'a [u8],
     /// True if the request does not wait for more, so that searches end with what is here.
     pub(crate) is_final: bool,
+    /// True if shard rules read it, and not policies.
+    pub(crate) chooses_group: bool,
 }
 
 impl ArrivedBody<'_> {
@@ -210,6 +226,7 @@ impl ArrivedBody<'_> {
                 read: 0,
                 scanned: 0,
                 is_cut: false,
+                chooses_group: false,
                 refusal: None,
             });
             searches.len() - 1
@@ -217,6 +234,7 @@ impl ArrivedBody<'_> {
         let search = &mut searches[at];
         search.advance(self.request.get(scan.head_len..).unwrap_or_default());
         search.is_cut |= self.is_final;
+        search.chooses_group |= self.chooses_group;
         RefMut::map(searches, |searches| &mut searches[at])
     }
 }

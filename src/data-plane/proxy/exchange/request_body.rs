@@ -3,18 +3,24 @@
 //! It passes unchanged if it has a length. Chunks are decoded and encoded again, so that backends
 //! get them in canonical form.
 
+use weir_balance::route::shard::json::guard::KeyGuard;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;
-use weir_http::{Body, BodyFraming, Refusal};
+use weir_http::{Body, BodyFraming, Framing, Refusal, RefusalReason};
 use weir_runtime::driver::Driver;
 
 use super::buffered_request::BufferedRequest;
 use super::detached::ExchangePermit;
-use super::limits::empty_body;
+use super::limits::{empty_body, request_limits};
 use super::replay::Replay;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, SendQueue, is_worth_splicing};
 use crate::upstreams::placement::Placement;
+
+const KEY_REPEATED: Refusal = Refusal {
+    status: 400,
+    reason: RefusalReason::ShardKeyRepeated,
+};
 
 /// The body of a request, and what is kept of the request for others than the present attempt.
 pub(crate) struct RequestBody {
@@ -24,6 +30,8 @@ pub(crate) struct RequestBody {
     is_discarded: bool,
     /// Its copies for mirrors, until the request is complete.
     copies: Option<Box<MirrorCopy>>,
+    /// They read the content before it passes, if a key in it has chosen the group.
+    guards: Vec<KeyGuard>,
 }
 
 /// Where the next bytes of a request go, unless the request is buffered.
@@ -53,6 +61,7 @@ impl RequestBody {
             replay: Replay::Nothing,
             is_discarded: false,
             copies: None,
+            guards: Vec::new(),
         }
     }
 
@@ -72,6 +81,35 @@ impl RequestBody {
         self.body.drop_trailers();
     }
 
+    /// Sets the guards for the shard keys in the body, before any of it has passed.
+    pub(crate) fn set_guards(&mut self, guards: Vec<KeyGuard>) {
+        self.guards = guards;
+    }
+
+    /// Adds the guards for further keys of a request that is routed again. `waiting` is the part of
+    /// its body that waits in memory. Returns false if they cannot vouch for all that has arrived.
+    pub(crate) fn add_guards(&mut self, mut guards: Vec<KeyGuard>, waiting: &[u8]) -> bool {
+        guards.retain(|new| {
+            self.guards
+                .iter()
+                .all(|known| known.pointer() != new.pointer())
+        });
+        if guards.is_empty() {
+            return true;
+        }
+        let framing = match self.body.remaining() {
+            Some(_) => Framing::UntilClose,
+            None => Framing::Chunked,
+        };
+        let mut decoder = Body::new(framing, BodyFraming::Content, request_limits(u64::MAX));
+        let mut content = Vec::new();
+        let is_admitted = decoder.transcode(waiting, &mut content).is_ok()
+            && decoder.bytes() == self.body.bytes()
+            && all_admit(&mut guards, &content);
+        self.guards.append(&mut guards);
+        is_admitted
+    }
+
     /// Applies another limit to the body; returns false if it is exceeded already.
     pub(crate) fn limit_to(&mut self, body_bytes_max: u64) -> bool {
         self.body.limit_to(body_bytes_max)
@@ -89,7 +127,7 @@ impl RequestBody {
 
     /// Whether the remaining body is long, and weir needs none of its bytes.
     pub(super) fn permits_splice(&self) -> bool {
-        let is_needed = self.copies.is_some() || self.is_buffered();
+        let is_needed = self.copies.is_some() || self.is_buffered() || !self.guards.is_empty();
         self.body.is_verbatim()
             && !self.is_discarded
             && !is_needed
@@ -121,6 +159,13 @@ impl RequestBody {
             input => return self.encode(conns, target, head, input, used),
         };
         segment.advance(used);
+        if unlikely(!self.guards.is_empty()) {
+            let length = self.body.remaining().unwrap_or(0).min(segment.len() as u64);
+            if !all_admit(&mut self.guards, &segment.bytes()[..length as usize]) {
+                conns.give_back(segment);
+                return Err(KEY_REPEATED);
+            }
+        }
         let taken = self.body.take_verbatim(segment.len());
         let mut rest = ReadBuffer::default();
         if unlikely(taken < segment.len()) {
@@ -147,7 +192,7 @@ impl RequestBody {
         input: Input,
         used: usize,
     ) -> Result<ReadBuffer, Refusal> {
-        let taken = match self.body.transcode(&input.bytes()[used..], &mut out) {
+        let taken = match self.transcode(&input.bytes()[used..], &mut out) {
             Ok(taken) => taken,
             Err(refusal) => {
                 input.give_back(conns);
@@ -161,6 +206,20 @@ impl RequestBody {
             (None, BodyTarget::Nowhere) => {}
         }
         Ok(input.into_rest(used + taken, conns))
+    }
+
+    /// Appends the body in `input` to `out`. If a guard objects, the body never becomes complete.
+    fn transcode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Refusal> {
+        let mut is_admitted = true;
+        let taken = self.body.transcode_until(input, out, |content| {
+            is_admitted = all_admit(&mut self.guards, content);
+            (!is_admitted).then_some(0)
+        })?;
+        if is_admitted {
+            Ok(taken)
+        } else {
+            Err(KEY_REPEATED)
+        }
     }
 
     #[inline]
@@ -283,4 +342,8 @@ impl RequestBody {
         let copied: usize = copies.map(|copy| copy.bytes.capacity()).sum();
         copied + self.replay.held_bytes()
     }
+}
+
+fn all_admit(guards: &mut [KeyGuard], content: &[u8]) -> bool {
+    guards.iter_mut().all(|guard| guard.admits(content))
 }

@@ -417,6 +417,9 @@ impl Http {
 
         let exchange = begin_exchange(&mut self.exchanges, parts, request, matched.route)?;
         let id = exchange.id();
+        if let Some(scan) = unlikely(scan.as_ref()) {
+            exchange.request_mut().set_guards(scan.guards());
+        }
         exchange.original_mut().keep(
             &bytes[..received],
             request.routed_micros,

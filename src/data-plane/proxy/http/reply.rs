@@ -72,6 +72,17 @@ impl From<Fault> for Reply {
 }
 
 impl Reply {
+    const fn bad_request(reason: &'static str) -> Reply {
+        Reply {
+            status: 400,
+            detail: Cow::Borrowed(reason),
+            fault: Fault::ClientBadRequest,
+            refusal: Some(RefusalCause::Other(reason)),
+            retry_after: None,
+            close: false,
+        }
+    }
+
     /// Returns the response to a request whose head was refused.
     #[cold]
     pub(super) fn to_unreadable(refusal: Refusal, head: &[u8]) -> Reply {
@@ -99,6 +110,7 @@ impl Reply {
             },
             RouteDecision::Broken(refusal) => Reply::from(refusal),
             RouteDecision::Ambiguous => AMBIGUOUS_PATH,
+            RouteDecision::Misspelled => MISSPELLED,
             RouteDecision::Misdirected => MISDIRECTED,
             RouteDecision::Denied(denial) => Reply {
                 retry_after: denial.retry_after(),
@@ -154,14 +166,7 @@ pub(super) const TOO_LARGE: Reply = Reply {
 
 /// The response to a request that cannot be redirected, because it has no host (HTTP/1.0) or no
 /// path (`OPTIONS *`).
-pub(super) const NO_URL: Reply = Reply {
-    status: 400,
-    detail: Cow::Borrowed("no host or path to redirect to"),
-    fault: Fault::ClientBadRequest,
-    refusal: Some(RefusalCause::Other("no host or path to redirect to")),
-    retry_after: None,
-    close: false,
-};
+pub(super) const NO_URL: Reply = Reply::bad_request("no host or path to redirect to");
 
 /// The response to a request for a site whose TLS settings have not accepted the client: the
 /// handshake named another site, or the settings have changed since. Browsers then send it over
@@ -185,18 +190,15 @@ pub(super) const NO_LONGER_SERVED: Reply = Reply {
     close: true,
 };
 
-const AMBIGUOUS_PATH_REASON: &str =
-    "the path has a '..' segment, a backslash, or two leading slashes, or is too long to rewrite";
-
 /// The response to a request whose path a backend may read differently.
-const AMBIGUOUS_PATH: Reply = Reply {
-    status: 400,
-    detail: Cow::Borrowed(AMBIGUOUS_PATH_REASON),
-    fault: Fault::ClientBadRequest,
-    refusal: Some(RefusalCause::Other(AMBIGUOUS_PATH_REASON)),
-    retry_after: None,
-    close: false,
-};
+const AMBIGUOUS_PATH: Reply = Reply::bad_request(
+    "the path has a '..' segment, a backslash, or two leading slashes, or is too long to rewrite",
+);
+
+/// The response to a request whose method or header a backend may read differently.
+const MISSPELLED: Reply = Reply::bad_request(
+    "the method is not in upper case, or the key of a rate limit has another spelling",
+);
 
 /// Queues a response of weir's own, or closes the client's connection if a response has already
 /// begun, so that the client cannot take it for complete.

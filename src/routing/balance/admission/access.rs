@@ -203,6 +203,13 @@ impl ClientRate {
         header.is_some_and(|name| filter.is_identity(name))
     }
 
+    /// Reports whether a backend may find a key in a request that this limit does not count.
+    pub(crate) fn is_evaded_by(&self, request: &impl RequestView) -> bool {
+        self.key
+            .as_ref()
+            .is_some_and(|key| key.is_misspelled(request))
+    }
+
     /// Reports whether the limit applies to a client.
     #[must_use]
     pub fn counts(&self, client: IpAddr) -> bool {

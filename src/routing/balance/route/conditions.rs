@@ -4,7 +4,8 @@
 //!
 //! The matcher tests these conditions after its trees have found the route by host and path.
 //! A condition that the budget of the request cannot pay for does not hold, and the matcher then
-//! gives up.
+//! gives up. It also gives up if a condition has another result for a backend that reads `delete`
+//! as `DELETE`, or `X_Role` as `X-Role`.
 
 use std::sync::Arc;
 
@@ -114,20 +115,15 @@ impl RouteConditions {
         path: &[u8],
         budget: &MatchBudget,
     ) -> bool {
-        let method = request.method();
         let normal = Some(path).filter(|path| !path.is_empty());
-        (self.methods.is_empty()
-            || self
-                .methods
-                .iter()
-                .any(|wanted| wanted.as_bytes() == method))
+        self.has_method(request.method(), budget)
             && (self.paths.is_empty()
                 || self
                     .paths
                     .iter()
                     .any(|wanted| wanted.passes(normal.into_iter(), budget)))
             && self.headers.iter().all(|(name, test)| {
-                budget.charge(HEADER_STEPS) && test.passes(request.fields_named(name), budget)
+                budget.charge(HEADER_STEPS) && test.passes_header(request, name, budget)
             })
             && self.parameters.iter().all(|(name, test)| {
                 budget.charge_scan(request.target().len())
@@ -146,6 +142,17 @@ impl RouteConditions {
                 .redirect
                 .as_ref()
                 .is_none_or(|redirect| redirect.leads_elsewhere(request, path, budget))
+    }
+
+    fn has_method(&self, method: &[u8], budget: &MatchBudget) -> bool {
+        let mut methods = self.methods.iter().map(|wanted| wanted.as_bytes());
+        let Some(wanted) = methods.find(|wanted| wanted.eq_ignore_ascii_case(method)) else {
+            return self.methods.is_empty();
+        };
+        if wanted != method {
+            budget.give_up();
+        }
+        wanted == method
     }
 
     /// Returns whether the conditions on the client and its TLS connection hold.
@@ -186,6 +193,16 @@ impl Test {
             HeaderTest::Regex(text) => Test::Regex(Expression::new(text)),
             HeaderTest::Value(text) => Test::Value(text.as_str().into()),
         }
+    }
+
+    /// Returns whether a header of a request passes.
+    fn passes_header(&self, request: &impl RequestView, name: &str, budget: &MatchBudget) -> bool {
+        let passes = self.passes(request.fields_named(name), budget);
+        let mut twins = request.twins_of(name).peekable();
+        if twins.peek().is_some() && self.passes(twins, budget) != passes {
+            budget.give_up();
+        }
+        passes
     }
 
     /// Returns whether one of the values passes. `Absent` passes if there is none.

@@ -102,9 +102,10 @@ impl RouteRule {
     }
 }
 
-/// The conditions of the routes take too much work for a request.
+/// The conditions of the routes take too much work for a request, or a backend may read its method
+/// or a header differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooCostly;
+pub(crate) struct Undecidable;
 
 /// A pattern for the normalised path of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,7 +188,7 @@ impl RouteSet {
         match self.route_index(request) {
             Ok(Some(index)) => (Some(index), self.destinations.get(index).copied()),
             Ok(None) => (None, self.default),
-            Err(TooCostly) => (None, None),
+            Err(Undecidable) => (None, None),
         }
     }
 
@@ -211,7 +212,7 @@ impl RouteSet {
     pub(crate) fn route_index<R: RequestView>(
         &self,
         request: &R,
-    ) -> Result<Option<usize>, TooCostly> {
+    ) -> Result<Option<usize>, Undecidable> {
         if self.destinations.is_empty() {
             return Ok(None);
         }
@@ -227,7 +228,7 @@ impl RouteSet {
             Prepared::Unusual(path) => self.search_view::<VIEW_BYTES_MAX, R>(request, path, budget),
         };
         if budget.is_spent() {
-            return Err(TooCostly);
+            return Err(Undecidable);
         }
         let entry = self.entries.get(found as usize);
         Ok(entry.map(|entry| entry.route as usize))

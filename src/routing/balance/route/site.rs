@@ -16,7 +16,7 @@ use weir_telemetry::stats::{PerWorker, StatusCounts};
 
 use crate::admission::access::AccessRules;
 use crate::admission::authentication::AuthRules;
-use crate::route::matcher::{Destination, RouteSet, TooCostly};
+use crate::route::matcher::{Destination, RouteSet, Undecidable};
 use crate::route::path_guard::PathGuard;
 use crate::route::shard::key::RequestView;
 use crate::rules::redirect::RedirectTarget;
@@ -27,7 +27,7 @@ pub struct Site {
     pub config: Arc<SiteConfig>,
     /// The routes in the order they are tried, then the one for all other requests, then the
     /// redirect to https. If routes have conditions, the last rejects the requests for which those
-    /// take too much work.
+    /// take too much work or are ambiguous.
     pub routes: Box<[Route]>,
     /// The position of the route for all other requests.
     pub rest: u32,
@@ -149,7 +149,7 @@ impl Site {
     pub fn choose<R: RequestView>(&self, request: &R) -> u32 {
         match self.matcher.route_index(request) {
             Ok(found) => found.map_or(self.rest, |route| route as u32),
-            Err(TooCostly) => self.routes.len() as u32 - 1,
+            Err(Undecidable) => self.routes.len() as u32 - 1,
         }
     }
 

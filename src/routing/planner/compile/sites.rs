@@ -297,7 +297,7 @@ fn site_of(
     });
     let matcher = RouteSet::new(None, &rules);
     if matcher.has_conditions() {
-        routes.push(too_costly(site, subsets, registry));
+        routes.push(undecidable(site, subsets, registry));
     }
     let of_site = MessageRules::new(&site.request, &site.response);
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
@@ -393,11 +393,14 @@ fn https_redirect(
     }
 }
 
-/// Returns the route for requests that take too much work to be routed.
-fn too_costly(site: &SiteConfig, subsets: &GroupSubsets, registry: &mut Registry) -> Route {
+/// Returns the route for requests for which the conditions of the routes have no safe result.
+fn undecidable(site: &SiteConfig, subsets: &GroupSubsets, registry: &mut Registry) -> Route {
     let action = RouteAction::Return(FixedResponse {
         status: 400,
-        body: Template::new("the request is too long for the conditions of this site's routes\n"),
+        body: Template::new(
+            "the request is too long for the conditions of this site's routes, or has another \
+             spelling of a method or header that they test\n",
+        ),
         ..FixedResponse::default()
     });
     let route = RouteConfig::default();

@@ -308,7 +308,9 @@ pub(super) fn explain(explanation: &Explanation) -> String {
         "misdirected" => {
             out.push_str("the TLS handshake is for a site with other TLS settings: 421\n");
         }
-        "ambiguous" => out.push_str("backends may read '..' in the path differently: 400\n"),
+        "ambiguous" => {
+            out.push_str("backends may read the path, the method or a header differently: 400\n")
+        }
         "denied" => out.push_str(&format!(
             "{} denies access: 403, or a reset on a tcp listener\n",
             or_dash(explanation.denied_by.as_deref())

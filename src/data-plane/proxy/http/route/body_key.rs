@@ -40,6 +40,7 @@ pub(super) fn route_by_body<D: Driver>(
         scan: &scan,
         request: received,
         is_final: false,
+        chooses_group: true,
     });
     let matched = MatchedBy {
         route: start.route,
@@ -91,6 +92,7 @@ pub(super) fn search_for_policy<D: Driver>(
         scan: &scan,
         request: received,
         is_final: !is_new || obstacle(parts, &scan, received).is_some(),
+        chooses_group: false,
     };
     let view = HeadView::new(request, &parts.conns).with_body(body);
     let needs_more = groups.any(|group| {
@@ -138,6 +140,7 @@ pub(super) fn searched_body(exchange: &Exchange) -> Option<ArrivedBody<'_>> {
         scan: exchange.info().original.scan.as_deref()?,
         request: &[],
         is_final: true,
+        chooses_group: false,
     })
 }
 

@@ -46,6 +46,9 @@ pub(crate) fn check_request<D: Driver>(
     if route.is_some_and(|at| listener.site(at).refuses_path(view.path())) {
         return Passage::Refused(RouteDecision::Ambiguous);
     }
+    if listener.rejects_spelling(&view, route) {
+        return Passage::Refused(RouteDecision::Misspelled);
+    }
     // Browsers send no credentials with a preflight.
     if route.is_some_and(|at| listener.route(at).answers_preflight(&view)) {
         return Passage::Refused(RouteDecision::Local);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use weir_balance::admission::authentication::AuthGrant;
 use weir_balance::admission::identity::{HeaderFilter, is_credential};
 use weir_balance::route::shard::body::BodyKey;
-use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, chance};
+use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, chance, is_twin};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::head::copy_request;
 use weir_balance::table::Listener;
@@ -227,6 +227,17 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
         let sent = self.request.head.fields_named(name);
         self.request.filter().values(name, sent)
+    }
+
+    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+        // No backend gets the twin of a forwarding header, even from a trusted proxy.
+        let filter = HeaderFilter {
+            is_trusted: false,
+            ..self.request.filter()
+        };
+        self.request
+            .head
+            .fields_where(move |field| is_twin(field, name) && !filter.hides(name))
     }
 
     fn sent_cookies(&self) -> impl Iterator<Item = &[u8]> {

@@ -57,6 +57,8 @@ pub(crate) enum RouteDecision {
     Nowhere,
     /// A backend may read its path differently.
     Ambiguous,
+    /// A backend may read its method or a header differently.
+    Misspelled,
     /// This shard rule rejects it.
     Refused(ShardIndex, Reject),
     /// It is not routed, because the node is overloaded.

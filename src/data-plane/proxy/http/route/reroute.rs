@@ -181,6 +181,9 @@ fn apply_latest_table<D: Driver>(
             let body_bytes_max = listener.body_bytes_max(exchange.info().route);
             if !matches!(routed.decision, RouteDecision::Group(_)) {
                 Break(respond(parts, exchange, &request, routed.decision))
+            } else if !guard_new_keys(exchange, &received[head.head_len()..]) {
+                // The client gets the reason when it sends the request again.
+                Break(Step::respond(NO_LONGER_SERVED))
             } else if exchange.request_mut().limit_to(body_bytes_max) {
                 Continue(())
             } else {
@@ -188,6 +191,14 @@ fn apply_latest_table<D: Driver>(
             }
         }
     }
+}
+
+/// Guards the keys in the body that only the latest table uses. Returns false if the part that has
+/// arrived has a second value for one, or is not all in `waiting`.
+fn guard_new_keys(exchange: &mut Exchange, waiting: &[u8]) -> bool {
+    let scan = exchange.info().original.scan.as_ref();
+    let guards = scan.map_or_else(Vec::new, |scan| scan.guards());
+    exchange.request_mut().add_guards(guards, waiting)
 }
 
 /// Returns the head that the client sent, with the part of the body that waits in memory.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::form::FormScanner;
+use super::json::guard::KeyGuard;
 use super::json::{Scan, Scanner};
 use super::key::{Extracted, KeyRoom, RequestView, form_bytes, only, parameters};
 use super::pointer::Pointer;
@@ -90,6 +91,9 @@ impl BodyKey {
         }
         match scanner.key() {
             Extracted::Unread => Extracted::Oversized,
+            Extracted::Key(_) if scanner.guard().is_some_and(|mut guard| !guard.admits(body)) => {
+                Extracted::Malformed
+            }
             found => found.copied(room),
         }
     }
@@ -129,6 +133,15 @@ impl BodyScanner {
         match self {
             BodyScanner::Form(name, scanner) => scanner.finish(name),
             BodyScanner::Json(pointer, scanner) => scanner.finish(pointer),
+        }
+    }
+
+    /// Returns a guard for the whole body, if the key was found without reading all of it.
+    #[must_use]
+    pub fn guard(&self) -> Option<KeyGuard> {
+        match (self, self.key()) {
+            (BodyScanner::Json(pointer, _), Extracted::Key(_)) => Some(KeyGuard::new(pointer)),
+            _ => None,
         }
     }
 

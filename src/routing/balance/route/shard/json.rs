@@ -12,11 +12,11 @@
 //! digits, or after a string that is too long.
 //!
 //! **Duplicate names** are malformed if both are on the path and before the value:
-//! `{"a":{}, "a":{"b":1}}` for `/a/b`. What follows the value is not read, so of `{"a":1, "a":2}`
-//! the first one is taken, although a backend may take the second: detecting that would mean
-//! holding back every request until its last byte.
+//! `{"a":{}, "a":{"b":1}}` for `/a/b`. What follows the value is not read, because that would hold
+//! back every request until its last byte. A [`guard::KeyGuard`] checks it while it is forwarded.
 
 mod blocks;
+pub mod guard;
 mod lexis;
 mod skim;
 mod strings;

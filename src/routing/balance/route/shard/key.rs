@@ -8,6 +8,10 @@
 //! has one segment, and an encoded slash separates two. A cookie's value is taken as it is, quotes
 //! included. An empty key counts as missing.
 //!
+//! **Other spellings.** Many backends read `X_Tenant` as `X-Tenant`, and `delete` as `DELETE`, but
+//! others do not. So a key is malformed if such a twin of its header has a value that the header
+//! lacks, or if it is a method that is not in upper case.
+//!
 //! **Joined keys.** The values of several sources are joined by `|`, and in a value `|` is written
 //! as `%7C` and `%` as `%25`. So different values never give the same key, and ordinary ones stay
 //! readable: `eu|acme`. The first source without a usable value decides the result, so a joined key
@@ -30,7 +34,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, Engine as _, GeneralPurpose, GeneralPurposeConfig};
 use weir_base::address::ShownClient;
 use weir_base::limits::SHARD_KEY_BYTES_MAX;
-use weir_config::{CertificateField, KEY_SEPARATOR};
+use weir_config::{CertificateField, KEY_SEPARATOR, is_same_header};
 use weir_hashing::hash_key;
 use weir_tls::ClientCertificate;
 
@@ -54,6 +58,11 @@ pub trait RequestView {
 
     /// Returns the values of all fields of that name, case-insensitive, in order.
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]>;
+
+    /// Returns the values of the twins of a field that may reach the backend: see [`is_twin`].
+    fn twins_of<'r>(&'r self, _name: &str) -> impl Iterator<Item = &'r [u8]> {
+        std::iter::empty()
+    }
 
     /// Returns the client's own `Cookie` fields, even if a login replaces them. They are for the
     /// cookies that weir has signed.
@@ -108,6 +117,13 @@ pub trait RequestView {
     fn chance(&self) -> u64 {
         0
     }
+}
+
+/// Reports whether the names of two headers differ, but only in their punctuation.
+#[inline]
+#[must_use]
+pub fn is_twin(one: &str, other: &str) -> bool {
+    is_same_header(one, other) && !one.eq_ignore_ascii_case(other)
 }
 
 /// Returns a number for [`RequestView::chance`], from the time and the number of a connection.
@@ -310,6 +326,9 @@ impl KeySource {
         bytes_max: usize,
         room: &'k mut KeyRoom,
     ) -> Extracted<'k> {
+        if self.is_misspelled(request) {
+            return Extracted::Malformed;
+        }
         room.clear();
         let extracted = match self {
             KeySource::Body(key) => key.extract(request, bytes_max, room),
@@ -332,6 +351,17 @@ impl KeySource {
             KeySource::Url => Extracted::Key(request.target()),
         };
         bounded(extracted, bytes_max)
+    }
+
+    /// Reports whether a request has the key in a spelling that only some backends accept.
+    pub(crate) fn is_misspelled(&self, request: &impl RequestView) -> bool {
+        match self {
+            KeySource::GrpcMetadata(name) | KeySource::Header(name) => request
+                .twins_of(name)
+                .any(|value| request.field(name) != Some(value)),
+            KeySource::Method => request.method().iter().any(u8::is_ascii_lowercase),
+            _ => false,
+        }
     }
 
     /// Returns the header that has the key; `None` for a joined key.
