@@ -426,7 +426,7 @@ mod tests {
             panic!("not admitted");
         };
         let head = b"GET / HTTP/1.1\r\nHost: h\r\nX-User: root\r\n\r\n";
-        let edited = edit_request(head, &[&grant.request], &Variables::default());
+        let edited = edit_request(head, &[&grant.request], &Variables::default()).unwrap();
         assert_eq!(
             edited,
             b"GET / HTTP/1.1\r\nHost: h\r\nX-User: alice\r\n\r\n"
@@ -457,7 +457,7 @@ mod tests {
             panic!("not admitted");
         };
         let head = b"GET / HTTP/1.1\r\nHost: h\r\nX-User: root\r\n\r\n";
-        let edited = edit_request(head, &[&grant.request], &Variables::default());
+        let edited = edit_request(head, &[&grant.request], &Variables::default()).unwrap();
         assert_eq!(
             edited,
             b"GET / HTTP/1.1\r\nHost: h\r\nX-User: alice\r\n\r\n"

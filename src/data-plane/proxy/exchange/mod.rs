@@ -566,6 +566,11 @@ impl Exchange {
         self.outcome.bytes_sent += bytes_sent;
     }
 
+    /// Records that the client gets another status than that of the response that has begun.
+    pub(super) fn replace_status(&mut self, status: u16) {
+        self.outcome.status = status;
+    }
+
     pub(super) fn set_fault(&mut self, fault: Fault) {
         self.outcome.fault = Some(fault);
     }

@@ -9,6 +9,7 @@
 //!   has got what is there. Then the buffer is freed, and the rest passes as it arrives.
 
 use weir_balance::backends::availability::ClientMark;
+use weir_balance::rules::RuleError;
 use weir_base::fault::Fault;
 use weir_base::limits::BUFFER_BYTES;
 use weir_http::with_length;
@@ -52,7 +53,7 @@ pub(crate) fn begin<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     trace: Option<Trace>,
     limit: u64,
-) {
+) -> Result<(), RuleError> {
     let client = exchange.client();
     exchange.send_continue(&mut parts.conns, parts.worker);
     let request = IncomingRequest {
@@ -61,10 +62,11 @@ pub(crate) fn begin<D: Driver>(
     };
     let peer = parts.conns.remember_address(client);
     let mark = ClientMark::from(exchange.info().named_client.or(peer));
-    let head = write_head(&request, exchange, trace, || peer);
+    let head = write_head(&request, exchange, trace, || peer)?;
     // The buffer counts the body from here on.
     exchange.original_mut().release_memory();
     exchange.begin_buffering(BufferedRequest::new(head, client, mark, limit));
+    Ok(())
 }
 
 /// Continues to buffer after bytes have arrived, or a job of the file has finished.

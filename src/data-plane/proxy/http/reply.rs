@@ -6,7 +6,7 @@ use weir_balance::backends::availability::Return;
 use weir_balance::backends::retry_after::retry_after;
 use weir_balance::route::shard::key::RequestView;
 use weir_balance::route::shard::{Reject, ShardRule};
-use weir_balance::rules::{Variables, cors, page};
+use weir_balance::rules::{RuleError, Variables, cors, page};
 use weir_balance::table::{Listener, RouteAction, Table};
 use weir_base::fault::Fault;
 use weir_config::Template;
@@ -200,6 +200,12 @@ const MISSPELLED: Reply = Reply::bad_request(
     "the method is not in upper case, or the key of a rate limit has another spelling",
 );
 
+/// The response to a request whose head the rules cannot change as they are configured.
+pub(super) const REQUEST_RULE_FAILED: Reply =
+    Reply::bad_request("a header is too long or invalid for a rule of this site");
+
+const RESPONSE_RULE_FAILED: &str = "a rule cannot be applied to the response";
+
 /// Queues a response of weir's own, or closes the client's connection if a response has already
 /// begun, so that the client cannot take it for complete.
 #[cold]
@@ -232,8 +238,9 @@ pub(super) fn respond<D: Driver>(
     // answered in the same iteration, for which `now` is the same.
     let chance = (now.micros ^ u64::from(client.index())).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let date = parts.conns.clock.date();
-    let bytes = write_reply(exchange, &reply, now.unix_micros(), chance, &date);
-    send_reply(parts, exchange, &bytes)
+    let written = write_reply(exchange, &reply, now.unix_micros(), chance, &date);
+    let response = written.unwrap_or_else(|RuleError| replace_failed_response(parts, exchange));
+    send_reply(parts, exchange, &response)
 }
 
 /// Queues the response that the configuration gives to a request.
@@ -263,16 +270,36 @@ pub(super) fn respond_locally<D: Driver>(
     if is_last_request(parts, client) {
         exchange.end_keep_alive();
     }
-    let bytes = reply.write(exchange, &parts.conns.clock.date());
-    send_reply(parts, exchange, &bytes)
+    let written = reply.write(exchange, &parts.conns.clock.date());
+    let response = written.unwrap_or_else(|RuleError| replace_failed_response(parts, exchange));
+    send_reply(parts, exchange, &response)
 }
 
-/// Queues a complete response of weir's own.
-fn send_reply<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, response: &[u8]) -> Step {
+/// Returns the response that replaces one to which a rule cannot be applied. No rule applies to it.
+#[cold]
+pub(super) fn replace_failed_response<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+) -> Vec<u8> {
+    exchange.replace_status(500);
+    exchange.set_refusal(RefusalCause::Other(RESPONSE_RULE_FAILED));
+    let reply = LocalReply::new(500, RESPONSE_RULE_FAILED);
+    let response = write_without_rules(exchange, reply, &parts.conns.clock.date());
+    replace_body(exchange, &response);
+    response
+}
+
+/// Makes the body of a response of weir's own replace that of the backend.
+fn replace_body(exchange: &mut Exchange, response: &[u8]) {
     let length = head_end(response).map_or(0, |head| response.len() - head);
     exchange
         .response_mut()
         .set_filter(BodyFilter::Replace { length });
+}
+
+/// Queues a complete response of weir's own.
+fn send_reply<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, response: &[u8]) -> Step {
+    replace_body(exchange, response);
     exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(response));
     Step::Continue(Progress::Response)
 }
@@ -330,7 +357,7 @@ impl ConfiguredReply<'_> {
 
     /// Returns the response as it is sent.
     #[cold]
-    pub(crate) fn write(&self, exchange: &Exchange, date: &[u8; 29]) -> Vec<u8> {
+    pub(crate) fn write(&self, exchange: &Exchange, date: &[u8; 29]) -> Result<Vec<u8>, RuleError> {
         let reply = LocalReply {
             page: self.page.as_ref().map(|(kind, text)| (*kind, &**text)),
             location: self.location.as_deref(),
@@ -348,7 +375,7 @@ pub(super) fn write_reply(
     unix_micros: u64,
     chance: u64,
     date: &[u8; 29],
-) -> Vec<u8> {
+) -> Result<Vec<u8>, RuleError> {
     let page = exchange.listener().and_then(|listener| {
         let mut pages = listener.error_pages(exchange.info().route).iter();
         pages.find(|page| page.status.contains(&reply.status))
@@ -391,8 +418,21 @@ fn render<'p>(exchange: &Exchange, status: u16, kind: &str, text: &'p Template) 
     })
 }
 
+/// Returns a local response after the rules of its exchange.
+fn write_local(
+    exchange: &Exchange,
+    reply: LocalReply<'_>,
+    date: &[u8; 29],
+) -> Result<Vec<u8>, RuleError> {
+    let written = write_without_rules(exchange, reply, date);
+    match exchange.facts() {
+        Some(facts) => edit_response(exchange, facts, written),
+        None => Ok(written),
+    }
+}
+
 /// Returns a local response with the fields that all responses of its exchange have.
-fn write_local(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
+fn write_without_rules(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
     let wants_id = exchange.listener().is_some_and(|l| l.config.request_id);
     let mut digits = [0; 16];
     let id = (wants_id && exchange.log().number != 0).then(|| id_of(exchange, &mut digits));
@@ -408,10 +448,7 @@ fn write_local(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> V
     };
     let mut written = Vec::new();
     http::write_local_reply(&mut written, &answer, date);
-    match exchange.facts() {
-        Some(facts) => edit_response(exchange, facts, written),
-        None => written,
-    }
+    written
 }
 
 /// Returns the value of `Retry-After` in seconds. It is 1 if a retry may succeed at any moment, as

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use weir_balance::route::site::RoutePosition;
+use weir_balance::rules::RuleError;
 use weir_balance::table::{ForwardedHeaders, Group};
 use weir_base::address::UNIX_CLIENT;
 use weir_base::cold::unlikely;
@@ -28,7 +29,7 @@ use super::buffering;
 use super::client::{announce_end_if_due, keep_pipelined, note_handshake};
 use super::connection_age::retire_if_old;
 use super::dispatch::Dispatcher;
-use super::reply::{refusal_of, respond_locally};
+use super::reply::{REQUEST_RULE_FAILED, refusal_of, respond_locally};
 use super::route::incoming_request::IncomingRequest;
 use super::route::{MatchedBy, RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
 use super::rules::{collect_facts, edit_request, id_of, keeps_facts};
@@ -166,8 +167,10 @@ pub(super) fn start<D: Driver>(
     if !exchange.has_request()
         && let Some(limit) = buffering::limit_of(exchange, arrived)
     {
-        buffering::begin(parts, exchange, request, trace, limit);
-        return Continue(Vec::new());
+        return match buffering::begin(parts, exchange, request, trace, limit) {
+            Ok(()) => Continue(Vec::new()),
+            Err(RuleError) => Break(Step::respond(REQUEST_RULE_FAILED)),
+        };
     }
     let has_group = matches!(decision, RouteDecision::Group(_));
     if unlikely(!has_group || exchange.request().body().is_oversized()) {
@@ -184,6 +187,9 @@ pub(super) fn start<D: Driver>(
     let written = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)
     });
+    let Ok(written) = written else {
+        return Break(Step::respond(REQUEST_RULE_FAILED));
+    };
     let head = with_proxy_header(parts, exchange, written);
     exchange.original_mut().set_written(head.len());
     parts.journal.forwarded.requests += 1;
@@ -196,7 +202,7 @@ pub(super) fn write_head(
     exchange: &Exchange,
     trace: Option<Trace>,
     client: impl FnOnce() -> Option<SocketAddr>,
-) -> Vec<u8> {
+) -> Result<Vec<u8>, RuleError> {
     let IncomingRequest {
         source,
         listener,
@@ -254,7 +260,7 @@ pub(super) fn write_head(
     http::write_request(&mut written, head, &edits);
     match unlikely(exchange.facts()) {
         Some(facts) => edit_request(exchange, facts, written),
-        None => written,
+        None => Ok(written),
     }
 }
 

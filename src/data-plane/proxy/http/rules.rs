@@ -9,7 +9,7 @@ use std::sync::Arc;
 use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::head::HeadText;
-use weir_balance::rules::{self, MessageRules, Variables, compression, cors, webdav};
+use weir_balance::rules::{self, MessageRules, RuleError, Variables, compression, cors, webdav};
 use weir_base::cold::unlikely;
 use weir_base::hex;
 use weir_config::original_name;
@@ -109,7 +109,7 @@ pub(crate) fn edit_request(
     exchange: &Exchange,
     facts: &RequestFacts,
     mut head: Vec<u8>,
-) -> Vec<u8> {
+) -> Result<Vec<u8>, RuleError> {
     // A client may have the ETag from another route, such as one for GET only.
     if exchange.site().is_some_and(|site| site.compresses) {
         head = compression::restore_etags(head);
@@ -128,7 +128,7 @@ pub(crate) fn edit_request(
         .chain(levels.iter().flatten().map(|rules| &rules.request))
         .collect();
     if levels.is_empty() {
-        return head;
+        return Ok(head);
     }
     with_variables(exchange, |variables| {
         rules::edit_request(&head, &levels, variables)
@@ -136,10 +136,10 @@ pub(crate) fn edit_request(
 }
 
 /// Changes the addresses in the head of a backend's response; returns the new head.
-pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
+pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Result<Vec<u8>, RuleError> {
     let levels = levels_of(exchange).into_iter().flatten();
     if !levels.clone().any(|rules| rules.needs_request) || !AddressChanges::concern(&head) {
-        return head;
+        return Ok(head);
     }
     let backend = exchange.placement().backend().map(|backend| BackendOrigin {
         is_tls: backend.tls.is_some(),
@@ -159,7 +159,7 @@ pub(super) fn edit_response(
     exchange: &Exchange,
     facts: &RequestFacts,
     mut head: Vec<u8>,
-) -> Vec<u8> {
+) -> Result<Vec<u8>, RuleError> {
     let settings = route_of(exchange).and_then(|route| route.responses.cors.as_ref());
     if let Some(settings) = settings {
         head = cors::apply(settings, request_of(exchange), facts.is_preflight, &head);
@@ -187,11 +187,11 @@ pub(super) fn edit_response(
     let of_rules = of_authentication.into_iter().chain(levels);
     let levels: Vec<_> = of_rules.chain(cookies).collect();
     if levels.is_empty() {
-        return head;
+        return Ok(head);
     }
     let mut head = with_variables(exchange, |variables| {
         rules::edit_response(&head, &levels, variables)
-    });
+    })?;
     if let Some(settings) = settings {
         // A rule may have replaced Vary.
         cors::vary_by_origin(settings, &mut head);
@@ -204,7 +204,7 @@ pub(super) fn edit_response(
     {
         rules::head::add_field(&mut head, "Alt-Svc", own.as_bytes());
     }
-    head
+    Ok(head)
 }
 
 fn route_of(exchange: &Exchange) -> Option<&Route> {

@@ -109,7 +109,7 @@ proptest! {
             group: "g",
             ..Variables::default()
         };
-        let mut stream = edit_request(&written, &levels, &variables);
+        let Ok(mut stream) = edit_request(&written, &levels, &variables) else { return Ok(()) };
         stream.extend_from_slice(b"body");
         let verdict = canon::judge(&stream);
         prop_assert_eq!(&verdict.violations, &[""; 0], "{}", String::from_utf8_lossy(&stream));

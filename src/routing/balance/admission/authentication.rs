@@ -20,7 +20,7 @@ use weir_hashing::hash_key;
 
 use super::access::{ClientRate, Denial};
 use super::client_limits::{ClientLimits, hash_of_client};
-use crate::rules::{FieldChanges, RequestChanges, Variables, edit_request};
+use crate::rules::{FieldChanges, RequestChanges, RuleError, Variables, edit_request};
 
 /// The authentication of a route.
 pub struct AuthRules {
@@ -251,8 +251,14 @@ impl AuthRules {
 }
 
 /// Returns the head of a question to a service with these headers in place of the client's.
-#[must_use]
-pub fn with_headers(question: &[u8], lines: &[HeaderLine], variables: &Variables<'_>) -> Vec<u8> {
+///
+/// # Errors
+/// If a rule cannot be carried out.
+pub fn with_headers(
+    question: &[u8],
+    lines: &[HeaderLine],
+    variables: &Variables<'_>,
+) -> Result<Vec<u8>, RuleError> {
     let names: Vec<_> = lines.iter().map(|line| Arc::clone(&line.name)).collect();
     let changes = RequestChanges::of_fields(FieldChanges::new(&names, lines.to_vec()));
     edit_request(question, &[&changes], variables)
@@ -461,7 +467,7 @@ mod tests {
             panic!("not admitted");
         };
         let head = b"GET / HTTP/1.1\r\nHost: h\r\nx_user: root\r\nX-User: root\r\nA: b\r\n\r\n";
-        let edited = edit_request(head, &[&grant.request], &Variables::default());
+        let edited = edit_request(head, &[&grant.request], &Variables::default()).unwrap();
         let expected = "GET / HTTP/1.1\r\nHost: h\r\nA: b\r\nX-User: alice\r\n\r\n";
         assert_eq!(String::from_utf8(edited).unwrap(), expected);
     }

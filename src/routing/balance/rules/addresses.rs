@@ -12,7 +12,7 @@ use weir_config::{Replacements, ResponseRules};
 use super::head::{FieldEdit, HeadText};
 use super::path::write_encoded;
 use super::substitution::Substitution;
-use super::{MessageRules, Variables, is_field_value};
+use super::{MessageRules, RuleError, Variables, is_field_value};
 use crate::expression::MatchBudget;
 use crate::rules::redirect::without_port;
 
@@ -50,7 +50,7 @@ pub struct AddressChanges<'c> {
     inner_host: Option<&'c [u8]>,
     /// The prefixes that were replaced, with their replacements, the last first.
     prefixes: Vec<(Vec<u8>, &'c [u8])>,
-    /// Shared by all addresses of the response. Those beyond it stay as they are.
+    /// Shared by all addresses of the response.
     budget: MatchBudget,
 }
 
@@ -134,19 +134,33 @@ impl<'c> AddressChanges<'c> {
 
     /// Returns the head of a response with the addresses that the client can use. `own_cookie` is
     /// the sticky cookie that weir has set, whose path and domain are already those of the client.
-    #[must_use]
-    pub fn apply(&self, head: &[u8], own_cookie: Option<&[u8]>) -> Vec<u8> {
-        HeadText(head).edit(|name, value| {
+    ///
+    /// # Errors
+    /// If a rule cannot be carried out.
+    pub fn apply(&self, head: &[u8], own_cookie: Option<&[u8]>) -> Result<Vec<u8>, RuleError> {
+        let edited = HeadText(head).edit(|name, value| {
             let changed = match name {
                 b"location" | b"content-location" => self.change(AddressKind::Location, value),
                 b"refresh" => self.change_refresh(value),
                 b"set-cookie" if own_cookie != Some(value) => Some(self.change_cookie(value)),
                 _ => None,
             };
-            changed
-                .filter(|value| is_field_value(value))
-                .map_or(FieldEdit::Keep, FieldEdit::Replace)
-        })
+            match changed {
+                Some(new) if is_field_value(new.trim_ascii()) => {
+                    FieldEdit::Replace(new.trim_ascii().to_vec())
+                }
+                Some(new) if !new.trim_ascii().is_empty() => {
+                    self.budget.give_up();
+                    FieldEdit::Remove
+                }
+                _ => FieldEdit::Keep,
+            }
+        });
+        if self.budget.is_spent() {
+            Err(RuleError)
+        } else {
+            Ok(edited)
+        }
     }
 
     /// Describes the changes, one in each line.

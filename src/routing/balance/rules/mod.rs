@@ -5,13 +5,13 @@
 //! adds itself, and the result is canonical again:
 //!
 //! - The configuration refuses names that frame a message or belong to one connection.
-//! - A value with a byte that no field may have, such as a line end, is not sent; nor is an empty
-//!   value.
+//! - An empty value is not sent. A value with a byte that no field may have, such as a line end,
+//!   is a [`RuleError`], and so is a replacement that takes too much work.
 //! - `X_User` and `X.User` are removed together with `X-User`, because backends that put headers
 //!   into variables (CGI, PHP) cannot tell them apart.
 //! - Headers by which caches keep a response do not apply to errors: a browser would show an outage
 //!   of a second for as long as the site's images are cached.
-//! - A path whose replacement would have a `..` segment is left as it is (see [`path`]).
+//! - A request whose new path would have a `..` segment is rejected earlier (see [`path`]).
 //!
 //! Rules are pure functions of their arguments. Where no rule is configured, nothing here runs.
 
@@ -50,6 +50,11 @@ const ADDED_BYTES: usize = 512;
 /// Headers that let a cache keep a response, or confirm it later; besides the various Cache-Control
 /// and Expires.
 const CACHING: [&str; 4] = ["edge-control", "etag", "last-modified", "surrogate-control"];
+
+/// A rule cannot be carried out. The message must not be sent without it, because the rule may
+/// protect something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RuleError;
 
 /// The rules of a listener, a route or a group.
 #[derive(Debug)]
@@ -368,8 +373,14 @@ impl Variables<'_> {
 
 /// Applies changes, such as those of the listener and the route, to the head of a request, one
 /// after the other.
-#[must_use]
-pub fn edit_request(head: &[u8], levels: &[&RequestChanges], variables: &Variables<'_>) -> Vec<u8> {
+///
+/// # Errors
+/// If a rule cannot be carried out.
+pub fn edit_request(
+    head: &[u8],
+    levels: &[&RequestChanges],
+    variables: &Variables<'_>,
+) -> Result<Vec<u8>, RuleError> {
     let mut out = Vec::with_capacity(head.len() + ADDED_BYTES);
     let (start, rest) = split_line(head);
     let (host, fields) = split_line(rest);
@@ -397,19 +408,25 @@ pub fn edit_request(head: &[u8], levels: &[&RequestChanges], variables: &Variabl
         }
     }
     let levels = levels.iter().map(|level| &level.fields);
-    edit_fields(&mut out, fields, levels, variables);
-    out
+    edit_fields(&mut out, fields, levels, variables)?;
+    Ok(out)
 }
 
 /// Applies changes, such as those of the route and the listener, to the head of a response, one
 /// after the other.
-#[must_use]
-pub fn edit_response(head: &[u8], levels: &[&FieldChanges], variables: &Variables<'_>) -> Vec<u8> {
+///
+/// # Errors
+/// If a rule cannot be carried out.
+pub fn edit_response(
+    head: &[u8],
+    levels: &[&FieldChanges],
+    variables: &Variables<'_>,
+) -> Result<Vec<u8>, RuleError> {
     let mut out = Vec::with_capacity(head.len() + ADDED_BYTES);
     let (start, fields) = split_line(head);
     out.extend_from_slice(start);
-    edit_fields(&mut out, fields, levels.iter().copied(), variables);
-    out
+    edit_fields(&mut out, fields, levels.iter().copied(), variables)?;
+    Ok(out)
 }
 
 /// Returns the first line, with its end, and the rest.
@@ -424,7 +441,7 @@ fn edit_fields<'r>(
     lines: &[u8],
     mut levels: impl Iterator<Item = &'r FieldChanges> + Clone,
     variables: &Variables<'_>,
-) {
+) -> Result<(), RuleError> {
     let replaces = levels.clone().any(|level| !level.replaced.is_empty());
     let budget = MatchBudget::new();
     let mut kept = lines;
@@ -447,7 +464,7 @@ fn edit_fields<'r>(
                 levels.clone(),
                 variables,
                 &budget,
-            );
+            )?;
         }
         rest = after;
     }
@@ -457,48 +474,54 @@ fn edit_fields<'r>(
             let name = line.name.as_bytes();
             if !levels.clone().any(|later| later.drops(name)) {
                 let start = out.len();
-                write_line(out, line, variables);
+                write_line(out, line, variables)?;
                 if replaces {
                     let levels = std::iter::once(level).chain(levels.clone());
-                    replace_value(out, start, levels, variables, &budget);
+                    replace_value(out, start, levels, variables, &budget)?;
                 }
             }
         }
     }
     out.extend_from_slice(rest);
+    Ok(())
 }
 
 /// Makes the replacements of `levels` in the last line of `out`, which begins at `start`. The line
-/// is removed if its new value cannot be sent, or takes too much work.
+/// is removed if its new value is empty.
 fn replace_value<'r>(
     out: &mut Vec<u8>,
     start: usize,
     levels: impl Iterator<Item = &'r FieldChanges>,
     variables: &Variables<'_>,
     budget: &MatchBudget,
-) {
+) -> Result<(), RuleError> {
     let (name, value) = split_field(&out[start..]);
     let mut replaced: Option<Vec<u8>> = None;
-    let mut is_lost = false;
     for rule in levels.flat_map(|level| level.replacements_in(name)) {
         let current = replaced.as_deref().unwrap_or(value);
         replaced = rule.apply(current, variables, budget).or(replaced);
-        is_lost |= budget.is_spent();
     }
-    if is_lost {
-        return out.truncate(start);
+    if budget.is_spent() {
+        return Err(RuleError);
     }
     let Some(replaced) = replaced else {
-        return;
+        return Ok(());
     };
     let name = name.to_vec();
     out.truncate(start);
-    if is_field_value(replaced.trim_ascii()) {
-        write_field(out, &name, replaced.trim_ascii());
+    match replaced.trim_ascii() {
+        [] => {}
+        value if is_field_value(value) => write_field(out, &name, value),
+        _ => return Err(RuleError),
     }
+    Ok(())
 }
 
-fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
+fn write_line(
+    out: &mut Vec<u8>,
+    line: &HeaderLine,
+    variables: &Variables<'_>,
+) -> Result<(), RuleError> {
     let before = out.len();
     out.extend_from_slice(line.name.as_bytes());
     out.extend_from_slice(b": ");
@@ -517,11 +540,18 @@ fn write_line(out: &mut Vec<u8>, line: &HeaderLine, variables: &Variables<'_>) {
     while let Some(b' ' | b'\t') = out[value..].last() {
         out.pop();
     }
-    if is_field_value(&out[value..]) {
-        out.extend_from_slice(b"\r\n");
-    } else {
-        out.truncate(before);
+    // The value may begin with an empty variable.
+    let blanks = out[value..]
+        .iter()
+        .take_while(|byte| matches!(byte, b' ' | b'\t'))
+        .count();
+    out.drain(value..value + blanks);
+    match &out[value..] {
+        [] => out.truncate(before),
+        text if is_field_value(text) => out.extend_from_slice(b"\r\n"),
+        _ => return Err(RuleError),
     }
+    Ok(())
 }
 
 /// Reports whether a text can be sent as the value of a field.

@@ -88,8 +88,12 @@ impl PathChange {
         target: &[u8],
         budget: &MatchBudget,
     ) -> Option<Vec<u8>> {
-        self.replace(with, target, budget)
-            .filter(|new| !leaves_directory(new))
+        let new = self.replace(with, target, budget)?;
+        if leaves_directory(&new) {
+            budget.give_up();
+            return None;
+        }
+        Some(new)
     }
 
     /// Reports whether one of these replacements, applied in turn, would make a `..` segment or

@@ -156,7 +156,11 @@ const HEAD: &str = "GET /api/x HTTP/1.1\r\nHost: a\r\nCookie: c\r\nX_User: forge
                     X-Request-Id: 1\r\n\r\nbody: 1\r\n";
 
 /// Applies the rules of a site, a route and a group to [`HEAD`].
-fn edited([site, route, group]: [&str; 3]) -> String {
+fn edited(levels: [&str; 3]) -> String {
+    try_edit(levels).unwrap()
+}
+
+fn try_edit([site, route, group]: [&str; 3]) -> Result<String, RuleError> {
     let text = format!(
         "[[listener]]\nname = \"l\"\naddress = \"[::]:1\"\n\
          [[site]]\n{site}\n[[site.route]]\npath = \"/\"\ngroup = \"g\"\n{route}\n\
@@ -183,7 +187,7 @@ fn edited([site, route, group]: [&str; 3]) -> String {
         group: "g",
         ..Variables::default()
     };
-    String::from_utf8(edit_request(HEAD.as_bytes(), &levels, &variables)).unwrap()
+    edit_request(HEAD.as_bytes(), &levels, &variables).map(|head| String::from_utf8(head).unwrap())
 }
 
 #[test]
@@ -198,11 +202,27 @@ fn headers_are_removed_set_and_added_with_variables() {
 }
 
 #[test]
-fn value_that_is_empty_or_would_end_the_line_is_not_sent() {
-    let listener = "request.set_header = [\"X-User: {shard}\", \"Accept: {request_id}\"]";
+fn empty_value_is_not_sent() {
+    let listener = "request.set_header = [\"X-User: {shard}\", \"Accept: {shard} {shard}\"]";
     let wanted =
         "GET /api/x HTTP/1.1\r\nHost: a\r\nCookie: c\r\nX-Request-Id: 1\r\n\r\nbody: 1\r\n";
     assert_eq!(edited([listener, "", ""]), wanted);
+}
+
+#[test]
+fn value_that_begins_with_an_empty_variable_is_sent() {
+    let head = edited(["request.set_header = 'X-A: {shard} {group}'", "", ""]);
+    assert!(head.contains("\r\nX-A: g\r\n"), "{head}");
+}
+
+#[test]
+fn value_that_would_end_the_line_is_an_error() {
+    for rule in [
+        "request.set_header = 'Accept: {request_id}'",
+        "request.replace_header = { name = 'accept', prefix = 'b', with = '{request_id}' }",
+    ] {
+        assert_eq!(try_edit([rule, "", ""]), Err(RuleError));
+    }
 }
 
 #[test]
@@ -233,7 +253,7 @@ fn values_are_replaced_after_the_other_changes_of_their_level() {
             { name = "x-user", prefix = "ged", with = "twice" },
             { name = "x-b", prefix = "t", with = "too early" },
             { name = "cookie", regex = "c", with = "" },
-            { name = "accept", prefix = "b", with = "{request_id}" },
+            { name = "accept", prefix = "b", with = "{shard}" },
             { name = "x-request-id", prefix = "2", with = "3" },
         ]"#;
     let group = r#"request.add_header = "X-B: two"

@@ -1,7 +1,8 @@
 //! What rules change in a request and in its response.
 
 use weir_balance::rules::{
-    MessageRules, RequestChanges, ResponseChanges, Variables, edit_request, edit_response, webdav,
+    MessageRules, RequestChanges, ResponseChanges, RuleError, Variables, edit_request,
+    edit_response, webdav,
 };
 use weir_config::without_credential;
 
@@ -42,8 +43,9 @@ pub(super) fn changes<'r>(
     }
     let mut head = (head + "\r\n").into_bytes();
     let mut removal = None;
-    if let Some(identity_headers) = identity_headers {
-        let after = edit_request(&head, &[identity_headers], variables);
+    if let Some(identity_headers) = identity_headers
+        && let Ok(after) = edit_request(&head, &[identity_headers], variables)
+    {
         removal = (after != head).then(|| RuleChanges {
             by: "the protection of identity headers".to_owned(),
             request: difference(&head, &after),
@@ -61,9 +63,13 @@ pub(super) fn changes<'r>(
         head = after;
     }
     let changes = levels.map(|(by, rules)| {
-        let after = edit_request(&head, &[&rules.request], variables);
-        let request = difference(&head, &after);
-        head = after;
+        let request = match edit_request(&head, &[&rules.request], variables) {
+            Ok(after) => {
+                let before = std::mem::replace(&mut head, after);
+                difference(&before, &head)
+            }
+            Err(RuleError) => vec!["a rule cannot be carried out: 400".to_owned()],
+        };
         let response = rules.response.iter();
         RuleChanges {
             by,
@@ -87,7 +93,9 @@ fn lines_of(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec<String>
         status: ranges.first().map_or(variables.status, |range| range.0),
         ..*variables
     };
-    let added = edit_response(EMPTY_RESPONSE, &[&changes.fields], &variables);
+    let Ok(added) = edit_response(EMPTY_RESPONSE, &[&changes.fields], &variables) else {
+        return vec!["a rule cannot be carried out: 500".to_owned()];
+    };
     let removed = changes.fields.removed().map(|name| format!("- {name}"));
     let lines = removed
         .chain(difference(EMPTY_RESPONSE, &added))

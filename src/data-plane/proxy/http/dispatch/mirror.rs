@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use weir_balance::route::shard::key::chance;
 use weir_balance::route::site::{Mirror, RouteLimits};
+use weir_balance::rules::RuleError;
 use weir_base::id::ListenerSlot;
 use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
@@ -66,9 +67,9 @@ pub(crate) fn begin<D: Driver>(
         parts.conns.stats.mirror.overload.inc();
         return None;
     }
+    let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace).ok()?;
     let client = parts.client_address(exchange).map(|address| address.ip());
     let (permit, displaced) = permits.take(client, exchange.id());
-    let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace);
     exchange.request_mut().add_copy(Box::new(MirrorCopy {
         placement,
         body: copied,
@@ -94,7 +95,7 @@ fn write_copy<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     mirror: Mirror,
     trace: Option<Trace>,
-) -> (Placement, Vec<u8>) {
+) -> Result<(Placement, Vec<u8>), RuleError> {
     let head = request.head.without_expectation();
     let request = &IncomingRequest {
         head: &head,
@@ -124,11 +125,12 @@ fn write_copy<D: Driver>(
     let written = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)
     });
-    let head = with_proxy_header(parts, exchange, written);
+    let head = written.map(|head| with_proxy_header(parts, exchange, head));
     if lacks_facts {
         *exchange.facts_mut() = None;
     }
-    (std::mem::replace(exchange.placement_mut(), own), head)
+    let placement = std::mem::replace(exchange.placement_mut(), own);
+    Ok((placement, head?))
 }
 
 /// Adds the next bytes from the client to the copies of its request. Returns those that are

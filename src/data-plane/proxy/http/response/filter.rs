@@ -4,7 +4,7 @@
 //! them, so a rule that sets Content-Type, Content-Encoding or `Cache-Control: no-transform`
 //! counts, and none can remove what a compressed response needs.
 
-use weir_balance::rules::{compression, page};
+use weir_balance::rules::{RuleError, compression, page};
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
@@ -21,18 +21,18 @@ pub(super) fn finish_head<D: Driver>(
     compressor: &Compressor,
     exchange: &mut Exchange,
     head: Vec<u8>,
-) -> Vec<u8> {
+) -> Result<Vec<u8>, RuleError> {
     let Some(facts) = exchange.facts() else {
-        return head;
+        return Ok(head);
     };
 
-    let mut head = edit_addresses(exchange, head);
+    let mut head = edit_addresses(exchange, head)?;
     let filter = if let Some((kind, text)) = intercepting_page(exchange, &head) {
         head = edit_response(
             exchange,
             facts,
             page::replaced_head(&head, kind, text.len()),
-        );
+        )?;
         let text = if exchange.info().method == Method::Head {
             ""
         } else {
@@ -41,13 +41,13 @@ pub(super) fn finish_head<D: Driver>(
         head.extend_from_slice(text.as_bytes());
         Some(BodyFilter::Replace { length: text.len() })
     } else {
-        head = edit_response(exchange, facts, head);
+        head = edit_response(exchange, facts, head)?;
         compress(parts, compressor, exchange, &mut head).map(BodyFilter::Compress)
     };
     if let Some(filter) = filter {
         exchange.response_mut().set_filter(filter);
     }
-    head
+    Ok(head)
 }
 
 /// Returns the media type and the text of the page that replaces the body of a response.

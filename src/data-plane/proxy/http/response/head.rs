@@ -9,6 +9,7 @@ use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::rules::head::HeadText;
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
+use weir_base::fault::Fault;
 use weir_http::{
     self as http, Framing, OwnField, RefusalReason, ResponseEdits, ResponseHead, Version,
 };
@@ -73,7 +74,10 @@ pub(super) fn interim_response<D: Driver>(
         parts.record_result(exchange, ExchangeResult::Answered);
         let mut written = write_head(exchange, head, true, &date);
         if let Some(facts) = exchange.facts() {
-            written = edit_response(exchange, facts, written);
+            let Ok(edited) = edit_response(exchange, facts, written) else {
+                return ResponseOutcome::Again(Step::respond(Fault::UpstreamBadResponse));
+            };
+            written = edited;
         }
         return ResponseOutcome::Switched(written, length);
     }

@@ -24,6 +24,7 @@ use super::client::can_finish_early;
 use super::compressor::Compressor;
 use super::dispatch::{Dispatcher, end_attempts};
 use super::grpc::{record_end, write_failure};
+use super::reply::replace_failed_response;
 use super::step::Step;
 use crate::exchange::detached::is_too_long;
 use crate::exchange::flow::Progress;
@@ -161,7 +162,8 @@ impl<D: Driver> ResponseReader<'_, D> {
     #[inline(always)]
     fn forward(&mut self, mut head: Vec<u8>, input: Input, used: usize) -> Step {
         if unlikely(self.exchange.facts().is_some()) && !self.exchange.is_detached() {
-            head = finish_head(self.parts, self.compressor, self.exchange, head);
+            head = finish_head(self.parts, self.compressor, self.exchange, head)
+                .unwrap_or_else(|_| replace_failed_response(self.parts, self.exchange));
         }
         match input {
             Input::Received(mut segment) if self.exchange.response().is_verbatim() => {

@@ -18,7 +18,7 @@ use weir_balance::admission::identity::is_credential;
 use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::head::HeadText;
-use weir_balance::rules::{Variables, is_same};
+use weir_balance::rules::{RuleError, Variables, is_same};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
@@ -225,10 +225,10 @@ pub(crate) fn check<D: Driver>(
         Authentication::Basic(_) => {
             check_password(parts, authentications, request, rules, &mut password)
         }
-        Authentication::Forward(forward) => {
-            let evidence = Evidence::Request(write_question(parts, request, forward));
-            authentications.ask(rules, request.client, evidence)
-        }
+        Authentication::Forward(forward) => match write_question(parts, request, forward) {
+            Ok(question) => authentications.ask(rules, request.client, Evidence::Request(question)),
+            Err(RuleError) => Some(AuthResult::Failed),
+        },
     };
     let authentication = PendingAuthentication {
         rules: Arc::clone(rules),
@@ -350,7 +350,7 @@ fn write_question<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
     forward: &ForwardAuth,
-) -> Vec<u8> {
+) -> Result<Vec<u8>, RuleError> {
     let IncomingRequest {
         source,
         listener,
@@ -412,7 +412,7 @@ fn write_question<D: Driver>(
         question.extend_from_slice(line);
     }
     if forward.send_header.is_empty() {
-        return question;
+        return Ok(question);
     }
     let view = HeadView::new(request, &parts.conns);
     let fields = head.fields();

@@ -25,6 +25,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
 use weir_balance::route::shard::key::RequestView;
+use weir_balance::rules::RuleError;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
@@ -39,7 +40,9 @@ use crate::exchange::{Exchange, Phase, request_limits};
 use crate::http::buffering;
 use crate::http::dispatch::Dispatcher;
 use crate::http::dispatch::mirror::NO_LISTENER;
-use crate::http::reply::{NO_LONGER_SERVED, Reply, TOO_LARGE, refusal_of, respond_locally};
+use crate::http::reply::{
+    NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, refusal_of, respond_locally,
+};
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
 use crate::http::step::Step;
 use crate::parts::Parts;
@@ -174,22 +177,33 @@ fn apply_latest_table<D: Driver>(
             }
             Break(Step::respond(NO_LONGER_SERVED))
         }
-        Rerouted::To(routed) => {
-            let grant = authentication::grant(parts, &request, routed.matched.route);
-            let request = request.on_route(routed.matched.route, grant.as_deref());
-            switch_table(parts, exchange, &request, routed);
-            let body_bytes_max = listener.body_bytes_max(exchange.info().route);
-            if !matches!(routed.decision, RouteDecision::Group(_)) {
-                Break(respond(parts, exchange, &request, routed.decision))
-            } else if !guard_new_keys(exchange, &received[head.head_len()..]) {
-                // The client gets the reason when it sends the request again.
-                Break(Step::respond(NO_LONGER_SERVED))
-            } else if exchange.request_mut().limit_to(body_bytes_max) {
-                Continue(())
-            } else {
-                Break(Step::respond(TOO_LARGE))
-            }
-        }
+        Rerouted::To(routed) => follow(parts, exchange, &request, routed, &received),
+    }
+}
+
+/// Carries out the decision of the latest table. Breaks if the request gets a response.
+fn follow<D: Driver>(
+    parts: &mut Parts<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    routed: Routed,
+    received: &[u8],
+) -> ControlFlow<Step> {
+    let grant = authentication::grant(parts, request, routed.matched.route);
+    let request = request.on_route(routed.matched.route, grant.as_deref());
+    if switch_table(parts, exchange, &request, routed).is_err() {
+        return Break(Step::respond(REQUEST_RULE_FAILED));
+    }
+    let body_bytes_max = request.listener.body_bytes_max(exchange.info().route);
+    if !matches!(routed.decision, RouteDecision::Group(_)) {
+        Break(respond(parts, exchange, &request, routed.decision))
+    } else if !guard_new_keys(exchange, &received[request.head.head_len()..]) {
+        // The client gets the reason when it sends the request again.
+        Break(Step::respond(NO_LONGER_SERVED))
+    } else if exchange.request_mut().limit_to(body_bytes_max) {
+        Continue(())
+    } else {
+        Break(Step::respond(TOO_LARGE))
     }
 }
 
@@ -270,7 +284,7 @@ fn switch_table<D: Driver>(
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
-) {
+) -> Result<(), RuleError> {
     let previous = exchange.change_table(PinnedTable::clone(request.table), request.listener.slot);
     *exchange.facts_mut() = None;
     let number = exchange.log().number;
@@ -292,16 +306,18 @@ fn switch_table<D: Driver>(
         ticket.set_claim(claim);
     }
     if exchange.placement().group.is_none() {
-        return;
+        return Ok(());
     }
     let head = write_head(request, exchange, trace, || {
         parts.conns.remember_address(request.client)
-    });
+    })?;
     if exchange.request().is_buffered() {
-        return buffering::set_head(parts, exchange, head);
+        buffering::set_head(parts, exchange, head);
+    } else {
+        let head = with_proxy_header(parts, exchange, head);
+        replace_head(exchange, head);
     }
-    let head = with_proxy_header(parts, exchange, head);
-    replace_head(exchange, head);
+    Ok(())
 }
 
 /// Replaces the head in the bytes that wait for a backend. Trailers behind it are dropped if the
