@@ -151,17 +151,18 @@ impl<'s, 'b> RequestHead<'s, 'b> {
     /// act on if `_` is read as `-`.
     pub fn fields_named(&self, name: &str) -> impl DoubleEndedIterator<Item = &'b [u8]> {
         self.fields_where(move |field| field.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value)
     }
 
-    /// Does the same as [`RequestHead::fields_named`] for all names that pass a test.
+    /// Returns the fields whose names pass a test, with the same omissions.
     #[inline]
     pub fn fields_where(
         &self,
         is_wanted: impl Fn(&str) -> bool,
-    ) -> impl DoubleEndedIterator<Item = &'b [u8]> {
+    ) -> impl DoubleEndedIterator<Item = (&'b str, &'b [u8])> {
         let all = self.fields.iter().enumerate();
         all.filter(move |(index, field)| is_wanted(field.name) && !self.hidden.contains(*index))
-            .map(|(_, field)| field.value)
+            .map(|(_, field)| (field.name, field.value))
     }
 
     /// Returns the same head for a client that has already received 100 (Continue).

@@ -89,12 +89,12 @@ impl RequestView for HypotheticalRequest {
         values.into_iter()
     }
 
-    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         let twins = self
             .fields
             .iter()
             .filter(move |(field, _)| is_twin(field, name));
-        twins.map(|(_, value)| value.as_bytes())
+        twins.map(|(name, value)| (&**name, value.as_bytes()))
     }
 
     fn host(&self) -> &[u8] {

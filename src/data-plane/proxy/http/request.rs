@@ -124,7 +124,9 @@ pub(super) fn apply_route<D: Driver>(
     }
     keep_facts(parts, exchange, request, matched);
     let shard = matched.shard.map(|shard| &*request.table.shard(shard).name);
-    parts.journal.begin(exchange, request, shard)
+    parts
+        .journal
+        .begin(exchange, listener, request.head, request.filter(), shard)
 }
 
 /// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.

@@ -9,7 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weir_balance::admission::access::DeniedBy;
+use weir_balance::admission::identity::HeaderFilter;
 use weir_balance::backends::sticky::Sticky;
+use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
@@ -32,7 +34,6 @@ use self::refusals::RecentRefusals;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
 use crate::exchange::{Exchange, RequestFacts, RequestLog};
-use crate::http::route::incoming_request::IncomingRequest;
 use crate::transport::clock::{IterationSample, LoopTime};
 use crate::upstreams::placement::Placement;
 
@@ -116,13 +117,14 @@ impl Journal {
     pub(super) fn begin(
         &mut self,
         exchange: &mut Exchange,
-        request: &IncomingRequest<'_, '_, '_>,
+        listener: &Listener,
+        head: &RequestHead<'_, '_>,
+        filter: HeaderFilter<'_>,
         shard: Option<&str>,
     ) -> Option<Trace> {
-        let IncomingRequest { listener, head, .. } = *request;
         let (info, log) = exchange.info_and_log_mut();
         let trace = self.traces.as_mut().map(|traces| {
-            let may_decide = request.source.is_trusted || listener.trusted_proxies.is_empty();
+            let may_decide = filter.is_trusted || listener.trusted_proxies.is_empty();
             traces.of(head, may_decide)
         });
         let sampled = trace.filter(|trace| trace.context.is_sampled());
@@ -154,7 +156,7 @@ impl Journal {
                 .iter()
                 .flat_map(|sender| &sender.captured().request)
             {
-                record.capture(request.logged_field(name).unwrap_or_default());
+                record.capture(filter.logged(name, head.field(name)).unwrap_or_default());
             }
         }
         trace

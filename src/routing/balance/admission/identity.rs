@@ -57,6 +57,17 @@ impl<'r> HeaderFilter<'r> {
         visible.chain(self.granted_values(name))
     }
 
+    /// Returns the value of a header for the access log. The log shows the user that the login has
+    /// found, but forwarding headers as they were `sent`.
+    #[must_use]
+    pub fn logged(self, name: &str, sent: Option<&'r [u8]>) -> Option<&'r [u8]> {
+        if self.is_identity(name) {
+            self.granted_values(name).next()
+        } else {
+            sent
+        }
+    }
+
     /// Returns the fields that rules see if the client has `sent` these.
     pub fn fields(
         self,

@@ -7,6 +7,7 @@
 //! gives up. It also gives up if a condition has another result for a backend that reads `delete`
 //! as `DELETE`, or `X_Role` as `X-Role`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use weir_config::{CertificateField, HeaderTest, HostPattern, TargetPart};
@@ -21,12 +22,30 @@ use crate::rules::redirect::RedirectTarget;
 /// Number of steps for finding a header among those of a request.
 const HEADER_STEPS: usize = 16;
 
+/// The names of all headers that the routes of a site test, in lower case.
+#[derive(Clone, Debug)]
+pub(super) struct TestedHeaders(Arc<BTreeSet<String>>);
+
+impl TestedHeaders {
+    pub(super) fn new(rules: &[RouteRule]) -> TestedHeaders {
+        let excluded = rules.iter().flat_map(|rule| &rule.excluded);
+        let conditions = rules.iter().chain(excluded).flat_map(|rule| &rule.headers);
+        let names = conditions.map(|condition| condition.name.to_ascii_lowercase());
+        TestedHeaders(Arc::new(names.collect()))
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        self.0.contains(&name.to_ascii_lowercase())
+    }
+}
+
 /// The conditions of one route, all of which must hold.
 #[derive(Debug)]
 pub(super) struct RouteConditions {
     /// The methods that match; empty if every method does.
     methods: Box<[Arc<str>]>,
     headers: Box<[(Arc<str>, Test)]>,
+    tested_headers: TestedHeaders,
     certificate: Box<[(CertificateField, Test)]>,
     /// Parameters of the query.
     parameters: Box<[(Arc<str>, Test)]>,
@@ -56,7 +75,11 @@ enum Test {
 
 impl RouteConditions {
     /// Creates the conditions of a rule, with these expressions for the path.
-    pub(super) fn new<'p>(rule: &RouteRule, paths: impl Iterator<Item = &'p str>) -> Self {
+    pub(super) fn new<'p>(
+        rule: &RouteRule,
+        paths: impl Iterator<Item = &'p str>,
+        tested_headers: &TestedHeaders,
+    ) -> Self {
         let headers = rule
             .headers
             .iter()
@@ -76,6 +99,7 @@ impl RouteConditions {
         RouteConditions {
             methods: rule.methods[..].into(),
             headers: headers.collect(),
+            tested_headers: tested_headers.clone(),
             certificate: certificate.collect(),
             parameters: parameters.collect(),
             target: target.collect(),
@@ -84,7 +108,8 @@ impl RouteConditions {
             paths: paths
                 .map(|path| Test::Regex(Expression::new(path)))
                 .collect(),
-            excluded: (!rule.excluded.is_empty()).then(|| RouteSet::new(None, &rule.excluded)),
+            excluded: (!rule.excluded.is_empty())
+                .then(|| RouteSet::build(None, &rule.excluded, tested_headers.clone())),
             redirect: rule.redirect.as_ref().map(RedirectTarget::new),
         }
     }
@@ -123,7 +148,7 @@ impl RouteConditions {
                     .iter()
                     .any(|wanted| wanted.passes(normal.into_iter(), budget)))
             && self.headers.iter().all(|(name, test)| {
-                budget.charge(HEADER_STEPS) && test.passes_header(request, name, budget)
+                budget.charge(HEADER_STEPS) && self.has_header(request, name, test, budget)
             })
             && self.parameters.iter().all(|(name, test)| {
                 budget.charge_scan(request.target().len())
@@ -153,6 +178,26 @@ impl RouteConditions {
             budget.give_up();
         }
         wanted == method
+    }
+
+    fn has_header(
+        &self,
+        request: &impl RequestView,
+        name: &str,
+        test: &Test,
+        budget: &MatchBudget,
+    ) -> bool {
+        let passes = test.passes(request.fields_named(name), budget);
+        // A spelling that has conditions of its own is not ambiguous.
+        let mut twins = request
+            .twins_of(name)
+            .filter(|(twin, _)| budget.charge(HEADER_STEPS) && !self.tested_headers.contains(twin))
+            .map(|(_, value)| value)
+            .peekable();
+        if twins.peek().is_some() && test.passes(twins, budget) != passes {
+            budget.give_up();
+        }
+        passes
     }
 
     /// Returns whether the conditions on the client and its TLS connection hold.
@@ -193,16 +238,6 @@ impl Test {
             HeaderTest::Regex(text) => Test::Regex(Expression::new(text)),
             HeaderTest::Value(text) => Test::Value(text.as_str().into()),
         }
-    }
-
-    /// Returns whether a header of a request passes.
-    fn passes_header(&self, request: &impl RequestView, name: &str, budget: &MatchBudget) -> bool {
-        let passes = self.passes(request.fields_named(name), budget);
-        let mut twins = request.twins_of(name).peekable();
-        if twins.peek().is_some() && self.passes(twins, budget) != passes {
-            budget.give_up();
-        }
-        passes
     }
 
     /// Returns whether one of the values passes. `Absent` passes if there is none.

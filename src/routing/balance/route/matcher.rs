@@ -37,7 +37,7 @@ use weir_config::{
     TargetCondition,
 };
 
-use super::conditions::RouteConditions;
+use super::conditions::{RouteConditions, TestedHeaders};
 use super::radix::{NONE, Tree};
 use super::shard::key::RequestView;
 use crate::expression::MatchBudget;
@@ -156,6 +156,14 @@ impl RouteSet {
     /// Creates a set of `rules`, tried in this order.
     #[must_use]
     pub fn new(default: Option<Destination>, rules: &[RouteRule]) -> Self {
+        RouteSet::build(default, rules, TestedHeaders::new(rules))
+    }
+
+    pub(super) fn build(
+        default: Option<Destination>,
+        rules: &[RouteRule],
+        tested_headers: TestedHeaders,
+    ) -> Self {
         let mut builder = Builder {
             set: RouteSet {
                 default,
@@ -164,6 +172,7 @@ impl RouteSet {
                 ..RouteSet::default()
             },
             ends: Vec::new(),
+            tested_headers,
         };
         for (route, rule) in (0..NONE).zip(rules) {
             builder.add(route, rule);
@@ -314,6 +323,7 @@ struct Builder {
     set: RouteSet,
     /// The last entry of each chain, by the position of the chain's first entry.
     ends: Vec<u32>,
+    tested_headers: TestedHeaders,
 }
 
 impl Builder {
@@ -326,10 +336,10 @@ impl Builder {
             .paths
             .iter()
             .any(|path| !matches!(path, PathRule::Regex(_)));
-        let by_expression = RouteConditions::new(rule, expressions);
+        let by_expression = RouteConditions::new(rule, expressions, &self.tested_headers);
         // A route with both plain paths and expressions matches if one of them does. So the entries
         // for its plain paths must not require an expression to match.
-        let plain = RouteConditions::new(rule, std::iter::empty());
+        let plain = RouteConditions::new(rule, std::iter::empty(), &self.tested_headers);
         let all = by_expression.has_paths() || !by_tree;
         let plain = self.keep(plain);
         let by_expression = self.keep(by_expression);

@@ -66,18 +66,6 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         }
     }
 
-    /// Returns the value of a header for the access log. The log shows the user that the login has
-    /// found, but forwarding headers as they arrived.
-    pub(crate) fn logged_field(&self, name: &str) -> Option<&[u8]> {
-        let filter = HeaderFilter {
-            is_trusted: true,
-            ..self.filter()
-        };
-        filter
-            .values(name, self.head.field(name).into_iter())
-            .next()
-    }
-
     /// Returns a copy of the head for variables.
     pub(crate) fn copy_head(&self) -> HeadCopy {
         let head: &RequestHead<'_, '_> = self.head;
@@ -229,7 +217,7 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
         self.request.filter().values(name, sent)
     }
 
-    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         // No backend gets the twin of a forwarding header, even from a trusted proxy.
         let filter = HeaderFilter {
             is_trusted: false,

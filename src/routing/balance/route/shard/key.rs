@@ -59,8 +59,8 @@ pub trait RequestView {
     /// Returns the values of all fields of that name, case-insensitive, in order.
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]>;
 
-    /// Returns the values of the twins of a field that may reach the backend: see [`is_twin`].
-    fn twins_of<'r>(&'r self, _name: &str) -> impl Iterator<Item = &'r [u8]> {
+    /// Returns the twins of a field that may reach the backend: see [`is_twin`].
+    fn twins_of<'r>(&'r self, _name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         std::iter::empty()
     }
 
@@ -358,7 +358,7 @@ impl KeySource {
         match self {
             KeySource::GrpcMetadata(name) | KeySource::Header(name) => request
                 .twins_of(name)
-                .any(|value| request.field(name) != Some(value)),
+                .any(|(_, value)| request.field(name) != Some(value)),
             KeySource::Method => request.method().iter().any(u8::is_ascii_lowercase),
             _ => false,
         }

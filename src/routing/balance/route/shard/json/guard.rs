@@ -26,7 +26,7 @@ pub struct KeyGuard {
     pointer: Pointer,
     state: GuardState,
     /// The open containers on the path to the key.
-    path: Vec<PathContainer>,
+    path: Vec<GuardedContainer>,
     /// The number of open containers inside those.
     skipped: u64,
     /// The current name on the path, or the value of the key, as it is written.
@@ -45,19 +45,19 @@ enum GuardState {
     Failed,
 }
 
-enum PathContainer {
+enum GuardedContainer {
     /// The position of the current element.
     Array(u64),
     Object {
-        member: MemberState,
+        member: MemberName,
         /// True if a member has had the wanted name.
         has_name: bool,
     },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum MemberState {
-    Unnamed,
+enum MemberName {
+    Unread,
     Wanted,
     Other,
 }
@@ -117,8 +117,8 @@ impl KeyGuard {
         if self.skipped == 0 && matches!(byte, b',' | b'}' | b']') {
             return self.end_element(byte);
         }
-        if let Some(PathContainer::Object {
-            member: MemberState::Unnamed,
+        if let Some(GuardedContainer::Object {
+            member: MemberName::Unread,
             ..
         }) = self.path.last()
         {
@@ -132,11 +132,11 @@ impl KeyGuard {
         match byte {
             b'"' => return GuardState::Text,
             b'/' | b'#' | b'\'' | b';' => return GuardState::Failed,
-            b'{' if self.leads_to_key() => self.path.push(PathContainer::Object {
-                member: MemberState::Unnamed,
+            b'{' if self.leads_to_key() => self.path.push(GuardedContainer::Object {
+                member: MemberName::Unread,
                 has_name: false,
             }),
-            b'[' if self.leads_to_key() => self.path.push(PathContainer::Array(0)),
+            b'[' if self.leads_to_key() => self.path.push(GuardedContainer::Array(0)),
             b'{' | b'[' => self.skipped += 1,
             b'}' | b']' => self.skipped -= 1,
             _ => {}
@@ -149,25 +149,25 @@ impl KeyGuard {
         let tokens = self.pointer.tokens();
         let is_selected = match self.path.last() {
             None => true,
-            Some(PathContainer::Array(position)) => {
+            Some(GuardedContainer::Array(position)) => {
                 tokens[self.path.len() - 1].index == Some(*position)
             }
-            Some(PathContainer::Object { member, .. }) => *member == MemberState::Wanted,
+            Some(GuardedContainer::Object { member, .. }) => *member == MemberName::Wanted,
         };
         is_selected && self.skipped == 0 && self.path.len() < tokens.len()
     }
 
     fn end_string(&mut self) -> GuardState {
         let depth = self.path.len();
-        let Some(PathContainer::Object {
-            member: member @ MemberState::Unnamed,
+        let Some(GuardedContainer::Object {
+            member: member @ MemberName::Unread,
             has_name,
         }) = self.path.last_mut()
         else {
             return GuardState::Structure;
         };
         let tokens = self.pointer.tokens();
-        *member = MemberState::Other;
+        *member = MemberName::Other;
         self.text_max = 0;
         if is_name(&self.text, &tokens[depth - 1].name) {
             if depth == tokens.len() {
@@ -175,7 +175,7 @@ impl KeyGuard {
             } else if *has_name {
                 return GuardState::Failed;
             }
-            *member = MemberState::Wanted;
+            *member = MemberName::Wanted;
             *has_name = true;
         }
         self.text.clear();
@@ -192,8 +192,8 @@ impl KeyGuard {
             self.text_max = 0;
         }
         match (byte, self.path.last_mut()) {
-            (b',', Some(PathContainer::Array(position))) => *position += 1,
-            (b',', Some(PathContainer::Object { member, .. })) => *member = MemberState::Unnamed,
+            (b',', Some(GuardedContainer::Array(position))) => *position += 1,
+            (b',', Some(GuardedContainer::Object { member, .. })) => *member = MemberName::Unread,
             _ => {
                 self.path.pop();
             }
