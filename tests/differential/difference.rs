@@ -82,6 +82,13 @@ const SHARED_EXCUSES: &[Excuse] = &[
         covers: |difference| difference.locations().is_some_and(|(old, new)| old == new),
     },
     Excuse {
+        note: "if a header X_A would change the result",
+        covers: |difference| {
+            let mut headers = difference.request.headers.iter();
+            difference.new.status() == Some(400) && headers.any(|(name, _)| name.contains('_'))
+        },
+    },
+    Excuse {
         note: "also removes X_A",
         covers: |difference| {
             let values = difference.request_header(|name| name.contains('_'));

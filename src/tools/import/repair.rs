@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use weir_config::{Config, Problem, ProblemKind, Source};
+use weir_config::{Config, Problem, ProblemKind, RouteConfig, Source};
 
 use crate::document::{PrintedSections, SectionKind, TomlKey, TomlKeys, TomlSection};
 use crate::files;
@@ -16,6 +16,9 @@ use crate::report::{DirectiveId, ImportReport};
 
 /// A check reports at most 100 errors, so a large file may need many rounds.
 const ROUNDS_MAX: usize = 500;
+
+const OTHER_SPELLING: &str = "where a condition tests a header such as X-A, weir responds with 400 \
+    if a header X_A would change the result";
 
 /// What is done about an error.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,6 +58,9 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
                 }
                 for id in unreachable.difference(&kept) {
                     report.without_effect(*id, "earlier rules take all of its requests");
+                }
+                if tests_compound_header(&config) {
+                    report.different_everywhere(OTHER_SPELLING);
                 }
                 return Some(config);
             }
@@ -132,6 +138,14 @@ fn place<'p>(
     problems
         .filter_map(|problem| Some((printed.origin(problem.line)?, problem.clone())))
         .collect()
+}
+
+/// Reports whether a route tests a header whose name has several spellings.
+fn tests_compound_header(config: &Config) -> bool {
+    let routes = config.sites.iter().flat_map(|site| &site.routes);
+    routes
+        .flat_map(RouteConfig::tested_headers)
+        .any(|name| name.contains(['-', '_']))
 }
 
 fn has_kind(sections: &[TomlSection], kind: SectionKind) -> bool {

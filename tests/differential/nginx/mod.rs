@@ -6,6 +6,7 @@
 mod config;
 mod excuses;
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 
@@ -61,7 +62,20 @@ pub fn command(file: &Path) -> Command {
 fn generate(rng: &mut SeededRng, stage: &Stage<'_>) -> Scenario {
     let config = config::write(rng, stage);
     let port = stage.listen.port();
-    let requests = (0..REQUESTS).map(|_| request(rng, port)).collect();
+    let mut requests: Vec<_> = (0..REQUESTS).map(|_| request(rng, port)).collect();
+    // The rules of weir see this header only from trusted proxies. An excuse for that would have to
+    // cover whatever the rules of nginx make of it.
+    if config.contains("X-Proto $proto") || config.contains("$http_x_forwarded_proto =") {
+        let has_proxies = config.contains("set_real_ip_from");
+        for request in &mut requests {
+            // Every list of proxies has this address.
+            if !has_proxies || request.client != Ipv4Addr::LOCALHOST {
+                request
+                    .headers
+                    .retain(|(name, _)| name != "X-Forwarded-Proto");
+            }
+        }
+    }
     Scenario { config, requests }
 }
 

@@ -97,7 +97,7 @@ impl IdentityHeaders {
 
 impl RouteConfig {
     /// Returns the names of the headers in its conditions.
-    pub(crate) fn tested_headers(&self) -> impl Iterator<Item = &str> {
+    pub fn tested_headers(&self) -> impl Iterator<Item = &str> {
         let excluded = self.not.iter().flat_map(|excluded| &excluded.headers);
         self.headers
             .iter()

@@ -608,3 +608,18 @@ fn post_is_repeated_only_where_nginx_repeats_it() {
         assert_eq!(case.repeats_posts(), is_repeated, "{cases}");
     }
 }
+
+#[test]
+fn condition_on_a_header_of_the_login_becomes_a_placeholder() {
+    let case = Case::of(
+        "server { location = /auth { internal; proxy_pass http://10.0.0.9; }
+            location /a { if ($http_x_user = bob) { return 403; } proxy_pass http://app; }
+            location / { auth_request /auth; auth_request_set $user $upstream_http_x_user;
+                proxy_set_header X-User $user; proxy_pass http://app; } }",
+    );
+    case.expect(&format!(
+        "/a => {}\n/ => app forward_auth",
+        crate::keys::CLOSED
+    ));
+    assert!(case.all().contains("tests x-user"), "{}", case.all());
+}
