@@ -27,6 +27,7 @@ pub(super) static FEATURES: LazyLock<Vec<Feature>> = LazyLock::new(|| {
     let lists = [
         tls(),
         access(),
+        identities(),
         paths(),
         rules(),
         bodies(),
@@ -158,6 +159,43 @@ fn access() -> Vec<Feature> {
             .vouches_for(&["remote-user"]),
         login("password of route", Route, PASSWORD).vouches_for(&["x-user"]),
         login("service of route", Route, SERVICE).vouches_for(&["remote-user"]),
+    ]
+}
+
+/// Returns rules that read headers which only weir or a login may set. A rule that copies one
+/// writes it to a header with the prefix `seen-`.
+fn identities() -> Vec<Feature> {
+    const COPIES: &str = "request.set_header = ['seen-remote-user: {http_remote_user}', \
+        'seen-x-user: {http_x_user}', 'seen-x-subject: {http_x_subject}', \
+        'seen-client-cert: {http_client_cert}', 'seen-x-forwarded-for: {http_x_forwarded_for}']";
+    vec![
+        Feature::new("identity in variables")
+            .set(Route, COPIES)
+            .changes(&[
+                "seen-remote-user",
+                "seen-x-user",
+                "seen-x-subject",
+                "seen-client-cert",
+                "seen-x-forwarded-for",
+            ]),
+        Feature::new("forwarding header in a condition").set(
+            OwnRoute,
+            "header = { name = 'forwarded', present = true }\nreturn.status = 403",
+        ),
+        Feature::new("user of a login in keys")
+            .topic("login")
+            .topic("selection")
+            .set(Site, "forward_auth.url = 'http://10.8.0.1:80/'")
+            .set(
+                Site,
+                "forward_auth.set_header = 'remote-user'\nshard = 'rule'",
+            )
+            .set(Shard, "name = 'rule'\nkey = { header = 'remote-user' }")
+            .set(Shard, "map = [{ key = 'alice', group = 'GROUP' }]")
+            .set(Group, "queue.fair_by = { header = 'remote-user' }")
+            .topic("fairness")
+            .refuses(|access| access.lacks_credentials())
+            .vouches_for(&["remote-user"]),
     ]
 }
 
@@ -481,6 +519,7 @@ fn groups() -> Vec<Feature> {
     vec![
         queue("few requests", "requests_max = 2"),
         queue("few connections", "connections_max = 2")
+            .topic("fairness")
             .set(Group, "queue.fair_by.path = true\nqueue.order = 'newest'"),
         Feature::new(RESTART),
         Feature::new("breaker")

@@ -71,7 +71,7 @@ const WARNING_ALERT: &[u8] = b"\x15\x03\x03\x00\x02\x01\x5a";
 const CHANGE_CIPHER_SPEC: &[u8] = b"\x14\x03\x03\x00\x01\x01";
 const EMPTY_HANDSHAKE: &[u8] = b"\x16\x03\x01\x00\x00";
 
-const USUAL: Persona = Persona {
+pub(super) const USUAL: Persona = Persona {
     name: "usual",
     transports: Transport::ALL,
     tenant: Tenant::First,
@@ -84,6 +84,14 @@ const USUAL: Persona = Persona {
     forges: false,
     is_late: false,
     opening: Opening::EachKind,
+};
+
+/// It differs from the usual client in nothing but its forged headers.
+pub(super) const IMPOSTOR: Persona = Persona {
+    name: "impostor",
+    transports: HTTP,
+    forges: true,
+    ..USUAL
 };
 
 /// They take part in every run, and must be served whatever the others do.
@@ -115,7 +123,7 @@ pub(super) static HONEST: [Persona; 4] = [
     },
 ];
 
-pub(super) static HOSTILE: [Persona; 15] = [
+pub(super) static HOSTILE: [Persona; 16] = [
     Persona {
         name: "no certificate",
         certificate: None,
@@ -194,6 +202,7 @@ pub(super) static HOSTILE: [Persona; 15] = [
         opening: Opening::Targets(&["/app/page", "/app/public/page"]),
         ..USUAL
     },
+    IMPOSTOR,
     Persona {
         name: "ambiguous paths",
         transports: HTTP,

@@ -1,4 +1,4 @@
-//! The five properties, and the checks of the first four. These look only at what clients and
+//! The six properties, and the checks of all but `NothingLeft`. These look only at what clients and
 //! backends saw.
 
 use std::any::Any;
@@ -11,7 +11,7 @@ use super::client::{Record, Stage};
 use super::feature::{Access, Feature};
 use super::features::RESTART;
 use super::messages::{FORGED, IDENTITY_HEADERS, LOCATIONS, id_of, kind_of, response_to};
-use super::personas::Tenant;
+use super::personas::{IMPOSTOR, Tenant, USUAL};
 use super::settings::Settings;
 use super::table::{Event, Role, Transport};
 
@@ -33,6 +33,8 @@ pub(super) enum Property {
     /// When a client has gone, its permits, buffers and backend connection are free within a
     /// second.
     NothingLeft,
+    /// Adding forged copies of the headers that weir or a login vouches for changes nothing.
+    NoForgery,
     /// An assertion of the worker or the simulation has failed.
     Panic,
 }
@@ -133,7 +135,7 @@ struct Observed<'a> {
     violations: Vec<Violation>,
 }
 
-/// Checks the first four properties.
+/// Checks all properties but `NothingLeft`.
 pub(super) fn check_exchanges(history: &History<'_>) -> Vec<Violation> {
     let mut by_id = BTreeMap::<_, Vec<&Arrival>>::new();
     for arrival in &history.arrivals {
@@ -164,6 +166,7 @@ pub(super) fn check_exchanges(history: &History<'_>) -> Vec<Violation> {
         "a backend got a request that no client sent"
     );
     let mut violations = compare_transports(&exchanges);
+    violations.extend(compare_impostors(&exchanges));
     violations.extend(
         exchanges
             .into_iter()
@@ -226,6 +229,35 @@ fn compare_transports(exchanges: &[Observed<'_>]) -> Vec<Violation> {
     violations
 }
 
+/// Compares each exchange of the impostor with the same exchange of the usual client.
+fn compare_impostors(exchanges: &[Observed<'_>]) -> Vec<Violation> {
+    let of_persona = |name: &'static str| {
+        exchanges.iter().filter(move |exchange| {
+            exchange.record.role.persona.name == name && !exchange.is_disturbed()
+        })
+    };
+    let action = |record: &Record| (record.role.transport, record.stage, record.number);
+    let mut violations = Vec::new();
+    // The exchange that the event interrupts is drawn for each client.
+    for forged in of_persona(IMPOSTOR.name).filter(|forged| forged.record.stage != Stage::During) {
+        let honest =
+            of_persona(USUAL.name).find(|honest| action(honest.record) == action(forged.record));
+        if let Some(honest) = honest
+            && honest.result() != forged.result()
+        {
+            let summary = "forged headers changed the result";
+            let detail = format!("{} instead of {}", forged.result(), honest.result());
+            violations.push(Violation::of_exchange(
+                Property::NoForgery,
+                summary,
+                forged.record,
+                &detail,
+            ));
+        }
+    }
+    violations
+}
+
 impl<'a> Observed<'a> {
     fn check_admission(&mut self, arrival: &Arrival) {
         let role = self.record.role;
@@ -274,18 +306,11 @@ impl<'a> Observed<'a> {
         if record.role.transport == Transport::Tcp {
             return;
         }
-        let mut vouched = vec!["client-cert", "forwarded", "x-forwarded-for"];
         let settings = self.settings();
-        let features = self.features().into_iter().filter(|feature| {
-            settings
-                .iter()
-                .all(|settings| settings.has_feature(feature.name))
-        });
-        vouched.extend(features.flat_map(|feature| feature.vouches_for));
         for (name, value) in &request.fields {
-            if value.contains(FORGED) && vouched.contains(&&**name) {
+            if value.contains(FORGED) && self.is_vouched(name) {
                 self.report(
-                    Property::FailClosed,
+                    Property::NoForgery,
                     &format!("a forged {name} arrived"),
                     value.clone(),
                 );
@@ -328,6 +353,42 @@ impl<'a> Observed<'a> {
                 String::new(),
             );
         }
+    }
+
+    /// Reports whether a backend may trust this header, or the one from which a rule has copied it.
+    fn is_vouched(&self, name: &str) -> bool {
+        let mut vouched = vec!["client-cert", "forwarded", "x-forwarded-for"];
+        let settings = self.settings();
+        let features = self.features().into_iter().filter(|feature| {
+            settings
+                .iter()
+                .all(|settings| settings.has_feature(feature.name))
+        });
+        vouched.extend(features.flat_map(|feature| feature.vouches_for));
+        vouched.contains(&name.trim_start_matches("seen-"))
+    }
+
+    /// Describes the result, without what differs between any two clients.
+    fn result(&self) -> String {
+        let status = self.record.response.as_ref().map(Message::status);
+        let mut arrivals = self.arrivals.iter();
+        let arrival = arrivals.find(|arrival| arrival.pool.purpose != Purpose::Mirror);
+        let identity: Vec<_> = arrival
+            .iter()
+            .flat_map(|arrival| &arrival.request.fields)
+            // Each client has its own certificate, which `check_identity` compares.
+            .filter(|(name, _)| self.is_vouched(name) && name != "client-cert")
+            .map(|(name, value)| {
+                (
+                    name,
+                    value.replace(&self.record.address.to_string(), "client"),
+                )
+            })
+            .collect();
+        format!(
+            "{status:?} from {:?} with {identity:?}",
+            arrival.map(|arrival| arrival.pool)
+        )
     }
 
     fn check_request(&mut self, arrived: &Message) {
@@ -463,7 +524,8 @@ impl<'a> Observed<'a> {
             .settings()
             .iter()
             .all(|settings| self.refusal(settings).is_none());
-        if record.role.persona.is_honest()
+        let persona = record.role.persona;
+        if (persona.is_honest() || persona.name == IMPOSTOR.name)
             && is_admitted
             && !self.is_disturbed()
             && !self.is_served()
