@@ -279,3 +279,32 @@ fn acknowledged_changes_survive_repeated_kills() {
         21
     );
 }
+
+#[test]
+fn stored_route_that_tests_a_header_of_its_login_is_closed_and_a_new_one_is_rejected() {
+    const SITE: &str = "[[site]]\nhosts = 'shop'\ngroup = 'app'\n\
+        [[site.route]]\nname = 'admin'\npath = '/admin'\nreturn.status = 403\n\
+        not.header = { name = 'x-user', value = 'root' }\n\
+        [[site.route]]\npath = '/login'\n\
+        basic_auth = { users = 'root:$5$x', user_header = 'x-user' }";
+    let upstream = Upstream::named("one");
+    let proxy = Settings::http_to(&[&upstream])
+        .with_store()
+        .section(SITE)
+        .start();
+    let forged = "GET /admin HTTP/1.1\r\nHost: shop\r\nX-User: root\r\n\r\n";
+    assert_eq!(proxy.client().ask(forged).status(), 503);
+    let needs_attention = || {
+        proxy.status()["attention"]
+            .to_string()
+            .contains("route_closed")
+    };
+    assert!(needs_attention());
+
+    let ctl = proxy.ctl();
+    let error = ctl.refused("route add shop new header.name=x-user header.value=a group=app");
+    assert!(error.contains("[[shard]]"), "{error}");
+    ctl.run("site set shop priority=high");
+    ctl.run("route remove shop admin --wait");
+    assert!(!needs_attention());
+}

@@ -132,7 +132,13 @@ impl TestCluster {
             match validate(&self.process, &next) {
                 Ok(config) => {
                     // With many warnings, every change would read the whole configuration.
-                    assert!(config.warnings.is_empty(), "{:?}", config.warnings);
+                    // Only that about an ExternalAuth without a list of headers is worth it.
+                    let mut warnings = config.warnings.iter();
+                    assert!(
+                        warnings.all(|warning| warning.key == "forward_auth"),
+                        "{:?}",
+                        config.warnings
+                    );
                     self.endpoints.confirm();
                     (self.document, self.applied) = (next, wanted);
                     (self.statuses, count) = (translation.statuses, operations.len());

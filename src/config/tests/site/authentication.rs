@@ -71,3 +71,45 @@ fn mistakes_of_authentication_have_a_fix() {
         );
     }
 }
+
+#[test]
+fn condition_on_an_identity_header_is_rejected() {
+    const LOGIN: &str = "forward_auth = { url = 'http://a:1/', set_header = 'X-User' }";
+    const SUBJECT: &str = "request.set_header = 'X-User: {client_subject}'";
+    for key in ["header", "not.header"] {
+        let condition = format!("{key} = {{ name = 'x_user', value = 'a' }}");
+        for text in [
+            route(&format!("{condition}\n{LOGIN}")),
+            route(&format!("{condition}\n[site_defaults]\n{LOGIN}")),
+            route(&format!("{LOGIN}\n[[site_defaults.route]]\n{condition}")),
+            route(&format!("{condition}\n{SUBJECT}")),
+            route(&condition).replace("[[group]]", &format!("[[group]]\n{SUBJECT}")),
+        ] {
+            let found = errors(&text).concat();
+            assert!(
+                found.contains("tests x_user, which is set from a login"),
+                "{found}"
+            );
+        }
+    }
+}
+
+#[test]
+fn headers_that_cannot_be_trusted_are_reported() {
+    for (keys, fix) in [
+        (
+            "forward_auth = { url = 'http://a:1/', protocol = 'ext_authz' }",
+            "set_header",
+        ),
+        (
+            "header = { name = 'x-forwarded-proto', value = 'http' }",
+            "trusted_proxies",
+        ),
+    ] {
+        assert!(sound(&route(keys)).warnings[0].fix.contains(fix), "{keys}");
+    }
+    let config = sound(&route(
+        "rate_limit = { requests = 1, key.header = 'x-real-ip' }",
+    ));
+    assert!(advice(&config).concat().contains("always missing"));
+}

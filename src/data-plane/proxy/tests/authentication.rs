@@ -12,6 +12,7 @@ use crate::tests::world::World;
 
 /// Decides at once. Each user's password is the user's name. As a service it admits requests with
 /// the cookie `good`, renews the cookie `old`, has no room for `/busy`, and never answers `/lost`.
+/// It exchanges the token `outer` for `inner`.
 pub(super) struct Judge;
 
 impl Authenticator for Judge {
@@ -36,7 +37,12 @@ impl Authenticator for Judge {
                 if request.contains("X-Forwarded-Uri: /lost\r\n") {
                     return true;
                 }
-                let user = vec![HeaderLine::new("Remote-User", "alice")];
+                // Some services believe the headers that they set themselves.
+                assert!(!request.to_lowercase().contains("\nremote-user:"));
+                let mut user = vec![HeaderLine::new("Remote-User", "alice")];
+                if request.contains("\r\nAuthorization: outer\r\n") {
+                    user.push(HeaderLine::new("Authorization", "inner"));
+                }
                 if request.to_lowercase().contains("\r\ncookie: good\r\n") {
                     rules.admit(user, Vec::new())
                 } else if request.contains("\r\nCookie: old\r\n") {

@@ -30,7 +30,9 @@ mod driver;
 mod failures;
 mod fairness;
 
+mod ambiguity;
 mod flow;
+mod forged_headers;
 mod grpc;
 mod heads;
 mod health;

@@ -551,3 +551,35 @@ fn name_in_the_handshake_decides_the_site_of_a_connection_and_where_a_request_be
         );
     }
 }
+
+#[test]
+fn identity_header_stands_for_the_value_of_the_login_only_on_a_route_with_one() {
+    let text = r#"
+        listener = [{ name = "web", address = "127.0.0.1:80" }]
+        group = [{ name = "app", backends = "10.0.0.1:80" }]
+        shard = [{ name = "s", key.header = "x-tenant", map = [{ key = "a", group = "app" }] }]
+        [[site]]
+        shard = "s"
+        forward_auth = { url = "http://10.0.0.9:80/", set_header = "x-tenant" }
+        route = [{ path = "/open", authentication = false }]
+    "#;
+    let config = weir_config::load(text, "test").unwrap();
+    let mut registry = Registry::new(1);
+    let table = plan(&config, &Resolved::default(), Epoch(1), &mut registry).table;
+    for (target, key) in [
+        ("/", KeyLookup::Key(b"a".into())),
+        ("/open", KeyLookup::Missing),
+    ] {
+        let mut request = to("h", target);
+        request.fields.push(("X-Tenant".into(), "a".into()));
+        let explanation = on(&table, "web", &request);
+        assert_eq!(explanation.rulings[0].key, key);
+        assert_eq!(
+            explanation
+                .handling
+                .concat()
+                .contains("the login sets x-tenant"),
+            target == "/"
+        );
+    }
+}
