@@ -99,6 +99,7 @@ fn handover_ends_after_its_window_and_is_refused_if_no_key_moves() {
     });
     assert_eq!(world.owner("z"), "old");
     api.delete("/v1/shards/s/handover").refused(404);
+    assert!(!api.get("/v1/export").text.contains("handover]"));
     // Replacing the rule removes the handover.
     let rule = json!({"key": {"header": "x-key"}, "map": [{"key": ["x"], "group": "old"}]});
     api.put("/v1/shards/s", rule).expect(200);

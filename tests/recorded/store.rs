@@ -73,7 +73,12 @@ fn served(node: &Proxy) -> Value {
     let mut config: Map<String, Value> = toml::from_str(&export.out).unwrap();
     config.retain(|key, _| !weir_document::PROCESS_KEYS.contains(&key.as_str()));
     let epoch = &node.status()["epoch"];
-    json!({"revision": epoch["revision"], "hash": epoch["hash"], "config": config})
+    let mut served =
+        json!({"revision": epoch["revision"], "hash": epoch["hash"], "config": config});
+    // An export leaves out a handover that has ended, but its record must still be read.
+    let rule = node.api().get("/v1/shards/tenants").expect(200);
+    served["config"]["shard"][0]["handover"] = rule["value"]["handover"].clone();
+    served
 }
 
 /// Stops a node, and records the file of its store.

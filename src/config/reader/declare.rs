@@ -724,6 +724,11 @@ pub(crate) fn not_a_section<T>(value: &Value<'_>, reader: &mut Reader<'_>) -> Op
 }
 
 fn note_not_a_section(value: &Value<'_>, reader: &mut Reader<'_>) {
+    if value.text() == Some(crate::HIDDEN) {
+        let what = "has hidden entries: this was exported without secrets";
+        let fix = "use weir export --with-secrets, or remove \"(hidden)\" to do without them";
+        return reader.error(value.place, what, fix);
+    }
     let key = reader.key();
     let path = reader.section();
     let (wanted, fix) = match key.shape {

@@ -178,7 +178,7 @@ fn acme_storage(document: &Document) -> Option<&Value> {
 
 /// Copies the hash seed from `before`, and rejects an operation that sets another one.
 fn with_seed_of(
-    document: Document,
+    mut document: Document,
     before: &Document,
     op: &Operation,
 ) -> Result<Document, OperationError> {
@@ -191,15 +191,24 @@ fn with_seed_of(
         | Operation::EndTrial { .. }
         | Operation::SetMapEntry { .. } => None,
     };
-    if said.is_some() && said != seed {
+    if said.is_some_and(|said| said != seed.unwrap_or(&Value::from(0))) {
         let problem = "cannot be changed: nearly every key would map elsewhere";
         let fix = "keep the value or omit it; only a new store takes it from the file";
         return misshapen(op.path(), SEED_KEY, problem, fix);
     }
-    Ok(match seed {
-        Some(seed) => document.or_hash_seed(seed.clone()),
-        None => document,
-    })
+    if let Some(seed) = seed {
+        return Ok(document.or_hash_seed(seed.clone()));
+    }
+    // Stating the default is not a change.
+    if said.is_some()
+        && let Some(settings) = document.entries.get_mut(&ObjectPath::Settings)
+    {
+        Arc::make_mut(settings).value.remove(SEED_KEY);
+        if settings.value.is_empty() {
+            document.entries.remove(&ObjectPath::Settings);
+        }
+    }
+    Ok(document)
 }
 
 fn delete(document: &mut Document, path: &ObjectPath) -> Result<(), OperationError> {

@@ -183,6 +183,16 @@ pub(super) fn without_obsolete(
     document
 }
 
+pub(super) fn without_ended(mut document: Document, now: Duration) -> Document {
+    let cleaned = document
+        .entries_of(&Family::Shards)
+        .filter(|(_, rule)| has_ended(rule, now))
+        .map(|(path, rule)| (path.clone(), Arc::new(without_handover(rule))))
+        .collect();
+    document.insert_entries(cleaned);
+    document
+}
+
 /// Reports whether the handover of a rule has one of these names, except in unchanged entries.
 fn refers_to(rule: &Entry, names: &BTreeSet<Arc<str>>) -> bool {
     let Some(previous) = KeyMapping::previous(rule) else {

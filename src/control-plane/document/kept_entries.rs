@@ -33,6 +33,10 @@ struct EntryEdits {
 pub(super) fn merged(file: &Entry, old: &Entry, prune: bool) -> Entry {
     let mut rule = file.moved_to(old.order);
     moved_keys::keep(&mut rule.value, &old.value);
+    if moved_keys::has_placeholder(&rule.value) {
+        // Validation rejects it.
+        return rule;
+    }
     if !prune {
         rule = with_unlisted(&rule, old);
     }

@@ -554,13 +554,24 @@ impl Document {
         acme_records::with_acme_records(self, records)
     }
 
+    /// Returns the document for an export at `now` (since 1970): without the handovers that have
+    /// ended. If it has shard rules, it states even the default seed, so that a store with another
+    /// one rejects it.
+    #[must_use]
+    pub fn for_export(&self, now: Duration) -> Document {
+        if self.entries_of(&Family::Shards).next().is_none() {
+            return self.clone();
+        }
+        handover::without_ended(self.clone(), now).or_hash_seed(0.into())
+    }
+
     /// Returns the document with every secret hidden.
     #[must_use]
     pub fn without_secrets(&self) -> Document {
         let mut document = secrets::with_each_secret(self, |_, _| Some(HIDDEN.to_owned()));
         for (path, rule) in self.entries_of(&Family::Shards) {
             let mut rule = rule.clone();
-            moved_keys::remove_secrets(&mut rule.value);
+            moved_keys::hide_secrets(&mut rule.value);
             document.insert(path.clone(), Arc::new(rule));
         }
         document

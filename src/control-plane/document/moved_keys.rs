@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use weir_config::HIDDEN;
 
 use super::map_entries::Destinations;
 use super::{Document, Entry, HANDOVER_KEY, ObjectPath, Section, handover};
@@ -42,13 +43,15 @@ pub(super) fn set(rule: &mut Section, destinations: &Destinations) {
     replace(rule, list);
 }
 
-/// Adds the entries that rebalancing has made in `old`, as far as they still apply to `rule`.
+/// Adds the entries that rebalancing has made in `old`, as far as they still apply to `rule`. They
+/// replace the placeholder of [`hide_secrets`].
 pub(super) fn keep(rule: &mut Section, old: &Section) {
     let is_cleared = list_of(rule).is_some_and(|list| *list == json!([]));
     if is_cleared || rule.get("key") != old.get("key") {
         return;
     }
     let mut list = entries(rule).to_vec();
+    list.retain(|entry| entry != HIDDEN);
     let listed = list.len();
     for entry in entries(old) {
         let is_listed = list[..listed].iter().any(|own| own["key"] == entry["key"]);
@@ -124,6 +127,22 @@ pub(super) fn remove_secrets(rule: &mut Section) {
     {
         remove_automatic(previous);
     }
+}
+
+/// Like [`remove_secrets`], but leaves a placeholder that is not valid in a file. So an export is
+/// rejected by a node that does not have the keys, which would otherwise return to the hash.
+pub(super) fn hide_secrets(rule: &mut Section) {
+    let count = entries(rule).len();
+    remove_secrets(rule);
+    if entries(rule).len() < count {
+        let mut list = entries(rule).to_vec();
+        list.push(HIDDEN.into());
+        replace(rule, list);
+    }
+}
+
+pub(super) fn has_placeholder(rule: &Section) -> bool {
+    entries(rule).iter().any(|entry| entry == HIDDEN)
 }
 
 fn remove_automatic(rule: &mut Section) {
@@ -263,6 +282,18 @@ mod tests {
                 );
             }
             let file = split(&export).unwrap();
+            let merge = Operation::Merge {
+                file: file.clone(),
+                prune: false,
+            };
+            let elsewhere = split(&text).unwrap().document.apply(&[merge]).unwrap();
+            for restored in [&file.document, &elsewhere] {
+                let errors = validate(&Section::new(), restored).unwrap_err();
+                assert!(
+                    errors[0].to_string().contains("--with-secrets"),
+                    "{errors:?}"
+                );
+            }
             let value = serde_json::from_str(&shown).unwrap();
             for op in [
                 Operation::Merge { file, prune: true },

@@ -508,7 +508,9 @@ fn a_seed_stays_whatever_becomes_of_the_settings_around_it() {
         assert!(document.apply(&ops).is_err());
     }
     let without = file().document;
-    assert!(without.apply(&[put(json!({"hash_seed": 0}))]).is_err());
+    assert!(without.apply(&[put(json!({"hash_seed": 1}))]).is_err());
+    let default = without.apply(&[put(json!({"hash_seed": 0}))]).unwrap();
+    assert_eq!(default.hash_seed(), None);
     assert_eq!(without.apply(&[put(json!({}))]).unwrap().hash_seed(), None);
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use weir_config::Config;
 use weir_document::{Document, Section, Split, Vault, to_movable_toml, to_toml, without_secrets};
 use weir_host::admin_paths;
+use weir_runtime::clock::unix_time;
 use weir_store::{Embedded, StoreError};
 
 use crate::cluster;
@@ -49,8 +50,9 @@ pub fn of_file(file: Split, config: &Config, with_secrets: bool) -> io::Result<S
 #[must_use]
 pub fn of_document(process: &Section, document: &Document, with_secrets: bool) -> String {
     let directory = env::current_dir().unwrap_or_default();
+    let document = document.for_export(unix_time());
     if with_secrets {
-        to_movable_toml(process, document, &directory)
+        to_movable_toml(process, &document, &directory)
     } else {
         let process = without_secrets(process);
         to_movable_toml(&process, &document.without_secrets(), &directory)
@@ -73,7 +75,7 @@ pub fn of_store(path: &Path, with_secrets: bool) -> io::Result<String> {
     } else {
         stored(path)?.without_secrets()
     };
-    Ok(to_toml(&Section::new(), &document))
+    Ok(to_toml(&Section::new(), &document.for_export(unix_time())))
 }
 
 fn stored(path: &Path) -> io::Result<Document> {
@@ -116,6 +118,11 @@ pub fn of_node(
         }
         None => env::var("WEIR_TOKEN").ok(),
     };
+    fetch(admin, token, with_secrets)
+}
+
+/// Requests the export from the admin interface at an address or a path.
+pub(crate) fn fetch(admin: &str, token: Option<String>, with_secrets: bool) -> io::Result<String> {
     let response = if admin.contains('/') {
         UnixStream::connect(admin).and_then(|stream| {
             stream.set_read_timeout(Some(PATIENCE))?;
@@ -134,6 +141,9 @@ pub fn of_node(
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let status = head.split(' ').nth(1).unwrap_or("");
     match status {
+        "200" if content_length(head).is_some_and(|length| length != body.len()) => Err(
+            io::Error::other(format!("{admin}: the response is incomplete")),
+        ),
         "200" => Ok(body.to_owned()),
         "401" => Err(io::Error::other(format!(
             "{admin}: token missing or wrong, use --token-file FILE"
@@ -142,6 +152,12 @@ pub fn of_node(
             "{admin}: returned status {status:?}"
         ))),
     }
+}
+
+fn content_length(head: &str) -> Option<usize> {
+    let mut fields = head.lines().filter_map(|line| line.split_once(':'));
+    let (_, length) = fields.find(|(name, _)| name.eq_ignore_ascii_case("content-length"))?;
+    length.trim().parse().ok()
 }
 
 fn connect(address: &str) -> io::Result<TcpStream> {
@@ -174,4 +190,33 @@ fn request(
         .take(RESPONSE_BYTES_MAX)
         .read_to_string(&mut response)?;
     Ok(response)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::io::{BufRead as _, BufReader};
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    /// Responds to one request at `path` with a body that claims to have this length.
+    pub(crate) fn serve_once(path: &Path, body: &str, length: usize) {
+        let listener = UnixListener::bind(path).unwrap();
+        let response = format!("HTTP/1.0 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let mut lines = BufReader::new(&stream).lines();
+            while !lines.next().unwrap().unwrap().is_empty() {}
+            stream.write_all(response.as_bytes()).unwrap();
+        });
+    }
+
+    #[test]
+    fn truncated_export_is_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("admin.sock");
+        serve_once(&path, "workers = 1\n", 100);
+        let error = fetch(path.to_str().unwrap(), None, true).unwrap_err();
+        assert!(error.to_string().contains("incomplete"), "{error}");
+    }
 }

@@ -245,3 +245,25 @@ fn replaced_hash_keeps_its_pinned_keys_unless_it_has_a_list() {
         assert_eq!(owners(&after(&file(HASH).document, &[put])), expected);
     }
 }
+
+#[test]
+fn export_has_no_ended_handover_and_fits_only_its_own_seed() {
+    let document = after(&file(HASH).document, &hand_over("k0", "b"));
+    for (second, is_running) in [(59, true), (60, false)] {
+        let export = to_toml(
+            &Section::new(),
+            &document.for_export(Duration::from_secs(second)),
+        );
+        assert_eq!(export.contains(HANDOVER_KEY), is_running);
+        let file = split(&export).unwrap();
+        let restore = [Operation::Merge { file, prune: true }];
+        assert_eq!(after(&document, &restore), document);
+        assert!(
+            document
+                .clone()
+                .or_hash_seed(7.into())
+                .apply(&restore)
+                .is_err()
+        );
+    }
+}
