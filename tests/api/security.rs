@@ -62,6 +62,8 @@ fn token_is_read_from_token_file_and_a_reload_replaces_it_with_its_sessions() {
     let login = proxy.api().ask("POST", "/login", None).expect(200);
     let session = with(login["session"].as_str().unwrap());
     session.ask("POST", "/login", None).refused(401);
+    session.get("/v1/export?secrets=true").refused(403);
+    assert_eq!(session.get("/v1/export").status(), 200);
     let new = "another-long-token";
     for (content, warns) in [(TOKEN, false), ("short", true), (new, false)] {
         std::fs::write(file.path(), content).unwrap();

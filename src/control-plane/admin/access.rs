@@ -40,6 +40,11 @@ pub(super) struct Access {
     pub(super) sessions: Sessions,
 }
 
+/// Marks a request that has the token or uses the unix socket. Only those may export secrets,
+/// because a session could outlive itself with the token that is among them.
+#[derive(Clone, Copy)]
+pub(super) struct FullAccess;
+
 /// The status and reason of a rejection.
 type AccessRefusal = (StatusCode, &'static str);
 
@@ -106,7 +111,15 @@ async fn screen(State(access): State<Arc<Access>>, request: Request, next: Next)
     }
 }
 
-async fn authorize(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
+async fn authorize(
+    State(access): State<Arc<Access>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let secret = secret_in(request.headers());
+    if access.is_socket || secret.is_some_and(|secret| access.sessions.is_token(secret)) {
+        request.extensions_mut().insert(FullAccess);
+    }
     match access.authorize(request.headers()) {
         Err(refusal) if !access.is_signed(&request) => refuse(refusal),
         _ => next.run(request).await,

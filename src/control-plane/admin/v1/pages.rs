@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,7 @@ use weir_control::interfaces::export::of_document;
 
 use super::backends::BackendParams;
 use super::objects::tag;
+use crate::access::FullAccess;
 use crate::problem::problem;
 use crate::{ApiContext, answer, status};
 
@@ -52,12 +53,19 @@ pub(super) struct Wanted {
 /// Returns the configuration as a file, with secrets if requested.
 pub(super) async fn export(
     State(sources): State<Arc<ApiContext>>,
+    full_access: Option<Extension<FullAccess>>,
     wanted: Result<Query<Wanted>, QueryRejection>,
 ) -> Response {
     let wanted = match wanted {
         Ok(Query(wanted)) => wanted,
         Err(error) => return problem(StatusCode::BAD_REQUEST, &error.body_text()),
     };
+    if wanted.secrets && full_access.is_none() {
+        return problem(
+            StatusCode::FORBIDDEN,
+            "a session cannot export secrets; use the token",
+        );
+    }
     let snapshot = sources.node.handle.snapshot();
     // A long shard map takes seconds and much memory.
     let turn = EXPORTING.lock().await;
