@@ -44,6 +44,7 @@ pub use attention::quoted;
 use axum::Router;
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 pub use interface::open;
@@ -71,6 +72,8 @@ struct ApiContext {
     detail: BackendDetail,
     /// Limits how many pages of metrics are rendered at one time.
     pages: Arc<PageSlots>,
+    /// Held by the one request with a large body that is being served.
+    large_bodies: Arc<tokio::sync::Mutex<()>>,
     /// Cached result: the share of the keys that each group of a shard rule owns.
     shares: status::Shares,
     /// Samples of the time that requests took.
@@ -89,6 +92,7 @@ impl ApiContext {
             traffic: traffic::TrafficMeter::default(),
             detail,
             pages: Arc::default(),
+            large_bodies: Arc::default(),
             shares: status::Shares::default(),
             profile: Profile::default(),
             recent: RecentTraffic::new(),
@@ -162,7 +166,8 @@ impl From<tokio::net::unix::SocketAddr> for ClientAddress {
 
 /// Returns all routes.
 fn router(sources: Arc<ApiContext>, access: &Arc<Access>) -> Router {
-    let routes = access::guard(v1::router(), access)
+    let admission = from_fn_with_state(Arc::clone(&sources.large_bodies), v1::large_body::admit);
+    let routes = access::guard(v1::router().route_layer(admission), access)
         .merge(access::login(access))
         .merge(dashboard::router())
         .merge(health_routes());

@@ -374,3 +374,22 @@ async fn status_shows_why_the_newest_revision_is_not_served() {
     );
     assert_eq!(store["unserved"], "revision 2: the port is taken");
 }
+
+#[tokio::test]
+async fn large_bodies_are_read_one_at_a_time_and_delay_no_small_one() {
+    let mut site = site().await;
+    let head = b"POST /v1/transaction HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n\
+        Content-Type: application/json\r\nContent-Length: 100000000\r\n\r\n";
+    let mut status = [0; 12];
+    let mut first = TcpStream::connect(site.address).await.unwrap();
+    first.write_all(head).await.unwrap();
+    first.read_exact(&mut status).await.unwrap();
+    let mut second = TcpStream::connect(site.address).await.unwrap();
+    second.write_all(head).await.unwrap();
+    site.change("").await;
+    assert_eq!(fetch(&site, "/live").await.0, 200);
+    assert!(second.try_read(&mut status).is_err());
+    drop(first);
+    second.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 100");
+}

@@ -21,6 +21,7 @@ use weir_document::{
 };
 use weir_host::config_file::CONFIG_BYTES_MAX;
 
+use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
 use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
@@ -385,27 +386,27 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     type Rejection = Response;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Response> {
-        let bytes_max = body_bytes_max(request.uri().path());
-        let bytes = read_body(request, bytes_max).await?;
-        let parsed = if bytes.len() <= ADMIN_BODY_BYTES_MAX {
-            JsonObject::parse(&bytes)
-        } else {
-            spawn_blocking(move || JsonObject::parse(&bytes))
-                .await
-                .map_err(|_| {
-                    problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down")
-                })?
+        let Some(permit) = request.extensions().get::<LargeBodyPermit>().cloned() else {
+            let bytes = read_body(request, ADMIN_BODY_BYTES_MAX).await?;
+            return JsonObject::parse(&bytes).map_err(|rejection| *rejection);
         };
-        parsed.map_err(|rejection| *rejection)
-    }
-}
-
-/// Returns the maximum size of a body. One that can contain a shard map may be as large as a
-/// configuration file, so that an export can be restored.
-fn body_bytes_max(path: &str) -> usize {
-    match path.rsplit_once('/') {
-        Some(("/v1", "plan" | "transaction") | ("/v1/shards", _)) => CONFIG_BYTES_MAX,
-        _ => ADMIN_BODY_BYTES_MAX,
+        let bytes = tokio::time::timeout(UPLOAD_TIMEOUT, read_body(request, CONFIG_BYTES_MAX))
+            .await
+            .map_err(|_| {
+                problem(
+                    StatusCode::REQUEST_TIMEOUT,
+                    "the body did not arrive in time",
+                )
+            })??;
+        let parsing = spawn_blocking(move || {
+            // Parsing continues if the client leaves.
+            let _permit = permit;
+            JsonObject::parse(&bytes)
+        });
+        parsing
+            .await
+            .map_err(|_| problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"))?
+            .map_err(|rejection| *rejection)
     }
 }
 

@@ -14,6 +14,7 @@ mod explain;
 mod extract;
 mod forecast;
 mod handover;
+pub(crate) mod large_body;
 mod log_level;
 mod map_entries;
 mod monitor;
