@@ -270,7 +270,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     if io == IoKind::IoUring {
         check_locked_memory(cpus.len());
     }
-    let claim = match claim(&config, takeover) {
+    let claim = match claim(&split, &config, takeover) {
         Ok(claim) => claim,
         Err(error) => {
             stderr::print_line(format_args!("weir cannot take over: {error}"));
@@ -331,7 +331,11 @@ fn warn_of_exposed_secrets(config: &Config, has_no_dumps: bool) {
 /// Requests the takeover of another process, if `takeover` is set. If no process answers, this one
 /// starts normally, so that a supervisor can always pass `--takeover`. It is an error, however, if
 /// another process that cannot be reached listens on the same addresses.
-fn claim(config: &Config, takeover: bool) -> Result<Option<TakeoverClaim>, TakeoverError> {
+fn claim(
+    file: &Split,
+    config: &Config,
+    takeover: bool,
+) -> Result<Option<TakeoverClaim>, TakeoverError> {
     let upgrade = &config.upgrade;
     let claimed = upgrade::claim(upgrade.socket.as_deref(), takeover, upgrade.timeout);
     match claimed {
@@ -351,6 +355,10 @@ fn claim(config: &Config, takeover: bool) -> Result<Option<TakeoverClaim>, Takeo
                     Ok(None)
                 }
             }
+        }
+        Ok(Some(mut claim)) => {
+            claim.handed.recover_missing(&file.document, config);
+            Ok(Some(claim))
         }
         other => other,
     }

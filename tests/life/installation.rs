@@ -96,6 +96,8 @@ impl Installation {
         self.clients.expect("hashed", "hot", "c");
         self.move_key("hashed", "pinned", "d");
         self.move_key("mapped", "moved", "c");
+        self.command("shard map set mapped early closed --handover 30m");
+        self.clients.expect("mapped", "early", "a");
         self.verify("moving keys");
     }
 

@@ -470,9 +470,28 @@ impl Document {
     pub fn reloaded(&self, before: &Document, file: &Split) -> Document {
         let mut next = merge::without_states(self);
         next.merge(file, true);
-        let renames = Renames::between(self, &next);
-        next = next.with_states(&merge::states_since(self, before, &renames));
-        next = kept_entries::with_handovers(next, self, &file.document);
+        let states = merge::states_since(self, before, &Renames::between(self, &next));
+        self.pass_on_handovers(next.with_states(&states), &file.document)
+    }
+
+    /// Returns the `file` of a new process with the same states as in [`Document::reloaded`].
+    #[must_use]
+    pub fn upgraded(&self, before: &Document, file: &Document) -> Document {
+        let states = merge::states_since(self, before, &Renames::between(self, file));
+        self.pass_on_handovers(file.with_states(&states), file)
+    }
+
+    /// Returns this file with the entries and handovers that its shard rules have in `served`.
+    #[must_use]
+    pub fn with_shard_keys(&self, served: &Document) -> Document {
+        let mut states = merge::states_since(served, self, &Renames::between(served, self));
+        states.retain(|path, _| matches!(path.parse(), Ok(ObjectPath::Shard(_))));
+        served.pass_on_handovers(self.with_states(&states), self)
+    }
+
+    /// Returns `next`, which was made from `file`, with the handovers that still apply to it.
+    fn pass_on_handovers(&self, next: Document, file: &Document) -> Document {
+        let next = kept_entries::with_handovers(next, self, file);
         handover::without_obsolete(next, self, Duration::MAX)
     }
 

@@ -117,9 +117,10 @@ pub(super) fn states_since(
 ) -> BackendStates {
     let backends = document.entries.iter().filter_map(|(path, entry)| {
         if let ObjectPath::Shard(_) = path {
-            let in_file = file.entries.get(path).map(Arc::as_ref);
-            let state = kept_entries::state(entry, in_file, renames)?;
-            return Some((renames.path_of(path).to_string(), state));
+            let renamed = renames.path_of(path);
+            let in_file = file.entries.get(path).or_else(|| file.entries.get(renamed));
+            let state = kept_entries::state(entry, in_file.map(Arc::as_ref), renames)?;
+            return Some((renamed.to_string(), state));
         }
         let ObjectPath::Backend { .. } = path else {
             return None;

@@ -112,13 +112,15 @@ pub fn of_node(
         .unwrap_or_else(|| admin_paths::socket_of_node().to_string_lossy().into_owned());
     let admin = place.strip_prefix("unix:").unwrap_or(&place);
     let token = match token_file {
-        Some(path) => {
-            let text = fs::read_to_string(path).map_err(|error| error_at(path, &error))?;
-            Some(text.lines().next().unwrap_or("").trim().to_owned())
-        }
+        Some(path) => Some(read_token(path)?),
         None => env::var("WEIR_TOKEN").ok(),
     };
     fetch(admin, token, with_secrets)
+}
+
+pub(crate) fn read_token(path: &Path) -> io::Result<String> {
+    let text = fs::read_to_string(path).map_err(|error| error_at(path, &error))?;
+    Ok(text.lines().next().unwrap_or("").trim().to_owned())
 }
 
 /// Requests the export from the admin interface at an address or a path.

@@ -11,12 +11,13 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use weir_config::{Config, ShardFunction, ShardKeySource};
-use weir_document::{BackendStates, Document, ObjectPath, Section, Split, validate};
+use weir_document::{Document, ObjectPath, Section, Split, validate};
 use weir_runtime::clock::unix_time;
 
 use super::bootstrap::InitialConfigError;
 use crate::acme;
 use crate::certificates::CertificateReader;
+use crate::changes::listed;
 use crate::upgrade::HandedState;
 
 /// Returns a hint for `weir check` if this file would not fill its store without an upgrade.
@@ -75,7 +76,7 @@ fn from_file(
     config: &Config,
     before: &HandedState,
 ) -> Result<Document, InitialConfigError> {
-    let restored = with_states(&file.process, &file.document, &before.states)?;
+    let restored = with_states(&file.process, &file.document, before)?;
     if let Some(unsaved) = &before.unsaved {
         unsaved.warn_of_loss();
     }
@@ -97,6 +98,11 @@ fn seed_for_store(
     }
     if let Some(rule) = hashed_rule(config) {
         return Err(InitialConfigError::Seed(seed_request(rule)));
+    }
+    if before.is_takeover() {
+        let request = "the old process has not passed on its hash_seed; copy the line from \"weir \
+            export\" to the top of the file, or write hash_seed = 0 if there is none";
+        return Err(InitialConfigError::Seed(request.to_owned()));
     }
     tracing::info!("the new store gets a random hash_seed, because the file has none");
     // The seed must fit into an integer of TOML.
@@ -130,9 +136,22 @@ fn seed_request(rule: &str) -> String {
 fn with_states(
     process: &Section,
     document: &Document,
-    states: &BackendStates,
+    before: &HandedState,
 ) -> Result<Document, InitialConfigError> {
-    let restored = document.with_states(states);
+    let unsaved = before.unsaved.as_ref();
+    let mut restored = unsaved
+        .and_then(|unsaved| unsaved.keep_in(document))
+        .unwrap_or_else(|| document.with_states(&before.states));
+    if let Some(served) = &before.recovered {
+        let kept = restored.with_shard_keys(served);
+        if let Some(rules) = listed(kept.changed_paths(&restored)) {
+            tracing::warn!(
+                "the entries of {rules} differ from the file, and stay as the old process served \
+                 them; weir ctl apply --prune replaces them"
+            );
+        }
+        restored = kept;
+    }
     let Err(errors) = validate(process, &restored) else {
         return Ok(restored);
     };

@@ -376,6 +376,7 @@ impl Supervisor {
                     .as_ref()
                     .and_then(|path| absolute(path).ok()),
                 unsaved: UnsavedChanges::new(&snapshot),
+                recovered: None,
             },
         })
     }

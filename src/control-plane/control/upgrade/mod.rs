@@ -27,6 +27,7 @@
 //! cannot use the store sends `Keep` itself, so that the old one can log the reason.
 
 mod channel;
+mod legacy;
 mod outbox;
 mod predecessor;
 mod protocol;

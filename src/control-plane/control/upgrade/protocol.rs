@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_cluster::quota::{SlotGrant, SlotUse};
-use weir_document::{BackendStates, Section};
+use weir_document::{BackendStates, Document, Section};
 
 use super::UnsavedChanges;
 use crate::cluster::HandedLimits;
@@ -129,6 +129,9 @@ pub struct HandedState {
     /// The changes that the old process has only in memory, because it has no store.
     #[serde(default)]
     pub unsaved: Option<UnsavedChanges>,
+    /// What the new process has found out about the objects of weir 0.9.0; see `legacy`.
+    #[serde(skip)]
+    pub recovered: Option<Document>,
 }
 
 impl HandedState {

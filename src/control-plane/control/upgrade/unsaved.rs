@@ -1,5 +1,5 @@
 //! The changes that a process without a store has made to the objects of its file. An upgrade that
-//! adds a store saves them there.
+//! adds a store saves them there, and any other keeps what a reload would keep.
 
 use std::fmt;
 
@@ -9,12 +9,16 @@ use weir_document::{Document, Split};
 use crate::changes::listed;
 use crate::changes::request::Snapshot;
 
+/// Keys and records, with secrets; `None` removes the object.
+type HandedRecords = Vec<(String, Option<String>)>;
+
 /// The difference between a configuration file and what a process serves.
 #[derive(Serialize, Deserialize)]
 pub struct UnsavedChanges {
     file_hash: u64,
-    /// Keys and records, with secrets; `None` removes the object.
-    writes: Vec<(String, Option<String>)>,
+    /// The objects of the file; empty if there are no changes.
+    file: HandedRecords,
+    writes: HandedRecords,
     /// The objects whose changes a reload would undo, as a list for the log.
     objects: Option<String>,
 }
@@ -31,16 +35,15 @@ impl UnsavedChanges {
             document: file.clone(),
         };
         let reloaded = document.reloaded(file, &split);
-        let writes = document
-            .records_since(file)
-            .into_iter()
-            .map(|(key, record)| {
-                let text = record.map(|record| String::from_utf8_lossy(&record).into_owned());
-                (key, text)
-            });
+        let writes = records_since(document, file);
         Some(UnsavedChanges {
             file_hash: file_hash(file),
-            writes: writes.collect(),
+            file: if writes.is_empty() {
+                HandedRecords::new()
+            } else {
+                records_since(file, &Document::default())
+            },
+            writes,
             objects: listed(document.undone_by(&reloaded, file)),
         })
     }
@@ -50,9 +53,13 @@ impl UnsavedChanges {
         if file_hash(file) != self.file_hash {
             return None;
         }
-        let writes = self.writes.iter();
-        let records = writes.map(|(key, text)| (&**key, text.as_ref().map(String::as_bytes)));
-        file.with_records(records).ok()
+        with_records(file, &self.writes)
+    }
+
+    /// Returns a file, which may have been edited, with the changes that a reload would keep.
+    pub(crate) fn keep_in(&self, file: &Document) -> Option<Document> {
+        let previous = with_records(&Document::default(), &self.file)?;
+        Some(with_records(&previous, &self.writes)?.upgraded(&previous, file))
     }
 
     pub(crate) fn warn_of_loss(&self) {
@@ -74,4 +81,21 @@ impl fmt::Debug for UnsavedChanges {
 /// Returns a hash that stays the same if the operator writes the default seed into the file.
 fn file_hash(file: &Document) -> u64 {
     file.clone().or_hash_seed(0.into()).content_hash()
+}
+
+fn records_since(document: &Document, before: &Document) -> HandedRecords {
+    let records = document.records_since(before).into_iter();
+    records
+        .map(|(key, record)| {
+            let text = record.map(|record| String::from_utf8_lossy(&record).into_owned());
+            (key, text)
+        })
+        .collect()
+}
+
+fn with_records(document: &Document, records: &HandedRecords) -> Option<Document> {
+    let writes = records
+        .iter()
+        .map(|(key, text)| (&**key, text.as_ref().map(String::as_bytes)));
+    document.with_records(writes).ok()
 }

@@ -267,3 +267,25 @@ fn export_has_no_ended_handover_and_fits_only_its_own_seed() {
         );
     }
 }
+
+#[test]
+fn upgrade_keeps_handovers_and_follows_renames_like_a_reload() {
+    let start = file(MAP).document;
+    let moved = after(&after(&start, &[set("k0", None)]), &hand_over("k2", "c"));
+    for (old, new) in [("", ""), ("'c'", "'d'"), ("'b'", "'d'"), ("'s'", "'t'")] {
+        let edited = split(&text(MAP).replace(old, new)).unwrap();
+        let reloaded = moved.reloaded(&start, &edited);
+        for upgraded in [
+            moved.upgraded(&start, &edited.document),
+            edited.document.with_shard_keys(&moved),
+        ] {
+            validate(&Section::new(), &upgraded).unwrap();
+            assert_eq!(owners(&upgraded), owners(&reloaded), "{old}");
+            assert_eq!(
+                upgraded.apply(&[abort()]).is_ok(),
+                reloaded.apply(&[abort()]).is_ok(),
+                "{old}"
+            );
+        }
+    }
+}

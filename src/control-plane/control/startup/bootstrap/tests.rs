@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::changes::request::Snapshot;
+use crate::interfaces::export::tests::serve_once;
 use crate::tests::etcd_settings;
-use crate::upgrade::UnsavedChanges;
+use crate::upgrade::{InheritedState, UnsavedChanges};
 use weir_base::epoch::Epoch;
 use weir_document::{ObjectPath, Operation, split};
 use weir_fixtures::etcd::EtcdServer;
@@ -148,6 +149,7 @@ async fn new_store_gets_unsaved_changes_unless_the_objects_of_the_file_were_edit
     });
     let before = HandedState {
         pid: 1,
+        hash_seed: Some(0),
         unsaved,
         ..HandedState::default()
     };
@@ -330,6 +332,36 @@ async fn restart_after_unreadable_revisions_uses_the_last_served_one() {
         assert_eq!(
             (again.revision, &again.document),
             (first.revision, &first.document)
+        );
+    }
+}
+
+#[tokio::test]
+async fn upgrade_from_0_9_takes_pinned_keys_from_its_export_or_else_from_its_states() {
+    let text = format!("{FILE}{HASHED}");
+    let config = weir_config::load(&text, "weir.toml").unwrap();
+    let export = format!("{text}hash.moved = [{{ key = 'pinned', group = 'app' }}]\n");
+    let rule = Family::Shards.member("s");
+    for is_reachable in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut handed = InheritedState::default();
+        handed.state.pid = 1;
+        if is_reachable {
+            let path = folder.path().join("admin.sock");
+            serve_once(&path, &export, export.len());
+            handed.admin_unix = Some((path, tempfile::tempfile().unwrap().into()));
+        } else {
+            let state = split(&export).unwrap().document.value(&rule).cloned();
+            handed.state.states.insert(rule.to_string(), state.unwrap());
+        }
+        handed.recover_missing(&split(&text).unwrap().document, &config);
+        let next = initial_after(&text, &handed.state).await.unwrap();
+        assert!(next.document.map_entry(&rule, "pinned").is_some());
+        // A random seed would move sticky clients, even without a shard rule.
+        let stored = with_new_store(FILE, &handed.state).await.ok();
+        assert_eq!(
+            stored.map(|next| next.config.hash_seed),
+            is_reachable.then_some(0)
         );
     }
 }
