@@ -197,7 +197,6 @@ async fn previous_store(
     let previous = open_embedded(path.clone()).await.map_err(unusable)?;
     let content = previous.load().await.map_err(unusable)?;
     let (document, _) = read(&place, process, vault, &content)?;
-    tracing::info!("filling the new store from {place}");
     Ok(Some(document))
 }
 
@@ -237,6 +236,7 @@ async fn settle(
     let is_new = !lasting || newest.revision == Revision(0);
     let newest = if is_new {
         let filed = if let Some(stored) = previous_store(&process, config, &vault, before).await? {
+            tracing::info!("filling the new store from the previous one");
             stored
         } else if lacks_listeners(&file.document, config) {
             return Err(InitialConfigError::Empty(place));
@@ -259,8 +259,11 @@ async fn settle(
     };
     states.insert(0, newest);
     let (revision, stored, config) = first_usable(&place, &process, &vault, &mut states, before)?;
-    if !is_new && before.unsaved.is_some() {
-        check_states_are_stored(&place, &stored, before)?;
+    // A node that stays with etcd may put its copy anywhere.
+    let stays_with_etcd = before.is_store_current && etcd.is_some();
+    if !is_new && !stays_with_etcd {
+        let previous = previous_store(&process, &config, &vault, before).await?;
+        check_nothing_is_lost(&place, &stored, previous, before)?;
     }
     if let Some(etcd) = etcd {
         etcd.disconnect();
@@ -285,14 +288,24 @@ async fn settle(
     })
 }
 
-/// Rejects an upgrade that adds a filled store, if that would undo drains or moves of shard keys.
-/// An earlier attempt may have filled the store and then failed.
-fn check_states_are_stored(
+/// Rejects an upgrade that switches to a filled store, if that would undo drains, moves of shard
+/// keys, or anything in the `previous` store. An earlier attempt may have filled it and failed.
+fn check_nothing_is_lost(
     place: &str,
     stored: &Document,
+    previous: Option<Document>,
     before: &HandedState,
 ) -> Result<(), InitialConfigError> {
-    let restored = stored.with_states(&before.states);
+    let had_no_store = before.hash_seed.is_some() && before.store_path.is_none();
+    let restored = if let Some(previous) = previous {
+        previous
+    } else if before.unsaved.is_some() {
+        stored.with_states(&before.states)
+    } else if had_no_store && let Some(served) = &before.recovered {
+        stored.with_states(&before.states).with_shard_keys(served)
+    } else {
+        return Ok(());
+    };
     let Some(objects) = listed(restored.changed_paths(stored)) else {
         tracing::warn!(
             "the store {place} is filled already, and replaces what the old process served"

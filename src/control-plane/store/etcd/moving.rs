@@ -36,8 +36,8 @@ impl Etcd {
         if shared.lock().store != 0 {
             return Err(StoreError::Failed(format!(
                 "etcd already has a configuration, and {} is a local store with its own. To serve \
-                 the one in etcd, set another path in [store]; to keep the local one, set an \
-                 unused prefix",
+                 the one in etcd, restart with another path in [store]; to keep the local one, \
+                 set an unused prefix",
                 shared.members.settings().path.display()
             )));
         }

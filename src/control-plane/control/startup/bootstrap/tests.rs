@@ -365,3 +365,22 @@ async fn upgrade_from_0_9_takes_pinned_keys_from_its_export_or_else_from_its_sta
         );
     }
 }
+
+#[tokio::test]
+async fn upgrade_to_a_filled_store_is_rejected_unless_it_equals_the_previous_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = |name: &str, retries: u8| {
+        let path = folder.path().join(name);
+        format!("hash_seed = 7\n{FILE}retries = {retries}\n[store]\npath = {path:?}\n")
+    };
+    initial(&text("previous", 5)).await.unwrap();
+    let before = HandedState {
+        pid: 1,
+        store_path: Some(folder.path().join("previous")),
+        ..HandedState::default()
+    };
+    for (file, takes_over) in [(text("same", 5), true), (text("outdated", 4), false)] {
+        initial(&file).await.unwrap();
+        assert_eq!(initial_after(&file, &before).await.is_ok(), takes_over);
+    }
+}
