@@ -2,7 +2,7 @@
 //! requests, or `replace_path` gives their paths a second spelling.
 //!
 //! An earlier route of the same site that lies within the restricted paths, or that selects
-//! clients, is a deliberate exception.
+//! clients, is a deliberate exception. So is a route for `OPTIONS`, as preflights have no login.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -71,11 +71,10 @@ impl<'s> BypassSearch<'s> {
         let restricted = &self.site.routes[position];
         for (index, earlier) in self.site.routes[..position].iter().enumerate() {
             self.spend(pattern_count(earlier) * pattern_count(restricted))?;
-            let is_exception = index >= self.defaults && covers_paths(restricted, earlier);
-            if !is_exception
-                && self.opens(earlier, restricted)
-                && self.overlaps(earlier, restricted)
+            if self.opens(earlier, restricted)
+                && self.takes_from(earlier, restricted, index < self.defaults)
                 && !excludes(earlier, restricted)
+                && !excludes(restricted, earlier)
             {
                 return Some(index);
             }
@@ -96,6 +95,10 @@ impl<'s> BypassSearch<'s> {
                 let Some(rest) = target.strip_prefix(with) else {
                     continue;
                 };
+                // This route closes a second spelling, and needs no third one closed.
+                if target.starts_with(prefix) && !with.starts_with(prefix) {
+                    continue;
+                }
                 let alias = format!("{prefix}{rest}");
                 self.spend(site.routes.iter().map(pattern_count).sum())?;
                 let taker = site.routes.iter().find(|route| self.matches(route, &alias));
@@ -147,19 +150,49 @@ impl<'s> BypassSearch<'s> {
         protected.is_some() && destination(route) == protected && !selects_clients && !denies_too
     }
 
-    /// Reports whether a request may match both routes.
-    fn overlaps(&mut self, one: &'s RouteConfig, other: &'s RouteConfig) -> bool {
-        if !intersect(&one.methods, &other.methods, PartialEq::eq)
-            || !intersect(&one.hosts, &other.hosts, hosts_overlap)
+    /// Reports whether a request may match both routes, apart from deliberate exceptions.
+    fn takes_from(
+        &mut self,
+        earlier: &'s RouteConfig,
+        restricted: &'s RouteConfig,
+        is_default: bool,
+    ) -> bool {
+        let is_for_preflights = matches!(&earlier.methods[..], [method] if &**method == "OPTIONS");
+        if is_for_preflights
+            || !intersect(&earlier.methods, &restricted.methods, PartialEq::eq)
+            || !intersect(&earlier.hosts, &restricted.hosts, hosts_overlap)
         {
             return false;
         }
-        one.path.iter().any(|path| self.matches(other, path))
-            || other.path.iter().any(|path| self.matches(one, path))
-            || beginnings(one).any(|left| {
-                beginnings(other)
-                    .any(|right| left.starts_with(&*right) || right.starts_with(&*left))
+        let mut taken = beginnings(earlier);
+        if is_default {
+            if earlier
+                .path
+                .iter()
+                .any(|path| self.matches(restricted, path))
+            {
+                return true;
+            }
+        } else {
+            taken.retain(|beginning| !self.matches_below(restricted, beginning));
+            if taken.is_empty() || covers_paths(restricted, earlier) {
+                return false;
+            }
+        }
+        restricted
+            .path
+            .iter()
+            .any(|path| self.matches(earlier, path))
+            || beginnings(restricted).iter().any(|protected| {
+                taken
+                    .iter()
+                    .any(|beginning| begin_alike(protected, beginning))
             })
+    }
+
+    /// Reports whether a route seems to match all paths with this beginning.
+    fn matches_below(&mut self, route: &'s RouteConfig, beginning: &str) -> bool {
+        self.matches(route, beginning) && self.matches(route, &format!("{beginning}x/x"))
     }
 
     fn matches(&mut self, route: &'s RouteConfig, path: &str) -> bool {
@@ -199,25 +232,34 @@ fn pattern_count(route: &RouteConfig) -> usize {
     let expressions: usize = route
         .path_regex
         .iter()
-        .map(|text| 1 + text.len() / 32)
+        .map(|text| 1 + text.len() / 32 + text.matches('|').count())
         .sum();
     let paths = route.path.len() + route.path_prefix.len() + expressions;
     1 + paths + route.hosts.len() + route.methods.len() + excluded.sum::<usize>()
 }
 
-/// Reports whether `route` leaves all paths of `restricted` to later routes.
-fn excludes(route: &RouteConfig, restricted: &RouteConfig) -> bool {
-    route.not.iter().any(|not| {
+/// Reports whether the key `not` of `route` leaves it none of the paths of `other`.
+fn excludes(route: &RouteConfig, other: &RouteConfig) -> bool {
+    let mut all = RouteConfig::default();
+    for not in &route.not {
         let excluded = not.as_route();
-        let is_same_host = excluded.hosts.is_empty() || excluded.hosts == restricted.hosts;
-        let is_same_method = excluded.methods.is_empty() || excluded.methods == restricted.methods;
-        let has_others = !conditions_of(&excluded).is_empty();
-        is_same_host && is_same_method && !has_others && covers_paths(&excluded, restricted)
-    })
+        let is_same_host = excluded.hosts.is_empty() || excluded.hosts == other.hosts;
+        let is_same_method = excluded.methods.is_empty() || excluded.methods == other.methods;
+        if !is_same_host || !is_same_method || !conditions_of(&excluded).is_empty() {
+            continue;
+        }
+        if !has_paths(&excluded) {
+            return true;
+        }
+        all.path.extend(excluded.path);
+        all.path_prefix.extend(excluded.path_prefix);
+        all.path_regex.extend(excluded.path_regex);
+    }
+    has_paths(&all) && covers_paths(&all, other)
 }
 
 /// Reports whether `outer` is known to match all paths of `inner`.
-fn covers_paths(outer: &RouteConfig, inner: &RouteConfig) -> bool {
+pub(crate) fn covers_paths(outer: &RouteConfig, inner: &RouteConfig) -> bool {
     if !has_paths(inner) {
         return has_prefix_for(outer, "/");
     }
@@ -248,15 +290,42 @@ fn has_paths(route: &RouteConfig) -> bool {
 }
 
 /// Returns how the paths of a route begin, apart from its exact ones.
-fn beginnings(route: &RouteConfig) -> impl Iterator<Item = Cow<'_, str>> {
-    let prefixes = route.path_prefix.iter().map(Cow::from);
-    let expressions = route
-        .path_regex
-        .iter()
-        .map(|text| literal_beginning(text).0.into());
-    prefixes
-        .chain(expressions)
-        .chain((!has_paths(route)).then_some("/".into()))
+fn beginnings(route: &RouteConfig) -> Vec<Cow<'_, str>> {
+    if !has_paths(route) {
+        return vec!["/".into()];
+    }
+    let mut beginnings: Vec<_> = route.path_prefix.iter().map(Cow::from).collect();
+    for text in &route.path_regex {
+        let (literal, rest) = literal_beginning(text.trim_start_matches("(?i)"));
+        match leading_words(rest) {
+            Some(words) if !literal.is_empty() => {
+                beginnings.extend(
+                    words
+                        .split('|')
+                        .map(|word| Cow::from(format!("{literal}{word}"))),
+                );
+            }
+            _ => beginnings.push(literal.into()),
+        }
+    }
+    beginnings
+}
+
+/// Returns `css|js` for an expression that begins with `(css|js)`.
+fn leading_words(expression: &str) -> Option<&str> {
+    let (group, rest) = expression.strip_prefix('(')?.split_once(')')?;
+    let words = group.trim_start_matches("?:");
+    let is_literal = words
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "|/-_".contains(c));
+    (is_literal && !rest.starts_with(['?', '*', '{'])).then_some(words)
+}
+
+/// Reports whether one path begins with the other, regardless of case.
+fn begin_alike(one: &str, other: &str) -> bool {
+    one.bytes()
+        .zip(other.bytes())
+        .all(|(left, right)| left.eq_ignore_ascii_case(&right))
 }
 
 /// Reports whether two conditions have a value in common. An empty one matches everything.

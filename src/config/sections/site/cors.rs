@@ -13,6 +13,7 @@ use crate::reader::switch::Switch;
 use crate::reader::text::{field_name, method, refuse};
 use crate::reader::units::Refusal;
 use crate::reader::value::Value;
+use crate::validate::bypassed_routes::covers_paths;
 
 const USUAL_METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 
@@ -194,10 +195,14 @@ pub(super) fn check_preflights(site: &SiteConfig, written: &[Value<'_>], reader:
     if has_route_for_preflights {
         return;
     }
+    // The nearest later route with `cors` that preflights can match.
+    let mut fallback = None;
     for (route, keys) in site.routes.iter().rev().zip(written.iter().rev()) {
-        if has_cors(route)
+        if has_cors(route) && route.headers.iter().all(admits_preflight) {
+            fallback = Some(route);
+        } else if has_cors(route)
             && route.cors != site.cors
-            && !route.headers.iter().all(admits_preflight)
+            && !fallback.is_some_and(|later| later.cors == route.cors && covers_paths(later, route))
             && let Some(headers) = keys.get("header")
         {
             let what = "preflights of cors do not match this route: they lack the header";

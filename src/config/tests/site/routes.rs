@@ -229,3 +229,51 @@ fn route_with_cors_that_preflights_miss_for_a_header_causes_a_warning() {
     let fixed = format!("route = [{beta}, {{ method = 'OPTIONS', {cors} }}]");
     assert_eq!(route_warnings("", &fixed), "");
 }
+
+#[test]
+fn ordinary_routes_before_a_restricted_one_cause_no_warning() {
+    let admin = "path_prefix = '/admin'";
+    for (earlier, restricted, warns) in [
+        ("path_regex = '^/(css|js)/'", admin, false),
+        ("path_regex = '^/(css|js)?'", admin, true),
+        ("path_regex = '(?i)^/(css|A)'", admin, true),
+        ("path = ['/health', '/admin/login']", admin, false),
+        ("method = 'OPTIONS'", admin, false),
+        ("path_prefix = '/css/'", "path_regex = '(?i)^/(a|b)'", false),
+        (
+            "path_prefix = '/.well-known/'",
+            "path_regex = '/[.]'",
+            false,
+        ),
+        ("path_prefix = '/api/'", "path_regex = '/[.]'", true),
+        (
+            "not = [{ path = '/a' }, { path = '/b' }]",
+            "path = ['/a', '/b']",
+            false,
+        ),
+        (
+            "path_regex = 'js$'",
+            "path_prefix = '/a/', not = { path_regex = 'js$' }",
+            false,
+        ),
+    ] {
+        let routes = format!("route = [{{ {earlier} }}, {{ {restricted}, allow = '10.0.0.0/8' }}]");
+        let warnings = route_warnings("", &routes);
+        assert_eq!(warnings.contains("bypassed"), warns, "{routes}");
+    }
+}
+
+#[test]
+fn restricting_the_second_spelling_of_a_path_resolves_the_warning() {
+    let routes = "route = [{ path_prefix = ['/admin', '/v1/admin'], allow = '10.0.0.0/8' }, \
+                  { path_prefix = '/v1/', request.replace_path = { prefix = '/v1/' } }]";
+    assert_eq!(route_warnings("", routes), "");
+}
+
+#[test]
+fn later_route_with_the_same_paths_and_cors_takes_the_preflights() {
+    let api = "path_prefix = '/api/', cors = { origins = '*' }";
+    let beta = "header = { name = 'x-beta', value = 'yes' }";
+    let routes = format!("route = [{{ {api}, {beta} }}, {{ {api} }}]");
+    assert_eq!(route_warnings("", &routes), "");
+}
