@@ -231,11 +231,18 @@ pub(crate) fn time_for_slow_peer<D: Driver>(
     } else {
         conns.has_undelivered_bytes(client)
     };
-    let for_client = if waits_for_client {
+    let mut for_client = if waits_for_client {
         conns.time_to_take_bytes(client, TimeoutKind::ClientRead.ticks(exchange, now))
     } else {
         None
     };
+    // A backend that is silent of its own accord times out soon after the client has caught up.
+    let link = exchange
+        .upstream()
+        .and_then(|key| LinkState::of(conns, key));
+    if link.is_some_and(|link| link.reading != ReadMode::Pause && !link.is_in_pipe) {
+        for_client = for_client.map(|left| left.min(TimeoutKind::Response.ticks(exchange, now)));
+    }
     let for_backend = exchange.upstream().and_then(|upstream| {
         let kind = match exchange.phase {
             // A hedge began later than the attempt whose time is up.

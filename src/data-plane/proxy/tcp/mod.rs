@@ -43,7 +43,7 @@ use crate::transport::closing::wind_down;
 use crate::transport::peer::{Arrival, admit};
 use crate::transport::pooling::hold;
 use crate::transport::read_buffer::ReadBuffer;
-use crate::transport::{Next, Role, Roles, is_worth_splicing, tls};
+use crate::transport::{Next, Role, Roles, is_worth_splicing, tls, unix_readers};
 use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};
 use lost::LostSide;
 pub(super) use side::RelaySide;
@@ -491,6 +491,9 @@ impl Relays {
             Origin::Tcp(_) | Origin::Tunnel(_) => {}
         }
         let sides = std::iter::once(key).chain(relay.placement.upstream());
+        for side in sides.clone() {
+            unix_readers::observe(&mut parts.conns, side);
+        }
         let left = sides.filter_map(|side| parts.conns.time_to_take_bytes(side, relay.idle()));
         match left.max() {
             Some(left) => parts.conns.set_deadline(key, left),

@@ -170,3 +170,17 @@ fn relay_to_a_backend_that_has_lost_power_ends_after_one_idle_timeout() {
     world.run_for(millis(2_200));
     assert!(ending(&client).is_some());
 }
+
+#[test]
+fn silent_backend_times_out_once_a_slow_client_has_caught_up() {
+    let mut world = World::site(1, "", "timeouts.response = \"500ms\"");
+    let head = "HTTP/1.1 200 OK\r\nContent-Length: 999999\r\n\r\n";
+    world.backend(1, move |_, _| vec![send(head), send(&"x".repeat(140_000))]);
+    let client = world.connect();
+    world.go_on(&client, vec![Act::Read(false), send(&request("GET", "/"))]);
+    world.run_for(millis(1_200));
+    assert_eq!(world.open_links(), 2);
+    world.go_on(&client, vec![Act::Read(true)]);
+    world.run_for(millis(600));
+    assert!(ending(&client).is_some());
+}

@@ -156,7 +156,7 @@ pub(super) struct Conn {
 }
 
 /// The low half of a tick, which is enough to measure 497 days. A whole one would enlarge [`Conn`].
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ShortTick(u32);
 
 impl ShortTick {

@@ -35,6 +35,7 @@ pub(super) mod spool;
 pub(super) mod streams;
 pub(super) mod tls;
 mod transfer;
+pub(super) mod unix_readers;
 mod walk;
 
 use std::net::SocketAddr;
@@ -65,6 +66,7 @@ use streams::ReadyStreams;
 use tls::{SocketEnd, TlsQueues};
 use transfer::Pipes;
 pub(super) use transfer::{TransferEnd, is_worth_splicing};
+use unix_readers::UnixReaders;
 pub(super) use walk::ConnectionWalk;
 
 /// Number of bytes that may wait for one side before reading from the other pauses.
@@ -86,6 +88,7 @@ pub(super) struct Connections<D> {
     deadlines: Deadlines,
     pub(super) departures: Departures,
     pipes: Pipes,
+    unix_readers: UnixReaders,
     /// Connections whose transfer by splice can continue at once, without waiting for the kernel.
     ready: Vec<Key>,
     tls: TlsQueues,
@@ -105,6 +108,7 @@ impl<D: Driver> Connections<D> {
             deadlines: Deadlines::default(),
             departures: Departures::default(),
             pipes: Pipes::default(),
+            unix_readers: UnixReaders::default(),
             ready: Vec::new(),
             tls: TlsQueues::default(),
             streams: ReadyStreams::default(),
@@ -775,6 +779,7 @@ impl<D: Driver> Connections<D> {
     /// Frees memory that only a burst needed; returns whether a burst has ended.
     pub(super) fn release_memory(&mut self) -> bool {
         self.pipes.trim();
+        self.unix_readers.forget_closed(&self.conns);
         let is_burst_over = self.driver.buffers().trim();
         self.conns.release_memory() || is_burst_over
     }
