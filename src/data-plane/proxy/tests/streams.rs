@@ -24,7 +24,7 @@ pub(super) struct Browser {
     responses: BTreeMap<StreamId, (Vec<u8>, bool)>,
     /// The order in which responses were completed.
     order: Vec<StreamId>,
-    resets: Vec<ErrorCode>,
+    pub(super) resets: Vec<ErrorCode>,
     pub(super) has_go_away: bool,
 }
 

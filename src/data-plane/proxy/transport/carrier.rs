@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rustix::io::Errno;
+use weir_base::cold::unlikely;
 use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::slab::Key;
 use weir_base::ticks::{Timeout, ticks};
@@ -338,6 +339,9 @@ pub(crate) fn start<D: Driver>(conns: &mut Connections<D>, key: Key) {
 }
 
 /// Handles frames from the other end.
+///
+/// One block of compressed heads can expand to many MiB. So once the worker has used its allowance
+/// of memory, the rest is postponed until it has measured again ([`take_postponed`]).
 pub(crate) fn received<D: Driver>(
     conns: &mut Connections<D>,
     key: Key,
@@ -352,7 +356,14 @@ pub(crate) fn received<D: Driver>(
     // The buffer is moved out of `conns`, because delivering the events borrows all of `conns`.
     let mut room = std::mem::take(&mut conns.streams.room);
     let mut has_opened = false;
-    while let Some(carrier) = carrier_of(conns, key) {
+    loop {
+        if unlikely(conns.driver.buffers().is_allowance_used()) {
+            conns.streams.postponed.push((key, input.to_vec()));
+            break;
+        }
+        let Some(carrier) = carrier_of(conns, key) else {
+            break;
+        };
         carrier.heard = now.tick;
         let http2 = &mut carrier.http2;
         let out = &mut carrier.out;
@@ -411,6 +422,11 @@ pub(crate) fn received<D: Driver>(
     }
     start(conns, key);
     step
+}
+
+/// Takes the input that [`received`] has postponed, in the order of its arrival.
+pub(crate) fn take_postponed<D>(conns: &mut Connections<D>) -> Vec<(Key, Vec<u8>)> {
+    std::mem::take(&mut conns.streams.postponed)
 }
 
 #[cold]

@@ -1,16 +1,34 @@
-//! The memory that a connection holds beyond that of an idle one.
+//! The memory that a connection holds.
 
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
-use super::Connections;
 use super::conn::Transport;
+use super::{Connections, Role};
 
 /// An estimate of the memory that the kernel takes for a socket with empty queues, in bytes.
 pub(crate) const SOCKET_BYTES: usize = 4096;
 
-/// Returns an estimate of the bytes that a connection holds in the process.
+/// Returns an estimate of the bytes that a connection takes even if it is idle.
+pub(crate) fn idle_bytes<D>(conns: &Connections<D>, key: Key) -> usize {
+    /// The state of TLS, and that of HTTP/2.
+    const PROTOCOL_BYTES: usize = 4096;
+    let Some(conn) = conns.conns.find(key) else {
+        return 0;
+    };
+    let transport = match conn.transport {
+        Transport::Socket(_) => SOCKET_BYTES,
+        Transport::Tls(_) => SOCKET_BYTES + PROTOCOL_BYTES,
+        Transport::Stream(_) | Transport::Sink => 0,
+    };
+    match conn.role {
+        Role::Carrier(_) => transport + PROTOCOL_BYTES,
+        _ => transport,
+    }
+}
+
+/// Returns an estimate of the further bytes that a connection holds in the process.
 pub(crate) fn held_bytes<D>(conns: &Connections<D>, key: Key) -> usize {
     let Some(conn) = conns.conns.find(key) else {
         return 0;

@@ -100,6 +100,8 @@ pub(super) struct ReadyStreams {
     events: VecDeque<(Key, Pending)>,
     /// Carriers with frames to send.
     pub(super) carriers: VecDeque<Key>,
+    /// Input of carriers that waits until the worker has measured its memory.
+    pub(super) postponed: Vec<(Key, Vec<u8>)>,
     pub(super) room: Room,
     /// The memory by which flow control windows may grow.
     pub(super) windows: WindowPool,
@@ -451,6 +453,8 @@ pub(crate) fn next_event<D: Driver>(conns: &mut Connections<D>) -> Option<Event>
                     conn.ops.receiving = false;
                     continue;
                 };
+                // The role may copy the bytes into a vector, which grows by doubling.
+                conns.driver.buffers().charge(2 * segment.len());
                 return Some(Event::Received {
                     key,
                     segment,

@@ -96,6 +96,7 @@ impl<D: Driver> DataPlane<D> {
         self.http.run_due_tasks(&mut self.parts);
         while let Some((key, next)) = self.parts.conns.next_ready() {
             self.continue_with(key, next);
+            memory::check_when_due(self);
         }
         if unlikely(tls::has_handshakes(&self.parts.conns)) {
             self.continue_handshakes();
@@ -288,6 +289,8 @@ impl<D: Driver> DataPlane<D> {
                 None => self.parts.conns.give_back(segment),
             }
         }
+        // Postponed frames must not be overtaken by the end of the TLS session.
+        memory::check_when_due(self);
         match tls::end_of_input(&mut self.parts.conns, key) {
             _ if progress.failed => self.tls_failed(key),
             Some(InputEnd::Closed) => self.ended(key),
@@ -602,6 +605,7 @@ impl<D: Driver> DataPlane<D> {
                 )
                 | None => {}
             }
+            memory::check_when_due(self);
         }
     }
 

@@ -24,6 +24,7 @@ use weir_telemetry::overload::Shed;
 
 use super::client_access::permit_of;
 use super::data_plane::{DataPlane, HANDSHAKES_TIME};
+use super::memory;
 use crate::parts::Parts;
 use crate::transport::quic_sockets::{self, RECEIVES_MAX, SocketService, with_endpoint};
 use crate::transport::{quic, streams};
@@ -195,12 +196,13 @@ fn close_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
 /// Handles the events of an endpoint and those of the streams, which cause each other.
 fn handle_events<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
     loop {
-        let parts = &mut plane.parts;
-        while let Some(Some(event)) =
-            with_endpoint(&mut parts.conns, key, |endpoint| endpoint.next_event())
-        {
-            handle_event(parts, key, event);
+        while let Some(Some(event)) = with_endpoint(&mut plane.parts.conns, key, |endpoint| {
+            endpoint.next_event()
+        }) {
+            handle_event(&mut plane.parts, key, event);
+            memory::check_when_due(plane);
         }
+        let parts = &mut plane.parts;
         let socket = parts.conns.quic.sockets.find(key);
         if socket.is_some_and(|socket| socket.endpoint.is_broken()) {
             replace_endpoint(parts, key);

@@ -13,6 +13,7 @@ use weir_balance::admission::client_limits::hash_of_customer;
 use weir_balance::admission::memory_reserve::{MemoryHolder, MemoryLevel};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
+use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
@@ -20,7 +21,7 @@ use super::data_plane::DataPlane;
 use crate::parts::Parts;
 use crate::tcp::Origin;
 use crate::transport::quic_sockets::with_endpoint;
-use crate::transport::{Role, memory};
+use crate::transport::{Role, carrier, memory};
 
 /// Something that a client can lose.
 #[derive(Clone, Copy)]
@@ -37,7 +38,7 @@ type ClientHolding = MemoryHolder<(Holding, Option<SocketAddr>)>;
 /// Checks the memory of the node if the worker has used its allowance.
 #[inline(always)]
 pub(super) fn check_when_due<D: Driver>(plane: &mut DataPlane<D>) {
-    if unlikely(plane.parts.conns.driver.buffers().is_allowance_used()) {
+    while unlikely(plane.parts.conns.driver.buffers().is_allowance_used()) {
         check(plane);
     }
 }
@@ -50,6 +51,10 @@ fn check<D: Driver>(plane: &mut DataPlane<D>) {
     }
     let buffers = plane.parts.conns.driver.buffers();
     buffers.renew_allowance(level.map(MemoryLevel::allowance));
+    for (key, input) in carrier::take_postponed(&mut plane.parts.conns) {
+        let step = carrier::received(&mut plane.parts.conns, key, &input);
+        plane.parts.carrier_step(key, step);
+    }
 }
 
 /// Frees memory, and returns the level afterwards.
@@ -76,11 +81,8 @@ fn measure<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
 
 /// Aborts as many requests and connections as `level` demands; returns whether there were any.
 pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLevel) -> bool {
-    let counts_sockets = plane.parts.pressure.counts_sockets(level);
     let keys = plane.parts.conns.keys_from(0);
-    let mut holdings: Vec<_> = keys
-        .filter_map(|key| weigh(plane, key, counts_sockets))
-        .collect();
+    let mut holdings: Vec<_> = keys.filter_map(|key| weigh(plane, key, level)).collect();
     for socket in plane.parts.conns.quic.open.clone() {
         with_endpoint(&mut plane.parts.conns, socket, |endpoint| {
             endpoint.visit_memory(|connection, client, bytes| {
@@ -101,11 +103,12 @@ pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLe
     true
 }
 
-/// Returns what is held for the connection of a client; `None` if it is idle, or not a client's.
+/// Returns what is held for the connection of a client; `None` if that is nothing, or it is not a
+/// client's.
 fn weigh<D: Driver>(
     plane: &DataPlane<D>,
     client: Key,
-    counts_sockets: bool,
+    level: MemoryLevel,
 ) -> Option<ClientHolding> {
     let conns = &plane.parts.conns;
     let mut bytes = 0;
@@ -117,6 +120,10 @@ fn weigh<D: Driver>(
                 upstream = exchange.upstream();
                 bytes = exchange.held_bytes() + upstream.map_or(0, |_| memory::SOCKET_BYTES);
                 address = exchange.info().named_client;
+            } else if state.is_stream {
+                // It is about to grow. And its memory is free at once, whereas that of a request
+                // on its way to a backend waits for the kernel. So it must weigh more.
+                bytes = BUFFER_BYTES;
             }
         }
         Role::Relay(side) if side.is_client => {
@@ -134,7 +141,10 @@ fn weigh<D: Driver>(
     }
     for key in std::iter::once(client).chain(upstream) {
         bytes += memory::held_bytes(conns, key);
-        if counts_sockets {
+        if level.is_critical() {
+            bytes += memory::idle_bytes(conns, key);
+        }
+        if plane.parts.pressure.counts_sockets(level) {
             bytes += memory::kernel_bytes(conns, key);
         }
     }

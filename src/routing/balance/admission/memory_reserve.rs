@@ -64,6 +64,13 @@ impl MemoryLevel {
         self.is_cgroup
     }
 
+    /// Reports whether so little is free that idle connections are at stake, too. They can grow
+    /// after they were accepted, by a TLS session or a table of compressed headers.
+    #[must_use]
+    pub fn is_critical(self) -> bool {
+        self.free() <= self.reserve() / 3
+    }
+
     /// Returns how many bytes a worker may take before it measures again. All workers together get
     /// a quarter of what is free, because the bytes of a request may be kept in several forms.
     #[must_use]
@@ -124,7 +131,7 @@ impl MemoryLevel {
 }
 
 /// Decides when a worker reclaims memory. That takes long, so it is repeated only after the usage
-/// has grown by an eighth of the reserve.
+/// has grown by an eighth of the reserve, or by less just below the limit of a cgroup.
 #[derive(Debug, Default)]
 pub struct ReclaimTrigger {
     /// The lowest usage since the worker last reclaimed memory.
@@ -135,7 +142,12 @@ impl ReclaimTrigger {
     /// Records a measurement, and reports whether to reclaim memory now.
     pub fn is_due(&mut self, level: MemoryLevel) -> bool {
         self.lowest = self.lowest.min(level.used);
-        level.free() <= level.reserve() && level.used >= self.lowest + level.reserve() / 8
+        let mut growth = level.reserve() / 8;
+        if level.is_cgroup {
+            // The usage cannot grow beyond this limit: the kernel kills the process instead.
+            growth = growth.min(level.free() / 2);
+        }
+        level.free() <= level.reserve() && level.used >= self.lowest + growth
     }
 
     /// Records the level after memory was reclaimed.
@@ -196,5 +208,7 @@ mod tests {
         assert!(!trigger.is_due(level(1540)));
         assert!(!trigger.is_due(level(1510)));
         assert!(trigger.is_due(level(1525)));
+        trigger.reclaimed(level(1591));
+        assert!(trigger.is_due(level(1594)));
     }
 }

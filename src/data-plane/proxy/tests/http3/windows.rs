@@ -6,6 +6,7 @@ use weir_http::h3::Http3Code;
 use weir_http::h3::client::{data_frame, last_go_away};
 
 use super::*;
+use crate::tests::memory::run_out_of_memory;
 use crate::tests::peers::{Act, Service};
 use crate::transport::streams;
 
@@ -215,4 +216,19 @@ fn micros_for_download_after_loss(listener: &str) -> u64 {
     let began = world.micros();
     caller.download(&mut world, 1_000_000);
     world.micros() - began
+}
+
+#[test]
+fn client_with_unread_responses_is_aborted_when_memory_runs_out() {
+    let mut world = world();
+    let modest = QuicCaller::connect(&mut world);
+    let hoarder = QuicCaller::connect(&mut world);
+    hoarder.act(&world, |client| client.is_reading = false);
+    hoarder.request(&mut world, "/bytes/1260000");
+    world.run_for(millis(200));
+
+    run_out_of_memory(&mut world);
+    assert_eq!(modest.get(&mut world, "/").status(), Some(200));
+    assert!(hoarder.error().is_some());
+    assert_eq!((stats(&world).connections.read(), world.buffers()), (1, 0));
 }
