@@ -220,7 +220,10 @@ fn is_restricted(route: &RouteConfig) -> bool {
 }
 
 fn rejects(route: &RouteConfig) -> bool {
-    matches!(&route.action, Some(RouteAction::Return(fixed)) if matches!(fixed.status, 401 | 403 | 404))
+    let Some(RouteAction::Return(fixed)) = &route.action else {
+        return false;
+    };
+    matches!(fixed.status, 401 | 403 | 404)
 }
 
 fn pattern_count(route: &RouteConfig) -> usize {

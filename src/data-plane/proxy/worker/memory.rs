@@ -25,15 +25,15 @@ use crate::transport::{Role, carrier, memory};
 
 /// Something that a client can lose.
 #[derive(Clone, Copy)]
-enum Holding {
+enum Abortable {
     /// Its connection or stream, and the one to the backend that serves it.
     Connection { client: Key, upstream: Option<Key> },
     /// A connection in the endpoint of a UDP socket.
     Quic { socket: Key, connection: Key },
 }
 
-/// A holding with the address of its client.
-type ClientHolding = MemoryHolder<(Holding, Option<SocketAddr>)>;
+/// An [`Abortable`] with its size and the address of its client.
+type ClientHolding = MemoryHolder<(Abortable, Option<SocketAddr>)>;
 
 /// Checks the memory of the node if the worker has used its allowance.
 #[inline(always)]
@@ -86,7 +86,7 @@ pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLe
     for socket in plane.parts.conns.quic.open.clone() {
         with_endpoint(&mut plane.parts.conns, socket, |endpoint| {
             endpoint.visit_memory(|connection, client, bytes| {
-                holdings.push(Holding::Quic { socket, connection }.held_by(Some(client), bytes));
+                holdings.push(Abortable::Quic { socket, connection }.held_by(Some(client), bytes));
             });
         });
     }
@@ -152,10 +152,10 @@ fn weigh<D: Driver>(
         return None;
     }
     let address = address.or_else(|| conns.address(client));
-    Some(Holding::Connection { client, upstream }.held_by(address, bytes))
+    Some(Abortable::Connection { client, upstream }.held_by(address, bytes))
 }
 
-impl Holding {
+impl Abortable {
     fn held_by(self, address: Option<SocketAddr>, bytes: usize) -> ClientHolding {
         MemoryHolder {
             id: (self, address),
@@ -167,7 +167,7 @@ impl Holding {
     fn abort<D: Driver>(self, plane: &mut DataPlane<D>) {
         let conns = &mut plane.parts.conns;
         match self {
-            Holding::Connection { client, upstream } => {
+            Abortable::Connection { client, upstream } => {
                 // Only a reset makes the kernel drop what it has yet to send.
                 for key in std::iter::once(client).chain(upstream) {
                     if conns.find_role(key).is_some() {
@@ -177,7 +177,7 @@ impl Holding {
                 plane.abort(client, Fault::Overload);
                 memory::discard_input(&mut plane.parts.conns, client);
             }
-            Holding::Quic { socket, connection } => {
+            Abortable::Quic { socket, connection } => {
                 with_endpoint(conns, socket, |endpoint| endpoint.abort(connection));
             }
         }
