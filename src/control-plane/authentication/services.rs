@@ -83,14 +83,14 @@ pub(super) struct Services {
 
 struct Answer {
     status: u16,
-    fields: Vec<(String, String)>,
+    fields: Vec<(String, Vec<u8>)>,
     body: Vec<u8>,
 }
 
 /// The head of a response, as far as it is needed.
 struct ResponseStart {
     status: u16,
-    fields: Vec<(String, String)>,
+    fields: Vec<(String, Vec<u8>)>,
     framing: Framing,
     keeps_alive: bool,
     length: usize,
@@ -268,7 +268,7 @@ impl Answer {
                 let fields = self.fields.iter();
                 let copied = fields
                     .filter(|(name, _)| is_for_backend(name))
-                    .map(|(name, value)| HeaderLine::new(name, value));
+                    .map(|(name, value)| HeaderLine::from_bytes(name, value));
                 rules.admit(copied.collect(), self.fields_named(&["set-cookie"]))
             }
             201..=299 if is_ext_authz => rules.refuse(403, None, Vec::new()),
@@ -280,7 +280,7 @@ impl Answer {
                         .map(|(name, value)| {
                             // Without a new name, the backend gets the spelling of the service.
                             let is_renamed = header.name != header.source;
-                            HeaderLine::new(if is_renamed { &header.name } else { name }, value)
+                            HeaderLine::from_bytes(if is_renamed { &header.name } else { name }, value)
                         })
                 });
                 rules.admit(copied.collect(), self.fields_named(&["set-cookie"]))
@@ -290,7 +290,8 @@ impl Answer {
                     .fields
                     .iter()
                     .find(|(name, _)| name.eq_ignore_ascii_case("content-type"))
-                    .map_or("text/plain; charset=utf-8", |(_, kind)| kind);
+                    .and_then(|(_, kind)| str::from_utf8(kind).ok())
+                    .unwrap_or("text/plain; charset=utf-8");
                 let text = String::from_utf8_lossy(&self.body).into_owned();
                 let page = (!text.is_empty()).then_some((kind.to_owned(), text));
                 rules.refuse(self.status, page, self.fields_named(&PASSED_ON))
@@ -303,7 +304,7 @@ impl Answer {
         let fields = self.fields.iter();
         fields
             .filter(|(name, _)| names.iter().any(|known| known.eq_ignore_ascii_case(name)))
-            .map(|(name, value)| HeaderLine::new(name, value))
+            .map(|(name, value)| HeaderLine::from_bytes(name, value))
             .collect()
     }
 }
@@ -380,10 +381,7 @@ fn read_head(bytes: &[u8], method: Method) -> io::Result<Option<ResponseStart>> 
             status: head.status(),
             fields: head
                 .fields()
-                .filter_map(|(name, value)| {
-                    let value = std::str::from_utf8(value).ok()?;
-                    Some((name.to_owned(), value.to_owned()))
-                })
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
             framing: head.framing(method),
             keeps_alive: head.keeps_alive(),
@@ -431,6 +429,28 @@ mod tests {
             edited,
             b"GET / HTTP/1.1\r\nHost: h\r\nX-User: alice\r\n\r\n"
         );
+    }
+
+    #[test]
+    fn value_that_is_not_utf8_reaches_the_backend() {
+        let forward = ForwardAuth {
+            protocol: AuthProtocol::ExtAuthz,
+            ..ForwardAuth::default()
+        };
+        let limits = Arc::new(ClientLimits::new(1));
+        let rules = AuthRules::new(&Authentication::Forward(forward.clone()), &limits);
+        let response = b"HTTP/1.1 200 OK\r\nX-User: Jos\xe9\r\n\r\n";
+        let response = Answer {
+            status: 200,
+            fields: read_head(response, Method::Get).unwrap().unwrap().fields,
+            body: Vec::new(),
+        };
+        let AuthResult::Admitted(grant) = response.judge(&rules, &forward) else {
+            panic!("not admitted");
+        };
+        let head = b"GET / HTTP/1.1\r\nHost: h\r\nX-User: root\r\n\r\n";
+        let edited = edit_request(head, &[&grant.request], &Variables::default()).unwrap();
+        assert!(edited.ends_with(b"Host: h\r\nX-User: Jos\xe9\r\n\r\n"));
     }
 
     #[test]

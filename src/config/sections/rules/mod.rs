@@ -172,6 +172,8 @@ pub struct HeaderLine {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TemplatePart {
     Text(Box<str>),
+    /// A value from a login service that is not UTF-8. No configuration has one.
+    Bytes(Box<[u8]>),
     Variable(Variable),
     /// The header of the request with this name, which is in lower case.
     Header(Box<str>),
@@ -188,12 +190,25 @@ impl HeaderLine {
         }
     }
 
+    /// Creates a header with a value in any encoding.
+    #[must_use]
+    pub fn from_bytes(name: &str, value: &[u8]) -> HeaderLine {
+        match str::from_utf8(value) {
+            Ok(text) => HeaderLine::new(name, text),
+            Err(_) => HeaderLine {
+                name: name.into(),
+                value: vec![TemplatePart::Bytes(value.into())],
+                text: Arc::default(),
+            },
+        }
+    }
+
     /// Returns the text of a value that contains no variables.
     #[must_use]
     pub fn fixed_value(&self) -> String {
         let texts = self.value.iter().filter_map(|part| match part {
             TemplatePart::Text(text) => Some(&**text),
-            TemplatePart::Variable(_) | TemplatePart::Header(_) => None,
+            TemplatePart::Bytes(_) | TemplatePart::Variable(_) | TemplatePart::Header(_) => None,
         });
         texts.collect()
     }

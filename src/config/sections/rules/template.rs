@@ -87,7 +87,7 @@ impl Template {
         };
         let texts = parts.iter().map(|part| match part {
             TemplatePart::Text(text) => text,
-            TemplatePart::Variable(_) | TemplatePart::Header(_) => value,
+            TemplatePart::Bytes(_) | TemplatePart::Variable(_) | TemplatePart::Header(_) => value,
         });
         texts.collect()
     }

@@ -208,6 +208,7 @@ impl RequestChanges {
             .iter()
             .filter_map(|line| match &line.value[..] {
                 [TemplatePart::Text(text)] => Some((&*line.name, text.as_bytes())),
+                [TemplatePart::Bytes(bytes)] => Some((&*line.name, &**bytes)),
                 _ => None,
             })
     }
@@ -360,6 +361,7 @@ impl Variables<'_> {
     fn write(&self, part: &TemplatePart, out: &mut Vec<u8>) {
         match part {
             TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+            TemplatePart::Bytes(bytes) => out.extend_from_slice(bytes),
             TemplatePart::Variable(variable) => write_variable(out, *variable, self),
             TemplatePart::Header(name) => write_joined(out, name, self.request.values(name)),
         }

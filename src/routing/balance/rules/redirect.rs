@@ -152,6 +152,7 @@ fn expand<'t, R: RequestView>(
     for part in parts {
         match part {
             TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+            TemplatePart::Bytes(bytes) => out.extend_from_slice(bytes),
             // The configuration permits no other variable than {host}.
             TemplatePart::Variable(_) => write_value(&mut out, without_port(request.authority())),
             TemplatePart::Header(name) => {
