@@ -117,7 +117,7 @@ pub(crate) fn edit_request(
     let levels = levels_of(exchange);
     if levels.iter().flatten().any(|rules| rules.needs_request) {
         let levels: Vec<_> = levels.into_iter().flatten().collect();
-        head = webdav::edit_request(&head, &levels).unwrap_or(head);
+        head = webdav::edit_request(&head, &levels)?.unwrap_or(head);
     }
     let of_authentication = facts.grant().map(|grant| &grant.request);
     let levels: Vec<_> = exchange

@@ -149,3 +149,13 @@ fn redirect_whose_path_would_leave_its_directory_is_not_skipped() {
     let route = "route = [{ redirect.replace_path = { prefix = '/a', with = '/files/' } }]";
     assert_eq!(World::site(1, route, "").get("/a../b").0, 400);
 }
+
+#[test]
+fn webdav_request_fails_if_not_all_of_its_addresses_can_be_replaced() {
+    let rule = "request.replace_path = { prefix = '/', with = '/alice/' }";
+    let mut world = World::site(1, rule, "");
+    for (count, status) in [(64, 200), (65, 400)] {
+        let field = format!("If:{}", " </bob> (<a>)".repeat(count));
+        assert_eq!(world.fetch(&with(&field)).0, status);
+    }
+}

@@ -11,9 +11,9 @@
 
 use weir_base::limits::MATCH_STEPS_MAX;
 
-use super::MessageRules;
 use super::addresses::{follow_request, is_same_name, port_of, split_url};
 use super::head::{FieldEdit, HeadText};
+use super::{MessageRules, RuleError};
 
 /// Maximum number of addresses that are changed in one request. Each may cost a regular expression
 /// and makes the head longer.
@@ -21,28 +21,31 @@ const ADDRESSES_MAX: usize = 64;
 
 /// Returns the head of a request with the addresses that its backend can use; `None` if it stays as
 /// it is. `levels` have not been applied to it yet.
-#[must_use]
-pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Option<Vec<u8>> {
+///
+/// # Errors
+/// If it has too many addresses.
+pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Result<Option<Vec<u8>>, RuleError> {
     let is_moved = levels
         .iter()
         .any(|level| level.request.path.is_some() || level.request.host.is_some());
     let head = HeadText(head);
     if !is_moved || head.value("destination").or(head.value("if")).is_none() {
-        return None;
+        return Ok(None);
     }
     if !follow_request(levels) {
-        return None;
+        return Ok(None);
     }
     let mut addresses = RequestAddresses {
         levels,
         outer_host: head.value("host").unwrap_or_default(),
         left: ADDRESSES_MAX,
+        has_skipped: false,
     };
     let writes_there = [b"COPY ", b"MOVE "].iter().any(|method| {
         let start = head.0.get(..method.len());
         start.is_some_and(|start| start.eq_ignore_ascii_case(*method))
     });
-    Some(head.edit(|name, value| {
+    let edited = head.edit(|name, value| {
         match name {
             b"destination" if writes_there && addresses.escapes(head.target(), value) => {
                 FieldEdit::Remove
@@ -53,7 +56,11 @@ pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Option<Vec<u8>> {
             b"if" => FieldEdit::Replace(addresses.change_tags(value)),
             _ => FieldEdit::Keep,
         }
-    }))
+    });
+    if addresses.has_skipped {
+        return Err(RuleError);
+    }
+    Ok(Some(edited))
 }
 
 struct RequestAddresses<'r> {
@@ -61,6 +68,8 @@ struct RequestAddresses<'r> {
     outer_host: &'r [u8],
     /// Number of addresses that may still be changed.
     left: usize,
+    /// True if there were more addresses than that.
+    has_skipped: bool,
 }
 
 impl RequestAddresses<'_> {
@@ -126,6 +135,7 @@ impl RequestAddresses<'_> {
 
     /// Returns a URL or an absolute path as the backend gets it; `None` if it is not of this site.
     fn change(&mut self, url: &[u8]) -> Option<Vec<u8>> {
+        self.has_skipped |= self.left == 0;
         self.left = self.left.checked_sub(1)?;
         let (mut new, path) = match split_url(url) {
             None => (Vec::new(), url),

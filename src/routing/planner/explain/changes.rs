@@ -53,15 +53,19 @@ pub(super) fn changes<'r>(
         });
         head = after;
     }
-    let mut addresses = None;
-    if let Some(after) = webdav::edit_request(&head, all_rules).filter(|after| *after != head) {
-        addresses = Some(RuleChanges {
-            by: "the replacement of addresses".to_owned(),
-            request: difference(&head, &after),
-            response: Vec::new(),
-        });
-        head = after;
-    }
+    let request = match webdav::edit_request(&head, all_rules) {
+        Ok(None) => Vec::new(),
+        Ok(Some(after)) => {
+            let before = std::mem::replace(&mut head, after);
+            difference(&before, &head)
+        }
+        Err(RuleError) => vec!["too many addresses: 400".to_owned()],
+    };
+    let addresses = (!request.is_empty()).then(|| RuleChanges {
+        by: "the replacement of addresses".to_owned(),
+        request,
+        response: Vec::new(),
+    });
     let changes = levels.map(|(by, rules)| {
         let request = match edit_request(&head, &[&rules.request], variables) {
             Ok(after) => {
