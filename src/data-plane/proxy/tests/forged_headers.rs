@@ -143,3 +143,13 @@ fn stored_route_that_tests_an_identity_header_is_closed() {
         }
     }
 }
+
+#[test]
+fn variable_cannot_pass_on_a_header_that_connection_hides_from_conditions() {
+    let settings = "request.set_header = 'X-Seen: <{http_x_role}>'\n\
+        route = [{ header = { name = 'x-role', value = 'admin' }, return.status = 403 }]";
+    let mut world = World::site(1, settings, "");
+    world.backend(1, |request, _| vec![reply(request.field("x-seen").unwrap())]);
+    let request = get("/", "X-Role: admin\r\nConnection: x-role");
+    assert_eq!(world.fetch(&request).1, "<>");
+}

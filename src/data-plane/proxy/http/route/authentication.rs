@@ -415,8 +415,7 @@ fn write_question<D: Driver>(
         return Ok(question);
     }
     let view = HeadView::new(request, &parts.conns);
-    let fields = head.fields();
-    let copy = request.head_with(fields.filter(|(name, _)| is_visible_to_service(request, name)));
+    let copy = request.head_with(head.fields_where(|name| is_visible_to_service(request, name)));
     let variables = Variables {
         client,
         certificate: view.client_certificate(),

@@ -73,7 +73,7 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         let replaces_credentials = filter.hides("authorization") || filter.hides("cookie");
         let credentials = head.fields().filter(|(name, _)| is_credential(name));
         HeadCopy {
-            visible: self.head_with(filter.fields(head.fields())),
+            visible: self.head_with(filter.fields(head.fields_where(|_| true))),
             credentials: replaces_credentials.then(|| self.head_with(credentials)),
         }
     }
