@@ -159,3 +159,18 @@ fn webdav_request_fails_if_not_all_of_its_addresses_can_be_replaced() {
         assert_eq!(world.fetch(&with(&field)).0, status);
     }
 }
+
+#[test]
+fn second_value_does_not_evade_a_rate_limit() {
+    let twice = "GET /?k=a&k=b HTTP/1.1\r\nHost: h\r\nK: a\r\nK: b\r\nX_K: a\r\n\
+                 Cookie: k=a; k=b\r\n\r\n";
+    for (keys, status) in [
+        ("key.header = 'k'", 400),
+        ("key.query = 'k'", 400),
+        ("key.cookie = 'k'", 200),
+        ("key.header = 'x-k', exempt = '0.0.0.0/0'", 200),
+    ] {
+        let mut world = World::site(1, &format!("rate_limit = {{ requests = 9, {keys} }}"), "");
+        assert_eq!(world.fetch(twice).0, status, "{keys}");
+    }
+}

@@ -12,7 +12,7 @@ use crate::tests::world::World;
 
 /// Decides at once. Each user's password is the user's name. As a service it admits requests with
 /// the cookie `good`, renews the cookie `old`, has no room for `/busy`, and never answers `/lost`.
-/// It exchanges the token `outer` for `inner`.
+/// It exchanges the token `outer` for `inner`, and repeats that one.
 pub(super) struct Judge;
 
 impl Authenticator for Judge {
@@ -40,7 +40,7 @@ impl Authenticator for Judge {
                 // Some services believe the headers that they set themselves.
                 assert!(!request.to_lowercase().contains("\nremote-user:"));
                 let mut user = vec![HeaderLine::new("Remote-User", "alice")];
-                if request.contains("\r\nAuthorization: outer\r\n") {
+                if request.contains("\r\nAuthorization: outer\r\n") || request.contains("\r\nAuthorization: inner\r\n") {
                     user.push(HeaderLine::new("Authorization", "inner"));
                 }
                 if request.to_lowercase().contains("\r\ncookie: good\r\n") {

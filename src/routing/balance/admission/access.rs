@@ -196,18 +196,30 @@ impl ClientRate {
         ClientRate { name, ..self }
     }
 
+    /// Returns the header that has the key.
+    #[must_use]
+    pub fn header(&self) -> Option<&str> {
+        self.key.as_ref()?.header()
+    }
+
     /// Reports whether the key is an identity header, so that the limit counts after the login.
     #[must_use]
     pub fn follows_login(&self, filter: HeaderFilter<'_>) -> bool {
-        let header = self.key.as_ref().and_then(KeySource::header);
-        header.is_some_and(|name| filter.is_identity(name))
+        self.header().is_some_and(|name| filter.is_identity(name))
     }
 
     /// Reports whether a backend may find a key in a request that this limit does not count.
     pub(crate) fn is_evaded_by(&self, request: &impl RequestView) -> bool {
-        self.key
-            .as_ref()
-            .is_some_and(|key| key.is_misspelled(request))
+        let is_ambiguous = match &self.key {
+            None => false,
+            Some(key @ (KeySource::GrpcMetadata(_) | KeySource::Header(_) | KeySource::Query(_))) => {
+                let mut room = KeyRoom::default();
+                key.extract(request, SHARD_KEY_BYTES_MAX, &mut room) == Extracted::Malformed
+            }
+            // Browsers send two cookies of one name if their paths or domains differ.
+            Some(key) => key.is_misspelled(request),
+        };
+        is_ambiguous && request.client().is_none_or(|client| self.counts(client))
     }
 
     /// Reports whether the limit applies to a client.

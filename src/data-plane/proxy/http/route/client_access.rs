@@ -66,9 +66,11 @@ pub(crate) fn check_request<D: Driver>(
         return Passage::Passes;
     }
     let grant = authentication::grant(parts, request, route);
-    let request = request.on_route(route, grant.as_deref());
-    check_rules(parts, &request, route, |rate| {
+    let admitted = request.on_route(route, grant.as_deref());
+    check_rules(parts, &admitted, route, |rate| {
+        // With ext_authz, the service may have changed a header that is not listed.
         rate.follows_login(request.filter())
+            || rate.header().is_some_and(|name| !admitted.values(name).eq(request.values(name)))
     })
 }
 

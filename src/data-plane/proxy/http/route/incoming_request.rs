@@ -66,6 +66,13 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         }
     }
 
+    /// Returns the values of a header that rules see.
+    #[inline]
+    pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+        let head: &'r RequestHead<'r, 'r> = self.head;
+        self.filter().values(name, head.fields_named(name))
+    }
+
     /// Returns a copy of the head for variables.
     pub(crate) fn copy_head(&self) -> HeadCopy {
         let head: &RequestHead<'_, '_> = self.head;
@@ -213,8 +220,7 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
     }
 
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
-        let sent = self.request.head.fields_named(name);
-        self.request.filter().values(name, sent)
+        self.request.values(name)
     }
 
     fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
