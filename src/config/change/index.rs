@@ -207,7 +207,7 @@ impl ObjectIndex {
 }
 
 /// Returns every group and shard rule that a site names, once for each time.
-pub(super) fn destinations_of(site: &SiteConfig) -> impl Iterator<Item = DestinationRef> {
+pub(crate) fn destinations_of(site: &SiteConfig) -> impl Iterator<Item = DestinationRef> {
     let of_routes = site.routes.iter().filter_map(|route| route.action.as_ref());
     let all = site.action.iter().chain(of_routes);
     let mirrors = site.mirror_groups().map(DestinationRef::Group);

@@ -29,6 +29,7 @@ use crate::sections::shard::map::MapChanges;
 use crate::sections::shard::{ShardConfig, ShardFunction};
 use crate::sections::site::SiteConfig;
 use crate::sections::site::certificate::SiteCertificate;
+use crate::validate::identity::has_closed_shards;
 use crate::validate::own_interfaces::OwnInterfaces;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
@@ -200,6 +201,11 @@ impl Config {
         next.put_shards(&changes.shards, shards, &mut reader)?;
         let (sites, removed) = written.split_at(changes.sites.len());
         next.change_sites(sites, removed, &mut reader)?;
+        // Whether a shard rule is closed depends on the logins of all sites.
+        let may_close = !(shards.is_empty() && written.is_empty());
+        if may_close && (has_closed_shards(self) || has_closed_shards(&next.config)) {
+            return None;
+        }
 
         if reader.route_lookups > LOOKUPS_MAX || reader.has_warning(Place::UNCHANGED) {
             return None;
@@ -303,6 +309,12 @@ impl ChangedConfig<'_> {
         if !headers.eq(group.request.certificate_headers()) {
             return None;
         }
+        // Keys are checked together with the sites.
+        if let Some(previous) = self.config.groups.get(at)
+            && !previous.key_headers().eq(group.key_headers())
+        {
+            return None;
+        }
         if known.is_none() {
             let positions = &mut self.index.positions.groups;
             positions.insert(Arc::clone(&group.name), at);
@@ -349,6 +361,10 @@ impl ChangedConfig<'_> {
             let at = *self.index.positions.shards.get(keys.get("name")?.text()?)?;
             let before = self.before.shards.get(at).map(|before| &**before);
             let shard = read_shard(before, changes, keys, reader)?;
+            // Keys are checked together with the sites.
+            if before.is_some_and(|before| !before.key_headers().eq(shard.key_headers())) {
+                return None;
+            }
             has_same_chains &=
                 before.is_some_and(|before| Chains::are_same(ShardRef(at), before, &shard));
             self.count_shard(before, &shard)?;

@@ -44,10 +44,10 @@ pub enum ProblemKind {
     UnknownCertificate(String),
     /// Earlier routes take all requests of this route.
     UnreachableRoute,
-    /// A route of this site tests an identity header. This is an error, but a stored configuration
-    /// loads with a warning, and the route responds with 503.
+    /// The shard rule with this name, or a route of this site, depends on a header that it cannot
+    /// see. This is an error, but a stored configuration loads with a warning, and fails closed.
     ClosedRoute {
-        site: Arc<str>,
+        owner: Arc<str>,
     },
     /// Nothing uses the group with this name.
     UnusedGroup(String),

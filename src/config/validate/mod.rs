@@ -3,7 +3,7 @@
 pub(crate) mod advice;
 pub(crate) mod bypassed_routes;
 pub(crate) mod certificates;
-mod identity;
+pub(crate) mod identity;
 pub(crate) mod labels;
 mod listeners;
 pub(crate) mod own_interfaces;
@@ -80,5 +80,7 @@ pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'
             config.index = Derived(ObjectIndex::new(config, chains, room, reader));
         }
     }
+    // The index above must count the groups that a closed rule names.
+    identity::close_shards(config, root, reader);
     reader.warn_unused();
 }

@@ -104,6 +104,11 @@ impl Chains {
         (are_short && need_same).then_some(chains)
     }
 
+    /// Returns the rules that can directly follow a rule.
+    pub(super) fn after(&self, rule: ShardRef) -> impl Iterator<Item = ShardRef> {
+        self.next.get(rule.0).into_iter().flatten().copied()
+    }
+
     /// Reports whether a rule on the way from `first` takes its key from a TLS hello.
     pub(super) fn need_hello(&self, first: ShardRef) -> bool {
         let reached = self.reached.get(first.0);

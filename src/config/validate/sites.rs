@@ -75,6 +75,7 @@ fn check_http(
 ) {
     check_server_names(site, config, keys, reader);
     super::identity::check_conditions(site, config, keys, reader);
+    super::identity::check_keys(site, config, chains, keys, reader);
     site_listeners::check_client_auth(site, config, keys, reader);
     let routes = config.site_defaults.own_routes(site);
     check_routes(routes, config, chains, keys, reader);

@@ -280,7 +280,10 @@ impl Answer {
                         .map(|(name, value)| {
                             // Without a new name, the backend gets the spelling of the service.
                             let is_renamed = header.name != header.source;
-                            HeaderLine::from_bytes(if is_renamed { &header.name } else { name }, value)
+                            HeaderLine::from_bytes(
+                                if is_renamed { &header.name } else { name },
+                                value,
+                            )
                         })
                 });
                 rules.admit(copied.collect(), self.fields_named(&["set-cookie"]))

@@ -146,8 +146,8 @@ pub fn validate_change(
 /// The routes that the change would close.
 pub fn require_open_routes(before: &Config, after: &Config) -> Result<(), Vec<ObjectError>> {
     let is_new = |warning: &&Problem| match &warning.kind {
-        ProblemKind::ClosedRoute { site } => {
-            !site.starts_with(KUBERNETES_PREFIX) && !before.warnings.contains(warning)
+        ProblemKind::ClosedRoute { owner } => {
+            !owner.starts_with(KUBERNETES_PREFIX) && !before.warnings.contains(warning)
         }
         _ => false,
     };

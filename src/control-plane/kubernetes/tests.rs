@@ -135,7 +135,7 @@ impl TestCluster {
                     // Only that about an ExternalAuth without a list of headers is worth it.
                     let mut warnings = config.warnings.iter();
                     assert!(
-                        warnings.all(|warning| warning.key == "forward_auth"),
+                        warnings.all(|warning| warning.what.starts_with("clients can forge")),
                         "{:?}",
                         config.warnings
                     );

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::SiteConfig;
 use super::authentication::Authentication;
 use super::route::{HeaderCondition, RouteAction, RouteConfig};
+use crate::Config;
 use crate::reader::references::GroupRef;
 use crate::sections::listener::{DestinationRef, ListenerConfig};
 use crate::sections::rules::{HeaderLine, RequestRules, TemplatePart, Variable};
@@ -12,24 +13,35 @@ use crate::sections::rules::{HeaderLine, RequestRules, TemplatePart, Variable};
 /// The headers in which a site or one of its routes identifies the client: by the result of a
 /// login, or by the client's certificate.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct IdentityHeaders(Vec<Arc<str>>);
+pub struct IdentityHeaders {
+    names: Vec<Arc<str>>,
+    /// True if no listener of the site has `trusted_proxies`.
+    lacks_proxies: bool,
+}
 
 /// The identity headers that are configured outside a site, and that its backends trust as well.
 #[derive(Clone, Default, PartialEq)]
 pub struct SharedIdentityHeaders {
     of_defaults: Vec<Arc<str>>,
     of_groups: Vec<(GroupRef, Arc<str>)>,
+    /// The positions of the listeners with `trusted_proxies`.
+    behind_proxies: Vec<usize>,
 }
 
 impl SharedIdentityHeaders {
     /// Combines the headers of the login in `[site_defaults]`, which a site may have turned off,
     /// with those in which groups get the certificates of clients.
     #[must_use]
-    pub fn new(defaults: &SiteConfig, of_groups: Vec<(GroupRef, Arc<str>)>) -> Self {
-        let login = defaults.authentication.iter();
+    pub fn new(config: &Config, of_groups: Vec<(GroupRef, Arc<str>)>) -> Self {
+        let login = config.site_defaults.authentication.iter();
+        let listeners = config.listeners.iter().enumerate();
         SharedIdentityHeaders {
             of_defaults: login.flat_map(Authentication::headers).collect(),
             of_groups,
+            behind_proxies: listeners
+                .filter(|(_, listener)| !listener.trusted_proxies.is_empty())
+                .map(|(position, _)| position)
+                .collect(),
         }
     }
 }
@@ -57,35 +69,51 @@ impl IdentityHeaders {
             .collect();
         names.sort_unstable();
         names.dedup();
-        IdentityHeaders(names)
+        let lacks_proxies = match &site.listeners[..] {
+            [] => shared.behind_proxies.is_empty(),
+            named => !named
+                .iter()
+                .any(|listener| shared.behind_proxies.contains(&listener.0)),
+        };
+        IdentityHeaders {
+            names,
+            lacks_proxies,
+        }
     }
 
     /// Returns the names, in lower case and with hyphens.
     #[must_use]
     pub fn names(&self) -> &[Arc<str>] {
-        &self.0
+        &self.names
     }
 
     /// Reports whether a backend may take a header with this name for one of them.
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
-        self.0
+        self.names
             .binary_search_by(|known| known.bytes().cmp(folded(name)))
             .is_ok()
     }
 
-    /// Returns one of them that the conditions of a route test. Such a route cannot work, because
-    /// the header is set only after the route has been chosen.
-    #[must_use]
-    pub fn tested_by<'r>(&self, route: &'r RouteConfig) -> Option<&'r str> {
-        route.tested_headers().find(|name| self.contains(name))
+    /// Reports whether a condition on this header can work. An identity header is set only after
+    /// the route has been chosen, and only a trusted proxy can name the client.
+    fn can_be_tested(&self, name: &str) -> bool {
+        !(self.contains(name) || self.lacks_proxies && names_client(name))
     }
 
-    /// Returns a route without its conditions on these headers. It matches every request that
+    /// Returns a header that the conditions of a route test, although that cannot work.
+    #[must_use]
+    pub fn tested_by<'r>(&self, route: &'r RouteConfig) -> Option<&'r str> {
+        route
+            .tested_headers()
+            .find(|name| !self.can_be_tested(name))
+    }
+
+    /// Returns a route without its conditions on such headers. It matches every request that
     /// `route` might match.
     #[must_use]
     pub fn widen(&self, route: &RouteConfig) -> RouteConfig {
-        let can_be_tested = |condition: &HeaderCondition| !self.contains(&condition.name);
+        let can_be_tested = |condition: &HeaderCondition| self.can_be_tested(&condition.name);
         let mut wider = route.clone();
         wider.headers.retain(can_be_tested);
         wider
@@ -120,15 +148,34 @@ impl ListenerConfig {
     /// Reports whether a header counts only if it comes from one of the `trusted_proxies`.
     #[must_use]
     pub fn is_forwarding_header(&self, name: &str) -> bool {
-        const NAMES: [&str; 4] = ["client-cert", "client-cert-chain", "forwarded", "x-real-ip"];
-        const PREFIX: &str = "x-forwarded-";
-        NAMES.iter().any(|known| is_same_header(name, known))
-            || name
-                .get(..PREFIX.len())
-                .is_some_and(|start| is_same_header(start, PREFIX))
+        is_set_by_proxies(name)
             || self.request_id && is_same_header(name, "x-request-id")
             || !self.trusted_proxies.is_empty() && is_same_header(name, &self.client_address_header)
     }
+}
+
+/// Reports whether this is a forwarding header on every listener.
+pub(crate) fn is_set_by_proxies(name: &str) -> bool {
+    const NAMES: [&str; 4] = ["client-cert", "client-cert-chain", "forwarded", "x-real-ip"];
+    const PREFIX: &str = "x-forwarded-";
+    NAMES.iter().any(|known| is_same_header(name, known))
+        || name
+            .get(..PREFIX.len())
+            .is_some_and(|start| is_same_header(start, PREFIX))
+}
+
+/// Reports whether a proxy says in this header who the client is. Those that describe the URL are
+/// often tested by configurations that are meant to work with and without a proxy.
+fn names_client(name: &str) -> bool {
+    const OF_URL: [&str; 6] = [
+        "x-forwarded-host",
+        "x-forwarded-port",
+        "x-forwarded-prefix",
+        "x-forwarded-proto",
+        "x-forwarded-scheme",
+        "x-forwarded-ssl",
+    ];
+    is_set_by_proxies(name) && !OF_URL.iter().any(|known| is_same_header(name, known))
 }
 
 /// Reports whether some backends take two names for the same header. Those that put headers into

@@ -108,8 +108,64 @@ fn headers_that_cannot_be_trusted_are_reported() {
     ] {
         assert!(sound(&route(keys)).warnings[0].fix.contains(fix), "{keys}");
     }
-    let config = sound(&route(
-        "rate_limit = { requests = 1, key.header = 'x-real-ip' }",
-    ));
-    assert!(advice(&config).concat().contains("always missing"));
+}
+
+#[test]
+fn key_that_is_always_missing_is_reported() {
+    const SUBJECT: &str = "request.set_header = 'X-User: {client_subject}'";
+    for (name, fix) in [
+        ("x-real-ip", "trusted_proxies"),
+        ("x-user", "client_certificate"),
+    ] {
+        let limit = format!("rate_limit = {{ requests = 1, key.header = '{name}' }}");
+        let group = format!("[[group]]\npolicy = 'maglev'\nhash_on.header = '{name}'");
+        for text in [
+            route(&format!("{SUBJECT}\n{limit}")),
+            route(SUBJECT).replace("[[group]]", &group),
+        ] {
+            let config = sound(&text);
+            assert!(
+                config
+                    .warnings
+                    .iter()
+                    .any(|warning| warning.fix.contains(fix)),
+                "{text}"
+            );
+        }
+    }
+}
+
+/// Returns a configuration with a shard rule for this header, and a site that uses it.
+fn sharded_by(header: &str, site: &str) -> String {
+    route(&format!(
+        "[[site]]\nhosts = 'b.test'\nshard = 's'\n{site}\n[[shard]]\nname = 's'\n\
+         key.header = '{header}'\nmap = [{{ key = 'a', group = 'app' }}]"
+    ))
+}
+
+#[test]
+fn forwarding_header_decides_only_behind_a_trusted_proxy_or_a_login() {
+    for text in [
+        route("header = { name = 'x-real-ip', present = true }"),
+        sharded_by("x-forwarded-user", ""),
+    ] {
+        assert!(errors(&text).concat().contains("set trusted_proxies"));
+        sound(&text.replace("[[listener]]", "[[listener]]\ntrusted_proxies = '10.0.0.1'"));
+    }
+    let login = "forward_auth = { url = 'http://a:1/', set_header = 'X-Forwarded-User' }";
+    assert!(
+        sound(&sharded_by("x-forwarded-user", login))
+            .warnings
+            .is_empty()
+    );
+}
+
+#[test]
+fn site_that_shares_a_key_but_not_its_login_gets_a_hint() {
+    let login = "forward_auth = { url = 'http://a:1/', set_header = 'X-User' }";
+    for (other, has_hint) in [("", true), (login, false)] {
+        let sites = format!("{login}\n[[site]]\nhosts = 'c.test'\nshard = 's'\n{other}");
+        let hints = advice(&sound(&sharded_by("x-user", &sites))).concat();
+        assert_eq!(hints.contains("can choose the key x-user"), has_hint);
+    }
 }

@@ -160,7 +160,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         ),
         Kind::RouteClosed => (
             "routes are closed",
-            "remove the condition; a shard rule can decide by the header of a login",
+            "set trusted_proxies for the header of a proxy; use a shard rule for that of a login",
         ),
         Kind::SiteErrors => ("sites respond with 5xx", "weir ctl top host --by errors"),
         Kind::ListenerErrors => (

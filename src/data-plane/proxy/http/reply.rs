@@ -196,9 +196,8 @@ const AMBIGUOUS_PATH: Reply = Reply::bad_request(
 );
 
 /// The response to a request whose method or header a backend may read differently.
-const MISSPELLED: Reply = Reply::bad_request(
-    "the method is not in upper case, or the key of a rate limit is ambiguous",
-);
+const MISSPELLED: Reply =
+    Reply::bad_request("the method is not in upper case, or the key of a rate limit is ambiguous");
 
 /// The response to a request whose head the rules cannot change as they are configured.
 pub(super) const REQUEST_RULE_FAILED: Reply =

@@ -40,7 +40,9 @@ impl Authenticator for Judge {
                 // Some services believe the headers that they set themselves.
                 assert!(!request.to_lowercase().contains("\nremote-user:"));
                 let mut user = vec![HeaderLine::new("Remote-User", "alice")];
-                if request.contains("\r\nAuthorization: outer\r\n") || request.contains("\r\nAuthorization: inner\r\n") {
+                if request.contains("\r\nAuthorization: outer\r\n")
+                    || request.contains("\r\nAuthorization: inner\r\n")
+                {
                     user.push(HeaderLine::new("Authorization", "inner"));
                 }
                 if request.to_lowercase().contains("\r\ncookie: good\r\n") {

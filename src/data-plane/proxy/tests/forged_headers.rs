@@ -149,7 +149,9 @@ fn variable_cannot_pass_on_a_header_that_connection_hides_from_conditions() {
     let settings = "request.set_header = 'X-Seen: <{http_x_role}>'\n\
         route = [{ header = { name = 'x-role', value = 'admin' }, return.status = 403 }]";
     let mut world = World::site(1, settings, "");
-    world.backend(1, |request, _| vec![reply(request.field("x-seen").unwrap())]);
+    world.backend(1, |request, _| {
+        vec![reply(request.field("x-seen").unwrap())]
+    });
     let request = get("/", "X-Role: admin\r\nConnection: x-role");
     assert_eq!(world.fetch(&request).1, "<>");
 }
@@ -161,5 +163,18 @@ fn unlisted_header_that_the_service_repeats_is_counted_once() {
     let mut world = World::site(1, settings, "");
     for status in [200, 200, 429] {
         assert_eq!(world.fetch(&get("/", "Authorization: inner")).0, status);
+    }
+}
+
+#[test]
+fn stored_rules_for_a_proxy_that_is_not_trusted_are_closed() {
+    let settings = "[[site.route]]\npath = '/admin'\nreturn.status = 403\n\
+        header = { name = 'x-real-ip', present = true }\n\
+        [[site.route]]\npath = '/data'\nshard = 's'\n\
+        [[shard]]\nname = 's'\nkey.header = 'x-real-ip'\nmissing.group = 'app'\n\
+        map = [{ key = 'a', group = 'app' }]\n[store]\npath = '/store'";
+    let mut world = World::site(1, settings, "");
+    for (target, status) in [("/admin", 503), ("/data", 400), ("/", 200)] {
+        assert_eq!(world.fetch(&get(target, "X-Real-IP: a")).0, status);
     }
 }

@@ -212,7 +212,9 @@ impl ClientRate {
     pub(crate) fn is_evaded_by(&self, request: &impl RequestView) -> bool {
         let is_ambiguous = match &self.key {
             None => false,
-            Some(key @ (KeySource::GrpcMetadata(_) | KeySource::Header(_) | KeySource::Query(_))) => {
+            Some(
+                key @ (KeySource::GrpcMetadata(_) | KeySource::Header(_) | KeySource::Query(_)),
+            ) => {
                 let mut room = KeyRoom::default();
                 key.extract(request, SHARD_KEY_BYTES_MAX, &mut room) == Extracted::Malformed
             }

@@ -50,7 +50,7 @@ pub struct Site {
     /// The clients that may use the site.
     pub access: Option<AccessRules>,
     /// True if the site or one of its routes has access rules or authentication, or CORS, whose
-    /// preflights are answered between the two. Identity headers count as authentication.
+    /// preflights are answered between the two. Identity headers and closed routes count too.
     pub has_access_rules: bool,
     /// True if one of its routes compresses responses.
     pub compresses: bool,
@@ -173,7 +173,7 @@ impl Site {
                 .any(|host| hosts.contains(host))
     }
 
-    /// Returns the routes that respond with 503 because they test an identity header, each with the
+    /// Returns the routes that respond with 503 because they test a hidden header, each with the
     /// name of that header.
     pub fn closed_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
         let routes = self.routes.iter().zip(&self.config.routes);

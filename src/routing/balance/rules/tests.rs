@@ -283,7 +283,9 @@ fn last_field(rules: &str, start: &str, fields: &str) -> String {
     let site = &config.sites[0];
     let rules = MessageRules::new(&site.request, &site.response).unwrap();
     let head = format!("{start} HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n").into_bytes();
-    let head = webdav::edit_request(&head, &[&rules]).unwrap().unwrap_or(head);
+    let head = webdav::edit_request(&head, &[&rules])
+        .unwrap()
+        .unwrap_or(head);
     let text = String::from_utf8(head).unwrap();
     text.trim_end().lines().last().unwrap().to_owned()
 }

@@ -45,17 +45,15 @@ pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Result<Option<Vec<
         let start = head.0.get(..method.len());
         start.is_some_and(|start| start.eq_ignore_ascii_case(*method))
     });
-    let edited = head.edit(|name, value| {
-        match name {
-            b"destination" if writes_there && addresses.escapes(head.target(), value) => {
-                FieldEdit::Remove
-            }
-            b"destination" => addresses
-                .change(value)
-                .map_or(FieldEdit::Keep, FieldEdit::Replace),
-            b"if" => FieldEdit::Replace(addresses.change_tags(value)),
-            _ => FieldEdit::Keep,
+    let edited = head.edit(|name, value| match name {
+        b"destination" if writes_there && addresses.escapes(head.target(), value) => {
+            FieldEdit::Remove
         }
+        b"destination" => addresses
+            .change(value)
+            .map_or(FieldEdit::Keep, FieldEdit::Replace),
+        b"if" => FieldEdit::Replace(addresses.change_tags(value)),
+        _ => FieldEdit::Keep,
     });
     if addresses.has_skipped {
         return Err(RuleError);

@@ -89,7 +89,7 @@ impl CompiledSites {
             https_port: https_port(config),
             shard_path_guard: path_guard::of_shards(config, shards, groups),
             identity_headers: SharedIdentityHeaders::new(
-                &config.site_defaults,
+                config,
                 groups.all.certificate_headers.clone(),
             ),
         };
@@ -308,6 +308,10 @@ fn site_of(
         .iter()
         .any(|route| route.responses.compression.is_some());
     let identifies = !identity_headers.names().is_empty();
+    let closes = site
+        .routes
+        .iter()
+        .any(|route| identity_headers.tested_by(route).is_some());
     let edits = identifies || routes.iter().any(Route::changes_messages);
     Site {
         config: Arc::clone(site),
@@ -318,7 +322,7 @@ fn site_of(
             RequestChanges::of_fields(FieldChanges::new(identity_headers.names(), Vec::new()))
         }),
         identity_headers,
-        has_access_rules: identifies || authenticates || restricts || has_cors,
+        has_access_rules: closes || identifies || authenticates || restricts || has_cors,
         log: match (&site.access_log, routes.last()) {
             (Some(SiteAccessLog::Off), _) => SiteLog::Off,
             (Some(SiteAccessLog::File(_)), Some(rest)) => SiteLog::Own(rest.account.serial),
@@ -335,7 +339,7 @@ fn site_of(
 
 /// Compiles the routes in the configuration of a site, and their conditions.
 ///
-/// A stored configuration may have a route that tests an identity header. Skipping it could open
+/// A stored configuration may have a route that tests a hidden header. Skipping it could open
 /// what it protects, so it rejects all requests that it might match.
 fn configured_routes(
     site: &SiteConfig,

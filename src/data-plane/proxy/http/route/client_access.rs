@@ -70,7 +70,9 @@ pub(crate) fn check_request<D: Driver>(
     check_rules(parts, &admitted, route, |rate| {
         // With ext_authz, the service may have changed a header that is not listed.
         rate.follows_login(request.filter())
-            || rate.header().is_some_and(|name| !admitted.values(name).eq(request.values(name)))
+            || rate
+                .header()
+                .is_some_and(|name| !admitted.values(name).eq(request.values(name)))
     })
 }
 

@@ -178,10 +178,13 @@ fn identities() -> Vec<Feature> {
                 "seen-client-cert",
                 "seen-x-forwarded-for",
             ]),
-        Feature::new("forwarding header in a condition").set(
-            OwnRoute,
-            "header = { name = 'forwarded', present = true }\nreturn.status = 403",
-        ),
+        Feature::new("forwarding header in a condition")
+            .topic("proxies")
+            .set(Listener, "trusted_proxies = '10.9.0.0/16'")
+            .set(
+                OwnRoute,
+                "header = { name = 'forwarded', present = true }\nreturn.status = 403",
+            ),
         Feature::new("user of a login in keys")
             .topic("login")
             .topic("selection")
@@ -439,6 +442,7 @@ fn listeners() -> Vec<Feature> {
             http3.connection_window = '64KiB'",
         ),
         Feature::new("proxies in front")
+            .topic("proxies")
             .set(
                 Listener,
                 "forwarded = 'forwarded'\nclient_address_header = 'forwarded'",
