@@ -30,6 +30,12 @@ pub(crate) struct HeadCopy {
     pub(crate) credentials: Option<Vec<u8>>,
 }
 
+impl HeadCopy {
+    pub(super) fn held_bytes(&self) -> usize {
+        self.visible.capacity() + self.credentials.as_ref().map_or(0, Vec::capacity)
+    }
+}
+
 impl RequestFacts {
     /// Returns what the authentication has found out about a client that may pass.
     pub(crate) fn grant(&self) -> Option<&Arc<AuthGrant>> {

@@ -752,7 +752,8 @@ impl Exchange {
             .info
             .facts
             .as_ref()
-            .map_or(0, |facts| facts.head.capacity());
+            .and_then(|facts| facts.head.as_ref())
+            .map_or(0, HeadCopy::held_bytes);
         let bodies = self.request.held_bytes() + self.response.held_bytes();
         size_of::<Exchange>() + self.info.original.held_bytes() + facts + queued + bodies
     }
