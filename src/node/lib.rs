@@ -74,7 +74,10 @@ pub type OnReady = Box<dyn FnOnce(ReadyNode)>;
 /// settings.
 #[must_use]
 pub fn check(file: &Path, print: bool) -> Exit {
-    let read = config_file::read(file);
+    let read = config_file::read(file).and_then(|(split, config)| {
+        config_file::reject_closed_routes(&config)?;
+        Ok((split, config))
+    });
     if let Err(errors) = &read
         && errors.are_unknown_names()
         && config_file::is_part(file)

@@ -302,6 +302,12 @@ fn stored_route_that_tests_a_header_of_its_login_is_closed_and_a_new_one_is_reje
     assert!(needs_attention());
 
     let ctl = proxy.ctl();
+    let file = proxy.directory().join("weir.toml").display().to_string();
+    let check = ctl.weir(&["check", "-c", &file]);
+    assert!(
+        check.err.contains("tests x-user") && !check.err.contains(": valid"),
+        "{check:?}"
+    );
     let error = ctl.refused("route add shop new header.name=x-user header.value=a group=app");
     assert!(error.contains("[[shard]]"), "{error}");
     ctl.run("site set shop priority=high");

@@ -59,17 +59,26 @@ pub fn version_of(path: &Path) -> FileVersion {
 /// Same as [`read`], but returns the text of the files instead of their objects.
 ///
 /// # Errors
-/// As for [`read`], and for closed routes, with which a node that has a store would still start.
+/// As for [`read`], and for closed routes.
 pub fn load(path: &Path) -> Result<(Source, Config), ConfigErrors> {
     let source = OpenedFiles::default().source(path)?;
     let config = weir_config::load_source(&source)?;
+    reject_closed_routes(&config)?;
+    Ok((source, config))
+}
+
+/// Checks that no route is closed. A node that has a store would still start with one.
+///
+/// # Errors
+/// The closed routes and shard rules.
+pub fn reject_closed_routes(config: &Config) -> Result<(), ConfigErrors> {
     let (errors, warnings): (Vec<_>, Vec<_>) = config
         .warnings
         .iter()
         .cloned()
         .partition(|warning| matches!(warning.kind, ProblemKind::ClosedRoute { .. }));
     if errors.is_empty() {
-        Ok((source, config))
+        Ok(())
     } else {
         Err(ConfigErrors {
             errors,
