@@ -142,8 +142,8 @@ section! {
     /// Timeouts of requests to this site.
     #[derive(Copy)]
     pub struct SiteTimeouts (inline) {
-        /// Longest pause while a request body is received, or while the client does not read the
-        /// response.
+        /// Longest pause while a request body is received, also if the backend causes it, or while
+        /// the client does not read the response.
         body: Timeout = (60 * SECOND).into();
         /// Longest silence in both directions, if the connections of the site are relayed: on a tcp
         /// listener, or with tls = "passthrough". Default: that of the tcp listener, or "1h".

@@ -141,7 +141,7 @@ fn credentials_are_not_rebalanced() {
         "query = 'access_token'",
     ] {
         let table = table_by(source, "");
-        let rule = table.shards.iter().next().unwrap();
+        let rule = table.shards.first().unwrap();
         assert!(LoadModel::hash_of(rule).is_err(), "{source}");
     }
 }
