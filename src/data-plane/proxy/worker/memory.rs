@@ -51,6 +51,8 @@ fn check<D: Driver>(plane: &mut DataPlane<D>) {
     }
     let buffers = plane.parts.conns.driver.buffers();
     buffers.renew_allowance(level.map(MemoryLevel::allowance));
+    let store = &mut plane.parts.conns.store;
+    store.set_free_memory(level.map(MemoryLevel::free_per_worker));
     for (key, input) in carrier::take_postponed(&mut plane.parts.conns) {
         let step = carrier::received(&mut plane.parts.conns, key, &input);
         plane.parts.carrier_step(key, step);

@@ -71,11 +71,17 @@ impl MemoryLevel {
         self.free() <= self.reserve() / 3
     }
 
+    /// Returns a worker's share of the free bytes.
+    #[must_use]
+    pub fn free_per_worker(self) -> u64 {
+        self.free() / self.workers
+    }
+
     /// Returns how many bytes a worker may take before it measures again. All workers together get
     /// a quarter of what is free, because the bytes of a request may be kept in several forms.
     #[must_use]
     pub fn allowance(self) -> u64 {
-        (self.free() / 4 / self.workers).max(ALLOWANCE_MIN)
+        (self.free_per_worker() / 4).max(ALLOWANCE_MIN)
     }
 
     /// Returns those of a worker's `holders` that it must abort, in order.

@@ -324,13 +324,9 @@ impl BodyBuffer {
         }
     }
 
-    /// Returns the bytes that it has in memory.
+    /// Returns the bytes of memory that releasing it frees. Its jobs keep their blocks.
     pub(crate) fn held_bytes(&self) -> usize {
-        let in_jobs = self
-            .file
-            .as_ref()
-            .map_or(0, |file| file.reading + file.writing);
-        self.loaded.held_bytes() + self.tail.held_bytes() + in_jobs as usize
+        self.loaded.held_bytes() + self.tail.held_bytes()
     }
 }
 

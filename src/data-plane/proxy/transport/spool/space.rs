@@ -101,6 +101,8 @@ pub(crate) struct BufferStore {
     results: Receiver<FileJob>,
     /// Number of bytes in the jobs that have not come back.
     pending_bytes: u64,
+    /// The worker's share of the free memory of the node, in bytes.
+    free_memory: u64,
     /// True while the node is overloaded, so that bodies get no further memory.
     pub(crate) is_overloaded: bool,
     /// The reason for the next warning.
@@ -125,6 +127,7 @@ impl BufferStore {
             },
             results,
             pending_bytes: 0,
+            free_memory: u64::MAX,
             is_overloaded: false,
             trouble: None,
         }
@@ -138,8 +141,15 @@ impl BufferStore {
     /// Reports whether `client` may write to a file that grows by `growth` bytes.
     pub(crate) fn may_write(&self, client: ClientMark, growth: u64) -> bool {
         // If the disk hangs, its jobs outlive their bodies, whose limits no longer cover them.
-        let is_moving = self.pending_bytes < self.space.memory.max.max(PENDING_BYTES_MIN);
+        let pending_max = self.space.memory.max.max(PENDING_BYTES_MIN);
+        let is_moving = self.pending_bytes < pending_max.min(self.free_memory);
         is_moving && (growth == 0 || self.space.files.permits(client, growth))
+    }
+
+    /// Keeps the bytes on their way to the disk below the worker's share of the free memory, if
+    /// that is limited. Aborting their requests would not free them.
+    pub(crate) fn set_free_memory(&mut self, bytes: Option<u64>) {
+        self.free_memory = bytes.unwrap_or(u64::MAX);
     }
 
     /// Records that the memory of a body has changed.
@@ -289,5 +299,15 @@ mod tests {
         assert!(budget.permits(other, 100));
         (0..30).for_each(|_| budget.resize(greedy, 70, 0, &gauge));
         assert!(budget.permits(greedy, 400) && !budget.permits(greedy, 401));
+    }
+
+    #[test]
+    fn writes_that_wait_for_the_disk_stay_below_the_free_memory() {
+        let space = BufferSpace::new(&BufferConfig::default(), mpsc::channel().0);
+        let mut store = BufferStore::new(Arc::new(space), Arc::default(), Waker::noop().clone());
+        store.pending_bytes = 2 << 20;
+        assert!(store.may_write(ClientMark::from(1), 1));
+        store.set_free_memory(Some(1 << 20));
+        assert!(!store.may_write(ClientMark::from(1), 1));
     }
 }
