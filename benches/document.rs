@@ -13,7 +13,7 @@ use weir_document::{ObjectPath, Operation, Split, split, validate, validate_chan
 use weir_planner::compile::plan;
 use weir_planner::discovered::Resolved;
 use weir_planner::registry::Registry;
-use weir_runtime::memory;
+use weir_runtime::process::memory;
 
 /// Memory limit for a table of 10,000 backends (maglev) and 100,000 rules, with its long-lived
 /// state.

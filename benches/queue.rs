@@ -5,7 +5,7 @@
 use std::task::Waker;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use weir_balance::backends::claim::Claim;
+use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{
     Calls, FreedCapacity, Ticket, TicketRequest, WaitQueue, Waiter,
 };

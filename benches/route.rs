@@ -11,7 +11,6 @@ use std::time::Duration;
 use criterion::{Criterion, criterion_group, criterion_main};
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
-use weir_balance::backends::claim::Fairness;
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::outlier::Outlier;
@@ -19,6 +18,7 @@ use weir_balance::backends::policy::{
     AttemptedBackends, PickRequest, PickState, Policy, PolicySettings, pick,
 };
 use weir_balance::backends::queue::WaitQueue;
+use weir_balance::backends::queue::claim::Fairness;
 use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::backends::trust::Norms;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};

@@ -16,7 +16,8 @@ use weir_control::process::signals::ControlSignal;
 use weir_control::startup::bootstrap::{self, InitialConfig};
 use weir_control::startup::setup::ReadyNode;
 use weir_document::Split;
-use weir_runtime::cpus::{self, Topology};
+use weir_runtime::cpu::cpus;
+use weir_runtime::cpu::cpus::Topology;
 use weir_runtime::driver::IoKind;
 use weir_store::SharedMemoryStore;
 

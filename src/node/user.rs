@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use weir_config::{Config, LogDestination, SiteAccessLog};
 use weir_control::certificates::CertificateReader;
 use weir_host::admin_paths;
-use weir_runtime::user::{self, BindPrivilege, Permission, UserAccount};
+use weir_runtime::process::user;
+use weir_runtime::process::user::{BindPrivilege, Permission, UserAccount};
 
 /// The directories that the systemd unit creates for weir.
 const OWN_DIRECTORIES: [&str; 3] = [admin_paths::SYSTEM, "/var/lib/weir", "/var/log/weir"];

@@ -54,7 +54,6 @@ const NEVER: [(&[&str], &[&str], &str); 2] = [
             "sim",
             "telemetry",
             "tls",
-            "tracker",
             "trial",
         ],
         &[
@@ -189,7 +188,7 @@ const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
 const FIELDS_MAX: usize = 15;
 
 /// The modules of the control side, and the workers.
-const SMALL_TYPE_MODULES: [&str; 11] = [
+const SMALL_TYPE_MODULES: [&str; 10] = [
     "proxy",
     "host",
     "access_log",
@@ -200,7 +199,6 @@ const SMALL_TYPE_MODULES: [&str; 11] = [
     "document",
     "health",
     "store",
-    "tracker",
 ];
 
 /// Files outside `src/foundation/runtime` that may use `unsafe`.

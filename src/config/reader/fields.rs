@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use super::declare::{Field, Key, Lookup, Names, Shape, Shown, wrong_type};
 use super::form::ValueForm;

@@ -14,7 +14,7 @@ use weir_telemetry::stats::LogStats;
 use super::datagrams::Datagrams;
 pub use super::datagrams::{DatagramReceiver, Syslog};
 use crate::outage_log::OutageLog;
-use weir_runtime::files::open_log;
+use weir_runtime::fs::files::open_log;
 
 /// Destination of the access log.
 #[derive(Clone, Debug)]

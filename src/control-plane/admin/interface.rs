@@ -22,7 +22,7 @@ use weir_config::{Admin, Config, MetricsDetail};
 use weir_control::interfaces::admin_interface::{AdminInterface, AdminSockets, ControlState};
 use weir_control::interfaces::private_socket;
 use weir_host::admin_paths;
-use weir_runtime::user::UserAccount;
+use weir_runtime::process::user::UserAccount;
 use weir_telemetry::exposition::BackendDetail;
 
 use super::access::Access;

@@ -22,7 +22,7 @@ use hyper::body::{Body as HttpBody, Frame};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
-use weir_runtime::priority;
+use weir_runtime::cpu::priority;
 
 use super::{ClientAddress, answer, plain};
 

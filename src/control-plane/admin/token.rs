@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use weir_config::Secret;
 use weir_config::token_mistake;
-use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
-use weir_runtime::user::Permission;
+use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
+use weir_runtime::process::user::Permission;
 
 /// The token of an address.
 #[derive(PartialEq)]

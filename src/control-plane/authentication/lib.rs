@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use weir_balance::admission::authentication::AuthResult;
 use weir_config::Authentication;
 use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
-use weir_runtime::priority::lower_priority;
+use weir_runtime::cpu::priority::lower_priority;
 
 use self::passwords::{HASHES_MAX, PasswordQueues};
 pub use self::services::LookUp;

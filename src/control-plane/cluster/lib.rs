@@ -11,45 +11,43 @@
 //! Each node reports to every other node. With up to [`NODES_MAX`] nodes that is one hop and one
 //! datagram a second to each, without a gossip delay. Nothing here goes through the store.
 
-mod auto_limit_message;
 mod crypto;
 mod external_results;
 pub mod facts;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod key;
-mod key_message;
 mod lag;
-mod measurement;
 mod member;
 mod membership;
+mod messages;
 mod peers;
 pub mod quota;
-mod rate_message;
 mod receive_window;
 pub mod shared_checks;
 mod state;
 mod swim;
 #[cfg(test)]
 mod tests;
-mod traffic_message;
 mod version;
 mod wire;
 
-pub use auto_limit_message::{AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport};
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
 pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
 pub use facts::FACT_BYTES_MAX;
 pub use key::key_of;
-pub use key_message::{GroupKeyReport, ShardKeyMessage};
 pub use lag::{Behind, RevisionLag};
-pub use measurement::{Measurement, NodeStats, ReportedStats, SharedBackendStats};
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};
+pub use messages::auto_limit_message::{
+    AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport,
+};
+pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
+pub use messages::measurement::{Measurement, NodeStats, ReportedStats, SharedBackendStats};
+pub use messages::rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
+pub use messages::traffic_message::{Durations, TrafficMessage};
 pub use peers::{Peer, PeerStatus};
-pub use rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
 pub use state::{NodeLoad, NodePhase, NodeState};
-pub use traffic_message::{Durations, TrafficMessage};
 pub use version::{DATAGRAM_FORMATS, Formats, NodeVersion, STORE_FORMATS, UPGRADE_FORMATS};
 pub use weir_base::Moment;
 pub use wire::{MalformedValue, WireReader};

@@ -15,21 +15,21 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng as _;
 use weir_base::counted_request::CountedRequest;
 
-use super::auto_limit_message::AutoLimitMessage;
 use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
 use super::external_results::ExternalResult;
 use super::facts::{Fact, FactMessage, FactTable, PresentNode, Topic};
-use super::measurement::Measurement;
 use super::member::NodeIdentity;
 use super::peers::{Peer, Peers};
 use super::quota::QuotaMessage;
-use super::rate_message;
 use super::shared_checks::FindingsMessage;
 use super::state::{NodePhase, NodeState};
 use super::swim::Swim;
 use super::version::{DATAGRAM_FORMATS, NodeVersion};
 use super::wire::{MalformedValue, WireReader, put_member};
 use super::{DATAGRAM_BYTES_MAX, DatagramRejection, Moment, NODES_MAX};
+use crate::messages::auto_limit_message::AutoLimitMessage;
+use crate::messages::measurement::Measurement;
+use crate::messages::rate_message;
 
 /// Shortest and longest interval between two reports of the same state.
 const TELL_FIRST: Duration = Duration::from_millis(50);

@@ -15,7 +15,8 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, parts_of};
-use super::{handover, kept_entries, map_entries, secrets, unnamed};
+use super::{secrets, unnamed};
+use crate::shards::{handover, kept_entries, map_entries};
 
 /// A change to one object, or to all objects of a merged file.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::date::time_text;
 use weir_base::drain::DrainEnd;
+use weir_base::time::date::time_text;
 
 use super::difference::changed_keys;
 use super::{Document, Entry, HEALTH_KEY, ObjectPath, Section};

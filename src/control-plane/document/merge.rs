@@ -13,10 +13,8 @@ use std::sync::Arc;
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
 use super::difference::changed_keys;
 use super::renames::{PREVIOUS_NAMES_KEY, Renames};
-use super::{
-    DRAIN_KEYS, Document, Entry, Family, HEALTH_KEY, ObjectPath, Section, Split, kept_entries,
-    unnamed,
-};
+use super::{DRAIN_KEYS, Document, Entry, Family, HEALTH_KEY, ObjectPath, Section, Split, unnamed};
+use crate::shards::kept_entries;
 
 /// The states of backends, by path. A state consists of the keys in [`STATE_KEYS`]. That of a shard
 /// rule has the keys that commands and rebalancing have moved.

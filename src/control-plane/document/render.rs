@@ -5,8 +5,8 @@ use std::path::Path;
 use weir_config::{HIDDEN, SITE_DEFAULTS, Shown, ShownKey, complete_paths, sections_to_toml};
 
 use super::path::{Family, ObjectPath};
-use super::shared_map::{MAP_KEY, with_fingerprint};
 use super::{Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, parts_of};
+use crate::shards::shared_map::{MAP_KEY, with_fingerprint};
 
 /// Returns the document as a file, with the sections of the process.
 #[must_use]

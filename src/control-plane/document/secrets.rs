@@ -17,7 +17,8 @@ use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use serde_json::Value;
 use weir_config::{HIDDEN, credential, is_secret};
 
-use super::{Document, Entry, ObjectPath, Section, stored_maps};
+use super::{Document, Entry, ObjectPath, Section};
+use crate::shards::stored_maps;
 
 /// Prefix of a sealed secret, followed by base64 of nonce and ciphertext.
 const SEALED: &str = "sealed:1:";

@@ -14,8 +14,8 @@ use weir_planner::compile::RefusedBackend;
 
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
-use super::shared_map::SharedMap;
 use super::{DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section};
+use crate::shards::shared_map::SharedMap;
 
 /// Maximum number of changed objects that are validated without the rest of the document. With
 /// more, validating everything may be as fast.

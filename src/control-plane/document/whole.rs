@@ -7,7 +7,8 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::secrets::hidden;
-use super::{Document, Entry, Family, ObjectPath, moved_keys, parts_of};
+use super::{Document, Entry, Family, ObjectPath, parts_of};
+use crate::shards::moved_keys;
 
 /// An object with its name and its parts.
 #[derive(Clone, Copy)]

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use weir_base::sliding_counter::SlidingCounter;
+use weir_base::time::sliding_counter::SlidingCounter;
 
 use super::Moment;
 use super::ejection::{Ejection, EjectionTimes};

@@ -6,6 +6,7 @@
 //! [`status`] combines their opinions and keeps the history of changes and their reasons.
 //! [`load_report`] is what a backend reports about its load, in whichever format;
 //! [`load_probe_schedule`] decides when it is asked. [`signature`] authenticates heartbeats.
+//! [`tracker`] runs these state machines for all backends and groups of the current table.
 
 pub mod agent;
 pub mod circuit;
@@ -26,6 +27,7 @@ pub mod ramp;
 mod replay_window;
 pub mod signature;
 pub mod status;
+pub mod tracker;
 
 pub use weir_base::Moment;
 

@@ -14,7 +14,8 @@ use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 use socket2::{Domain, SockAddr, Socket, Type};
 use weir_config::Admin;
-use weir_runtime::user::{self, Permission};
+use weir_runtime::process::user;
+use weir_runtime::process::user::Permission;
 
 /// Directory for sockets and tokens when weir runs as a system service or as root.
 pub const SYSTEM: &str = "/run/weir";

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, Source};
 use weir_document::{Document, FileVersion, Split, split_source};
-use weir_runtime::files::{READ_WITHIN, read_text, within};
-use weir_runtime::user::Permission;
+use weir_runtime::fs::files::{READ_WITHIN, read_text, within};
+use weir_runtime::process::user::Permission;
 
 /// Maximum size of a configuration file.
 pub const CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;

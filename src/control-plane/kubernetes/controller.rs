@@ -17,8 +17,8 @@ use weir_control::changes::request::{ChangeConditions, ChangeError};
 use weir_control::handle::Handle;
 use weir_document::{ObjectPath, Operation};
 use weir_runtime::clock::unix_time;
-use weir_runtime::files::{read_text, replace_secret};
-use weir_runtime::yield_cpu::yielding;
+use weir_runtime::cpu::yield_cpu::yielding;
+use weir_runtime::fs::files::{read_text, replace_secret};
 
 use crate::api::ApiServer;
 use crate::api::events::{self, REPEAT_EVERY, WarningEvent};

@@ -18,7 +18,7 @@ use redb::{
 };
 use rustix::fs::OFlags;
 use weir_cluster::Formats;
-use weir_runtime::files::open_own;
+use weir_runtime::fs::files::open_own;
 
 use super::{Content, Revision, Store, StoreError, StoreFuture, Write};
 

@@ -35,7 +35,7 @@ use weir_runtime::driver::{Driver, IoKind};
 use weir_runtime::epoll::EpollDriver;
 use weir_runtime::executor;
 use weir_runtime::kick::Kick;
-use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::process::resource_usage::ResourceSampler;
 use weir_runtime::ring::RingDriver;
 use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::stats::WorkerStats;

@@ -4,7 +4,7 @@
 //! grants to handshakes.
 
 use bytes::BytesMut;
-use weir_balance::admission::fair_queue::FairQueue;
+use weir_balance::admission::shared_capacity::SharedCapacity;
 use weir_base::datagram::DatagramPath;
 
 /// Maximum number of datagrams in each of the two queues, 3 MB in all.
@@ -12,8 +12,8 @@ const DATAGRAMS_MAX: usize = 1024;
 
 pub(crate) struct HandshakeBacklog {
     /// Datagrams to an id of ours. These answer a Retry, and do not wait behind a flood of others.
-    answers: FairQueue<(DatagramPath, BytesMut)>,
-    others: FairQueue<(DatagramPath, BytesMut)>,
+    answers: SharedCapacity<(DatagramPath, BytesMut)>,
+    others: SharedCapacity<(DatagramPath, BytesMut)>,
     /// The queues take turns, because any client that has seen an id of ours can fill `answers`.
     is_turn_of_answers: bool,
 }
@@ -21,8 +21,8 @@ pub(crate) struct HandshakeBacklog {
 impl HandshakeBacklog {
     pub(crate) fn new() -> HandshakeBacklog {
         HandshakeBacklog {
-            answers: FairQueue::new(DATAGRAMS_MAX),
-            others: FairQueue::new(DATAGRAMS_MAX),
+            answers: SharedCapacity::new(DATAGRAMS_MAX),
+            others: SharedCapacity::new(DATAGRAMS_MAX),
             is_turn_of_answers: false,
         }
     }

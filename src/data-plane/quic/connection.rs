@@ -11,7 +11,7 @@ use quinn_proto::{
     RecvStream, Side, StreamEvent, StreamId, Transmit,
 };
 use weir_balance::admission::client_limits::ClientPermit;
-use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
+use weir_balance::admission::shared_capacity::{QueueTicket, SharedCapacity};
 use weir_base::slab::Key;
 use weir_config::ListenerConfig;
 use weir_http::h2::{AbuseCounts, Room, WindowPool};
@@ -54,7 +54,7 @@ pub(crate) struct EndpointContext {
     pub(crate) room: Room,
     pub(crate) windows: WindowPool,
     pub(crate) stats: Arc<WorkerStats>,
-    pub(crate) unfinished: FairQueue<UnfinishedHandshake>,
+    pub(crate) unfinished: SharedCapacity<UnfinishedHandshake>,
 }
 
 /// An estimate of the memory of a connection without requests, in bytes.

@@ -10,7 +10,7 @@ use quinn_proto::{
     DatagramEvent, EcnCodepoint, Endpoint, EndpointEvent, Incoming, ServerConfig, Transmit,
 };
 use weir_balance::admission::client_limits::ClientPermit;
-use weir_balance::admission::fair_queue::FairQueue;
+use weir_balance::admission::shared_capacity::SharedCapacity;
 use weir_balance::table::Listener;
 use weir_base::connection_id::{SOCKETS_MAX, SocketIdentity, destination_id};
 use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
@@ -98,7 +98,7 @@ impl QuicEndpoint {
                 room: Room::default(),
                 windows,
                 stats,
-                unfinished: FairQueue::new(UNFINISHED_MAX),
+                unfinished: SharedCapacity::new(UNFINISHED_MAX),
             },
             connections: Slab::default(),
             by_handle: Vec::new(),

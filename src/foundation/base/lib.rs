@@ -3,12 +3,10 @@
 
 pub mod address;
 pub mod auto_limit;
-pub mod closing_window;
 pub mod cold;
 pub mod connection_id;
 pub mod counted_request;
 pub mod datagram;
-pub mod date;
 pub mod decision;
 pub mod drain;
 pub mod epoch;
@@ -20,9 +18,7 @@ pub mod key_load;
 pub mod limits;
 pub mod log_template;
 pub mod slab;
-pub mod sliding_counter;
-pub mod ticks;
-pub mod timer_wheel;
+pub mod time;
 pub mod tls_suite;
 pub mod trace;
 

@@ -20,7 +20,7 @@ use rustix::net::{
 use rustix::pipe::{PipeFlags, SpliceFlags};
 use weir_base::address::{UNIX_CLIENT, UnixPath};
 
-use super::links;
+use crate::fs::links;
 
 /// Starts a connection, from the local address `source` if one is given. The connection is usable
 /// at once: data to send or receive waits in the kernel until the handshake is done, and these

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use weir_cli::stderr;
 use weir_control::startup::setup::ReadyNode;
 use weir_runtime::clock::unix_time;
-use weir_runtime::files::replace_secret;
+use weir_runtime::fs::files::replace_secret;
 use weir_tls::self_signed_until;
 
 use super::backends::{self, DemoBackend};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::encode::{write_checked_field, write_number};
 use super::fields::number;
+use crate::h1::encode::{write_checked_field, write_number};
 
 /// The result of a call that weir answers itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,51 +9,43 @@
 //! writes the head for the other side (`write_request`, `write_response`) or a response of our own
 //! (`write_local_reply`).
 
-mod body;
-mod chunk;
 mod connection;
-mod encode;
 mod fields;
 mod forwarded;
-mod framing;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod grpc;
+mod h1;
 pub mod h2;
 pub mod h3;
 mod head;
 mod host;
-mod legacy;
 mod local_reply;
 mod masked;
 mod message_stream;
-mod passthrough;
 pub mod proxy_protocol;
 mod refusal;
-mod request;
-mod response;
 mod target;
-mod trailers;
 mod unreadable;
 pub mod websocket;
 
-pub use body::{Body, BodyFraming, BodyLimits, with_length};
-pub use chunk::write_chunk;
-pub use encode::{
+pub use forwarded::{forwarded_client, forwarded_over_https};
+pub use h1::body::{Body, BodyFraming, BodyLimits, with_length};
+pub use h1::chunk::write_chunk;
+pub use h1::encode::{
     Forwarding, OwnField, RequestEdits, ResponseEdits, TraceEdit, write_request, write_response,
 };
-pub use forwarded::{forwarded_client, forwarded_over_https};
-pub use framing::Framing;
+pub use h1::framing::Framing;
+pub use h1::legacy::{LegacyHead, rewrite_response};
+pub use h1::request::{RequestHead, parse_request};
+pub use h1::response::{Delivery, ResponseHead, parse_response};
 pub use head::{
     FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, lower_version,
 };
-pub use legacy::{LegacyHead, rewrite_response};
 pub use local_reply::{LocalReply, reason_phrase, write_local_reply};
 pub use masked::{MaskedHead, masked_target};
 pub use message_stream::MessageStream;
 pub use refusal::{Refusal, RefusalReason};
-pub use request::{RequestHead, parse_request};
-pub use response::{Delivery, ResponseHead, parse_response};
 pub use unreadable::UnreadableRequest;
 
 #[cfg(test)]

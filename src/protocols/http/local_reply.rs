@@ -3,11 +3,11 @@
 //! They state the problem in one line and reveal nothing internal. Errors are marked `no-store`,
 //! because some of them (404, 405, 414, 501) may otherwise be cached for long.
 
-use super::encode::{
-    OwnField, write_checked_field, write_field, write_number, write_own, write_status_line,
-};
 use super::grpc::GrpcStatus;
 use super::head::Version;
+use crate::h1::encode::{
+    OwnField, write_checked_field, write_field, write_number, write_own, write_status_line,
+};
 
 /// Supported methods, for the Allow field of a 405 and of a response to OPTIONS (RFC 9110 10.2.1).
 const ALLOW: &[u8] = b"GET, HEAD, POST, PUT, DELETE, OPTIONS, PATCH";

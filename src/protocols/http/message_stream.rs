@@ -1,7 +1,7 @@
 //! Finds the messages in a response that can last for days, so that a proxy can end it between two
 //! of them: the events of `text/event-stream`, and the messages of gRPC.
 
-use super::response::ResponseHead;
+use crate::h1::response::ResponseHead;
 
 /// The position in the content of a response that consists of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

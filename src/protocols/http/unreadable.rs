@@ -1,7 +1,7 @@
 //! What the log shows of a request whose head is invalid or incomplete.
 
 use super::fields::trim;
-use super::request::METHOD_BYTES_MAX;
+use crate::h1::request::METHOD_BYTES_MAX;
 
 /// The parts of a head, as far as they can be recognised; empty where they cannot. Nothing but the
 /// log may rely on them.

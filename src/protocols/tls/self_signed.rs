@@ -10,7 +10,7 @@ use rcgen::{
 };
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
-use weir_base::date::date_of;
+use weir_base::time::date::date_of;
 use weir_config::{Config, SiteConfig};
 
 use crate::server::provider;

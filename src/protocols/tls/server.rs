@@ -15,7 +15,7 @@ use rustls::{
     version,
 };
 use sha2::{Digest as _, Sha256};
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 use weir_config::{ClientAuth, ClientAuthMode, ListenerTls, TlsVersion};
 
 use crate::acme::CHALLENGE_PROTOCOL;

@@ -18,7 +18,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::{
     BackendIndex, BackendSlot, GroupIndex, GroupSlot, ListenerSlot, ShardIndex, WorkerId,
 };
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 use weir_config::ObjectList;
 use weir_config::{
     Authentication, GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Priority, Retry,

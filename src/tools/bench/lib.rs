@@ -31,8 +31,8 @@ use weir_host::listen;
 use weir_link::ListenSocket;
 use weir_planner::compile::OpenListener;
 use weir_runtime::kick::Kick;
-use weir_runtime::limits::raise_descriptors;
 use weir_runtime::probe;
+use weir_runtime::process::limits::raise_descriptors;
 use weir_runtime::ring::RingDriver;
 
 use crate::load::Loader;

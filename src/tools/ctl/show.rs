@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_state::{
     ApiProblem, Backend, Backends, Certificate, Certificates, Change, Explanation, FieldError,
     Handover, ListedObjects, ObjectResponse, Plan, RebalanceProposal, Reload, ShardTop, Status,

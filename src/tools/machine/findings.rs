@@ -4,8 +4,8 @@ use std::path::Path;
 
 use weir_cli::CheckMachine;
 use weir_config::Overload;
-use weir_runtime::limits::{descriptors_needed, memlock_needed};
 use weir_runtime::probe::{MissingFeature, version};
+use weir_runtime::process::limits::{descriptors_needed, memlock_needed};
 
 use super::host_files::HostFiles;
 use super::{hardware, settings};

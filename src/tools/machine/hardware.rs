@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use weir_runtime::cpus::parse_list;
+use weir_runtime::cpu::cpus::parse_list;
 
 use super::findings::{Level, MachineFinding};
 use super::host_files::HostFiles;

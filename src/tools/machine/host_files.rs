@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use weir_runtime::cpus::parse_list;
+use weir_runtime::cpu::cpus::parse_list;
 
 /// The files in /proc and /sys, below a root directory that tests replace.
 pub(super) struct HostFiles {

@@ -15,10 +15,10 @@ use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::{BreakerConfig, Config};
 use weir_health::Moment;
 use weir_health::status::OperatorState;
+use weir_health::tracker::HealthTracker;
+use weir_health::tracker::auto_limit::AutoLimits;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
-use weir_tracker::HealthTracker;
-use weir_tracker::auto_limit::AutoLimits;
 
 use super::rivals::Rival;
 use super::scenario::{Chooser, Entrant, LoadView};

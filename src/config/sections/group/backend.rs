@@ -5,8 +5,8 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::date::{time_of, time_text};
 use weir_base::drain::{DrainEnd, DrainTerms};
+use weir_base::time::date::{time_of, time_text};
 
 use crate::reader::address::{self, BackendAddress, HostAddress};
 use crate::reader::declare::{Field, Lookup, Names, Section as _, Shape, Shown, Table};

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use super::listener::{HEAD_BYTES, TcpKeepalive};
 use super::node::buffer::BufferLimit;

@@ -1,6 +1,6 @@
 //! `[group.retry]`: which failures lead to a retry. The key `retries` belongs to the group itself.
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use crate::reader::macros::{section, texts};
 use crate::reader::problem::Reader;

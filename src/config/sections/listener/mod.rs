@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::address::Address;
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use super::rate_limit::RateLimit;
 use super::site::route::exact_path;

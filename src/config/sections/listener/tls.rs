@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use super::{ListenerConfig, Protocol};
 use crate::reader::fields::SECOND;

@@ -20,7 +20,7 @@ pub(crate) mod tls;
 
 use std::sync::Arc;
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use super::group::queue::Priority;
 use super::listener::{ListenerConfig, Protocol};

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 
 use super::authentication::{self, Authentication};
 use super::compression::Compression;

@@ -8,8 +8,8 @@ use weir_telemetry::top::{SketchSummary, TopKind, client_name};
 use super::{AttentionList, RankedItem, quoted};
 use crate::ApiContext;
 use crate::recent::{RecentResponses, ResponseCounts, listener_responses};
+use crate::v1::monitoring::top::name_of_client;
 use crate::v1::rate_limits::{limits_of, refused_clients};
-use crate::v1::top::name_of_client;
 
 /// The share of 5xx above which a listener or site needs attention, as in the alert `WeirErrors`.
 const ERROR_PERCENT_MAX: u64 = 2;

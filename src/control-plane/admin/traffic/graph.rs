@@ -12,7 +12,7 @@ use weir_control::changes::request::Snapshot;
 use weir_control::health::HealthHandle;
 use weir_control::tables::metadata::TableMetadata;
 use weir_planner::registry::BackendEntry;
-use weir_runtime::yield_cpu::yielding;
+use weir_runtime::cpu::yield_cpu::yielding;
 use weir_state::{self as state, MapKind};
 
 use crate::status::{BackendFilter, backends};

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use weir_balance::table::{Group, Listener};
 use weir_control::health::{HealthBrief, HealthHandle};
 use weir_planner::registry::BackendEntry;
-use weir_runtime::yield_cpu::yielding;
+use weir_runtime::cpu::yield_cpu::yielding;
 use weir_state::{
     ListenerTraffic, MapKind, Traffic, TrafficHealth, TrafficList, TrafficMap, TrafficSample,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_control::certificates::days_left;
 use weir_runtime::clock::unix_time;
 use weir_state::{Certificate, Certificates};

@@ -9,29 +9,23 @@
 
 mod backends;
 mod certificates;
-mod connections;
 mod explain;
 mod extract;
 mod forecast;
-mod handover;
 pub(crate) mod large_body;
 mod log_level;
-mod map_entries;
-mod monitor;
+mod monitoring;
 mod objects;
 mod pages;
 mod plan;
 pub(crate) mod rate_limits;
 mod reload;
-mod requests;
 mod rpc;
-mod shard_load;
+mod shards;
 mod shortcuts;
 mod store;
 #[cfg(test)]
 mod tests;
-pub(crate) mod top;
-mod traffic;
 mod transaction;
 mod trial;
 mod waiting;

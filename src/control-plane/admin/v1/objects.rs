@@ -12,7 +12,7 @@ use weir_base::epoch::Epoch;
 use weir_control::changes::request::{ChangeError, Snapshot};
 use weir_document::{Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
 use weir_health::status::OperatorState;
-use weir_runtime::yield_cpu::YieldingWriter;
+use weir_runtime::cpu::yield_cpu::YieldingWriter;
 
 use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathParam};
 use super::waiting::Made;

@@ -29,11 +29,11 @@ use weir_state::{
 };
 
 use super::extract::{ChangeParams, JsonObject, removed_by};
-use super::handover::handover_window;
 use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
 use crate::change_log::object_change;
 use crate::problem::{invalid, problem, refused};
+use crate::v1::shards::handover::handover_window;
 
 /// Maximum number of keys that can be requested.
 const KEYS_MAX: u32 = 1 << 20;

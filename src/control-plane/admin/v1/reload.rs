@@ -13,7 +13,7 @@ use weir_config::ConfigErrors;
 use weir_control::certificates::{CertificateReader, directory_warnings};
 use weir_control::startup::named_files;
 use weir_host::config_file;
-use weir_runtime::files::{READ_WITHIN, within};
+use weir_runtime::fs::files::{READ_WITHIN, within};
 use weir_state::{FieldError, Reload};
 
 use super::extract::WAIT_DEFAULT;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use weir_document::{
     AcmeRecords, Document, Family, ObjectPath, Operation, Section, automatic_certificate,
 };
-use weir_runtime::files::{read_text, replace_secret};
+use weir_runtime::fs::files::{read_text, replace_secret};
 
 use super::OrderSettings;
 use super::order::OrderError;

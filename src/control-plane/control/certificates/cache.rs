@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use weir_runtime::watch::ChangedNames;
+use weir_runtime::fs::watch::ChangedNames;
 
 use super::parallel;
 use crate::discovery::files::{self, FileVersion};

@@ -31,7 +31,7 @@ use stored::{StoredCache, check_certificates};
 pub(super) use stored::{StoredCertificate, written_certificates};
 pub use watch::CertificateWatch;
 use weir_config::{CertificateConfig, Config};
-use weir_runtime::watch::ChangedNames;
+use weir_runtime::fs::watch::ChangedNames;
 use weir_tls::{
     Authorities, Certificate, CertificateOrigin, CertificateSource, Challenge, Challenges,
     Revocations, TlsFiles,
@@ -39,8 +39,8 @@ use weir_tls::{
 
 use crate::acme;
 use crate::changes::request::ChangeError;
-use weir_runtime::files::ReportProgress;
-use weir_runtime::user::Permission;
+use weir_runtime::fs::files::ReportProgress;
+use weir_runtime::process::user::Permission;
 
 /// Time limit for reading a certificate.
 const READ_WITHIN: Duration = Duration::from_secs(30);
@@ -405,7 +405,7 @@ impl CertificateReader {
         work: impl FnOnce(&mut Memory, &ReportProgress) -> T + Send + 'static,
     ) -> io::Result<T> {
         let memory = Arc::clone(&self.memory);
-        weir_runtime::files::while_progressing(READ_WITHIN, move |progress| {
+        weir_runtime::fs::files::while_progressing(READ_WITHIN, move |progress| {
             let mut memory = memory.lock().unwrap_or_else(PoisonError::into_inner);
             work(&mut memory, progress)
         })

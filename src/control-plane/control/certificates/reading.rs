@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use weir_runtime::files::{ReportProgress, SECRET_BYTES_MAX};
+use weir_runtime::fs::files::{ReportProgress, SECRET_BYTES_MAX};
 use weir_tls::Certificate;
 
 use super::cache::Paths;
@@ -71,7 +71,7 @@ impl CertificateBatch<'_> {
     }
 
     fn check_mode(&self, key: &Path) {
-        if weir_runtime::files::is_exposed(key)
+        if weir_runtime::fs::files::is_exposed(key)
             && self.exposed.fetch_add(1, Ordering::Relaxed) < EXPOSED_MAX
         {
             let key = key.display();
@@ -88,7 +88,7 @@ impl CertificateBatch<'_> {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let text = weir_runtime::files::read_now(path, SECRET_BYTES_MAX);
+    let text = weir_runtime::fs::files::read_now(path, SECRET_BYTES_MAX);
     text.map(String::into_bytes)
         .map_err(|error| error.to_string())
 }

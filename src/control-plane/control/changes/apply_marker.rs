@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use weir_runtime::files::{SECRET_BYTES_MAX, read_text, write_note};
+use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text, write_note};
 use weir_store::{Content, Revision};
 
 /// Time for which a skipped revision is not tried again.

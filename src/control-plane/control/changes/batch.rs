@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weir_document::{Document, require_effect, require_open_routes, validate_change};
 use weir_runtime::clock::unix_time;
-use weir_runtime::yield_cpu::yield_to_workers;
+use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_telemetry::stats::ControlStats;
 
 use super::ValidConfig;

@@ -6,7 +6,7 @@ use std::io;
 
 use weir_config::Config;
 use weir_document::Document;
-use weir_runtime::yield_cpu::set_backlog;
+use weir_runtime::cpu::yield_cpu::set_backlog;
 use weir_store::{Content, Revision};
 
 use super::batch::ChangeBatch;

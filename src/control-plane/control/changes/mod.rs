@@ -28,7 +28,7 @@ use weir_config::Config;
 use weir_document::{Document, Family, ObjectError, ObjectPath, Section, Split};
 use weir_document::{validate, validate_change, validate_trial};
 use weir_planner::discovered::Resolved;
-use weir_runtime::yield_cpu::yield_to_workers;
+use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use weir_balance::table::Table;
 use weir_base::auto_limit::LimitState;
 use weir_cluster::{AutoLimitMessage, Membership, Moment, NodeIdentity};
-use weir_tracker::auto_limit::{AutoLimits, STEP_EVERY};
+use weir_health::tracker::auto_limit::{AutoLimits, STEP_EVERY};
 
 /// Time after which the cluster task counts as ended, if it has not driven the controllers.
 const CLUSTER_PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use weir_cluster::shared_checks::{
     CheckTotals, Finding, FindingsMessage, Observer, SharedCheckState, SharedChecks, Subject,
 };
 use weir_cluster::{Membership, Moment, NodeIdentity, NodePhase};
-use weir_tracker::shared_checks::CheckExchange;
+use weir_health::tracker::shared_checks::CheckExchange;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::name_of;

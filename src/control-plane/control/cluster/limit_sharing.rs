@@ -25,7 +25,7 @@ use weir_cluster::quota::{
 };
 use weir_cluster::{Moment, NodeIdentity};
 
-use weir_runtime::yield_cpu::yielding;
+use weir_runtime::cpu::yield_cpu::yielding;
 
 use super::auto_limits::AutoLimitHandle;
 

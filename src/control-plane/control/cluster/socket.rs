@@ -18,7 +18,7 @@ use weir_cluster::{
     derived_keys,
 };
 use weir_document::Vault;
-use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
+use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
 use weir_store::{Registered, Registration, SigningKeys, Store};
 use weir_tls::TicketKeys;
 

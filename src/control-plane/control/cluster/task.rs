@@ -15,10 +15,10 @@ use weir_cluster::{
     DATAGRAM_BYTES_MAX, Measurement, Membership, Moment, NodeIdentity, NodePhase, Peer,
     PeerMessage, PeerStatus, RevisionLag,
 };
+use weir_health::tracker::readiness_key;
+use weir_health::tracker::shared_checks::CheckExchange as _;
 use weir_store::RegisteredNodes;
 use weir_telemetry::cluster::ClusterStats;
-use weir_tracker::readiness_key;
-use weir_tracker::shared_checks::CheckExchange as _;
 
 use super::ClusterView;
 use super::check_sharing::CheckSharing;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use weir_base::address::Address;
 use weir_health::agent::LINE_BYTES_MAX;
 use weir_health::status::HealthReason;
-use weir_tracker::backend::agent::AgentReply;
+use weir_health::tracker::backend::agent::AgentReply;
 
 use crate::health::checks::not_connected;
 use crate::health::fetch::open;

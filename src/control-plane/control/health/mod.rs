@@ -37,21 +37,21 @@ use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::load_report::LoadReport;
 use weir_health::signature::HeartbeatSecret;
 use weir_health::status::{HealthSource, OperatorState, Opinion};
+use weir_health::tracker::backend::DeclaredState;
+use weir_health::tracker::backend::load_reports::RemoteStats;
+pub(crate) use weir_health::tracker::backend::snapshot::BackendSnapshot;
+use weir_health::tracker::check_queue::{CheckRequest, DueCheck};
+pub use weir_health::tracker::heartbeats::{AcceptedReport, Heartbeat};
+use weir_health::tracker::shared_checks::CheckExchange;
+use weir_health::tracker::{HealthTracker, TICK};
 use weir_telemetry::stats::ControlStats;
-use weir_tracker::backend::DeclaredState;
-use weir_tracker::backend::load_reports::RemoteStats;
-pub(crate) use weir_tracker::backend::snapshot::BackendSnapshot;
-use weir_tracker::check_queue::{CheckRequest, DueCheck};
-pub use weir_tracker::heartbeats::{AcceptedReport, Heartbeat};
-use weir_tracker::shared_checks::CheckExchange;
-use weir_tracker::{HealthTracker, TICK};
 
 use crate::cluster::{CheckSharing, name_of};
 use crate::health::checks::HealthCheck;
 use crate::health::loads::LoadProber;
 use weir_document::{Document, Family, HEALTH_KEY, ObjectPath, Section};
 use weir_runtime::clock::unix_time;
-use weir_runtime::yield_cpu::yield_to_workers;
+use weir_runtime::cpu::yield_cpu::yield_to_workers;
 
 /// Minimum time between two warnings about wrong signatures.
 const WARN_EVERY: Duration = Duration::from_secs(60);

@@ -6,8 +6,8 @@ use weir_balance::backends::policy::Avoidance;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_health::Moment;
 use weir_health::status::{HealthReason, HealthSource, HealthStatus, OperatorState};
+use weir_health::tracker::backend::TrackedBackend;
 use weir_state::{BackendDetails, HealthEvent};
-use weir_tracker::backend::TrackedBackend;
 
 use crate::health::HealthHandle;
 use crate::health::pages::{self, millis, transition};

@@ -10,14 +10,14 @@ use weir_health::circuit::Circuit;
 use weir_health::heartbeat::AcceptedHeartbeat;
 use weir_health::load_report::LoadReport;
 use weir_health::status::{HealthSource, OperatorState, Opinion, Opinions, Transition};
+use weir_health::tracker::HealthTracker;
+use weir_health::tracker::backend::TrackedBackend;
+use weir_health::tracker::backend::agent::PolledAgent;
+use weir_health::tracker::backend::load_reports::ReportSource;
 use weir_state::{
     self as state, AgentState, BackendDetails, BreakerState, BreakerTries, CheckState, DrainState,
     EjectionState, Heartbeat, LoadFigures, Observer, Observers, Pollers,
 };
-use weir_tracker::HealthTracker;
-use weir_tracker::backend::TrackedBackend;
-use weir_tracker::backend::agent::PolledAgent;
-use weir_tracker::backend::load_reports::ReportSource;
 
 pub(super) fn details(
     tracker: &HealthTracker,

@@ -9,11 +9,11 @@ use weir_document::split;
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::load_report::LoadReport;
 use weir_health::status::{HealthSource, HealthStatus};
+use weir_health::tracker::TICK;
+use weir_health::tracker::backend::TrackedBackend;
+use weir_health::tracker::check_queue::{CheckPlace, CheckTarget};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
-use weir_tracker::TICK;
-use weir_tracker::backend::TrackedBackend;
-use weir_tracker::check_queue::{CheckPlace, CheckTarget};
 
 use super::*;
 use crate::health::Heartbeat;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use weir_host::admin_paths::connect_now;
-use weir_runtime::user::Permission;
+use weir_runtime::process::user::Permission;
 
 /// Only the owner of the process may connect.
 const MODE: u32 = 0o600;

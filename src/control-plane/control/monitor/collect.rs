@@ -10,9 +10,9 @@ use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::{BackendIndex, BackendSlot, ListenerSlot, WorkerId};
 use weir_cluster::{Moment, NodeStats, ReportedStats};
-use weir_runtime::yield_cpu::yielding;
+use weir_health::tracker::outlier_inputs::BackendTotals;
+use weir_runtime::cpu::yield_cpu::yielding;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker, WorkerStats};
-use weir_tracker::outlier_inputs::BackendTotals;
 
 use super::history::{BackendPlace, MonitorHistory};
 use super::process;

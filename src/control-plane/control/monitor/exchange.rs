@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 use weir_cluster::{Measurement, Moment, NodeStats};
-use weir_tracker::backend::load_reports::RemoteStats;
+use weir_health::tracker::backend::load_reports::RemoteStats;
 
 use super::collect::Sampler;
 use super::history::MonitorHistory;

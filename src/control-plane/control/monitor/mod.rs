@@ -37,7 +37,7 @@ use self::traffic::ClusterTraffic;
 use crate::health::HealthHandle;
 use crate::shard_keys::ShardKeys;
 use weir_runtime::clock::unix_time;
-use weir_runtime::yield_cpu::{yield_to_workers, yielding};
+use weir_runtime::cpu::yield_cpu::{yield_to_workers, yielding};
 
 /// Interval of measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_runtime::memory;
-use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::process::memory;
+use weir_runtime::process::resource_usage::ResourceSampler;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::handle::Handle;

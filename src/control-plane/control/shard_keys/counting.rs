@@ -13,7 +13,7 @@ use weir_cluster::{GroupKeyReport, Moment};
 use weir_link::connection_dump::Inquiry;
 use weir_planner::rebalance::LoadModel;
 use weir_runtime::clock::unix_time;
-use weir_runtime::yield_cpu::yield_to_workers;
+use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_telemetry::top::shard_keys::{ShardKeyHistory, ShardRuleId, TakenKeys};
 
 use super::reports::REPORTED_GROUPS_MAX;

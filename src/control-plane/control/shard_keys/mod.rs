@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_cluster::{GroupKeyReport, Measurement, Moment, ShardKeyMessage};
 use weir_document::{HANDOVER_KEY, ObjectPath, Operation, Section};
 use weir_planner::rebalance::{KeyMove, RuleLoad};

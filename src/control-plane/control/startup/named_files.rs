@@ -7,7 +7,7 @@ use std::path::Path;
 use weir_cluster::ClusterKeys;
 use weir_config::{Config, LogDestination, Password, SiteAccessLog, TokenSource};
 use weir_runtime::clock::unix_time;
-use weir_runtime::files::{READ_WITHIN, SECRET_BYTES_MAX, is_exposed, read_now, within};
+use weir_runtime::fs::files::{READ_WITHIN, SECRET_BYTES_MAX, is_exposed, read_now, within};
 use weir_tls::{Authorities, Certificate, Revocations};
 
 use crate::certificates::days_left;

@@ -13,10 +13,10 @@ use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_link::connection_dump::DumpRequester;
 use weir_link::control_side::{ControlEnd, WorkerIds};
+use weir_runtime::cpu::priority;
 use weir_runtime::kick::Kick;
-use weir_runtime::priority;
-use weir_runtime::resource_usage::ResourceSampler;
-use weir_runtime::user::BindPrivilege;
+use weir_runtime::process::resource_usage::ResourceSampler;
+use weir_runtime::process::user::BindPrivilege;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::certificates::CertificateReader;

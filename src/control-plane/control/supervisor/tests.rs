@@ -17,7 +17,7 @@ use weir_document::split;
 use weir_link::link;
 use weir_link::worker_side::WorkerEnd;
 use weir_runtime::kick::Kick;
-use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::process::resource_usage::ResourceSampler;
 
 use super::predecessor::Predecessor;
 use super::*;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use weir_balance::table::{Group, Table};
 use weir_planner::compile::RefusedBackend;
 use weir_planner::registry::{BackendEntry, ListenerEntry, Registry, RouteEntry};
-use weir_runtime::yield_cpu::yielding;
+use weir_runtime::cpu::yield_cpu::yielding;
 use xxhash_rust::xxh3::Xxh3;
 
 /// A table with the names and counters of its objects.

@@ -20,7 +20,7 @@ use weir_config::Config;
 use weir_document::{Document, ObjectPath};
 use weir_link::control_side::WorkerIds;
 use weir_planner::discovered::Resolved;
-use weir_runtime::yield_cpu::yield_to_workers;
+use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 

@@ -30,8 +30,9 @@ use weir_planner::compile::{
     OpenListener, Plan, PlanWarning, RefusedBackend, Resolved, plan_with_pauses,
 };
 use weir_planner::registry::Registry;
-use weir_runtime::yield_cpu::yield_to_workers;
-use weir_runtime::{net, user};
+use weir_runtime::cpu::yield_cpu::yield_to_workers;
+use weir_runtime::net;
+use weir_runtime::process::user;
 
 use crate::cluster::ClusterHandle;
 use crate::quic_ports::QuicPorts;

@@ -13,8 +13,8 @@ use rustix::process::geteuid;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use weir_runtime::control_cpu;
-use weir_runtime::user::Permission;
+use weir_runtime::cpu::control_cpu;
+use weir_runtime::process::user::Permission;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;

@@ -17,7 +17,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use weir_base::address::UnixPath;
 use weir_config::SocketFile;
 use weir_runtime::net;
-use weir_runtime::user::{group_id, user_id};
+use weir_runtime::process::user::{group_id, user_id};
 
 /// The file of a new socket, which is to replace the socket file of another process. It has another
 /// name until it is installed, and is removed if that does not happen.

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tokio_rustls::rustls::ClientConfig;
 use weir_config::{GroupTls, Secret};
-use weir_runtime::files::{SECRET_BYTES_MAX, read_text};
+use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
 use weir_tls::{Authorities, Certificate, ClientTls, VerifiedName};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

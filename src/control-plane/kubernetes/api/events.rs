@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use serde_json::json;
 use tokio::sync::mpsc;
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_runtime::clock::unix_time;
 
 use super::{ApiConnection, ApiServer};

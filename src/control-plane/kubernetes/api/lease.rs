@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_config::KubernetesConfig;
 use weir_runtime::clock::unix_time;
 

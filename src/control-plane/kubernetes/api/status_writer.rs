@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::{Method, StatusCode};
 use serde_json::json;
 use tokio::task::JoinSet;
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_runtime::clock::unix_time;
 
 use super::{ApiConnection, ApiError, ApiServer};

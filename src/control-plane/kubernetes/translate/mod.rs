@@ -3,33 +3,10 @@
 //! Gateways are few, and are translated every time. The plan of each route is kept until something
 //! that it depends on changes. Endpoints are not part of any plan.
 
-mod addresses;
-mod admission;
-mod annotations;
-mod authentication;
-mod backends;
-mod canaries;
-mod claims;
-mod filters;
-mod gateways;
-mod host_routes;
-mod ingresses;
-mod listeners;
-mod locations;
-mod matches;
-mod owners;
-mod passthrough;
-mod patterns;
-mod policies;
-mod references;
-mod review;
-mod routes;
-mod rules;
-mod servers;
-mod sites;
-mod snippets;
-mod sockets;
-mod variables;
+mod gateway;
+mod ingress;
+mod plan;
+mod tenancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,17 +15,18 @@ use std::time::Duration;
 use weir_config::KubernetesConfig;
 use weir_document::{ObjectError, ObjectPath};
 
-use self::addresses::AddressBook;
-use self::admission::{RouteAdmission, RouteJudge, ServedPlan};
-use self::claims::HostRights;
-use self::gateways::ListenerParents;
-use self::owners::HostOwners;
-use self::policies::Policies;
-use self::references::SecretReferences;
-use self::review::{RegexSizes, reason_of};
-use self::servers::{HostAccounting, Servers};
-use self::sites::{CopyBudget, SiteCache};
-use self::sockets::PlannedSockets;
+use self::gateway::gateways::ListenerParents;
+use self::gateway::policies::Policies;
+use self::ingress::servers;
+use self::ingress::servers::{HostAccounting, Servers};
+use self::plan::addresses::AddressBook;
+use self::plan::sites::{CopyBudget, SiteCache};
+use self::plan::sockets::PlannedSockets;
+use self::tenancy::admission::{RouteAdmission, RouteJudge, ServedPlan};
+use self::tenancy::claims::HostRights;
+use self::tenancy::owners::HostOwners;
+use self::tenancy::references::SecretReferences;
+use self::tenancy::review::{RegexSizes, reason_of};
 use crate::budget::Ledger;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::known::is_dropped;
@@ -57,14 +35,13 @@ use crate::resources::Resources;
 use crate::specs::{ApiResource, IngressSpec, RouteSpec};
 use crate::status::{Objection, Problems, WantedStatuses};
 
-pub(crate) use self::addresses::own_service;
-pub(crate) use self::annotations::PREFIX as ANNOTATION_PREFIX;
-pub(crate) use self::ingresses::references as ingress_references;
+pub(crate) use self::ingress::annotations::PREFIX as ANNOTATION_PREFIX;
 #[cfg(test)]
-pub(crate) use self::{
-    filters::adds_protection as route_adds_protection,
-    ingresses::adds_protection as ingress_adds_protection,
-};
+pub(crate) use self::ingress::ingresses::adds_protection as ingress_adds_protection;
+pub(crate) use self::ingress::ingresses::references as ingress_references;
+pub(crate) use self::plan::addresses::own_service;
+#[cfg(test)]
+pub(crate) use self::plan::filters::adds_protection as route_adds_protection;
 
 #[derive(Default)]
 pub(crate) struct ClusterPlan {

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use imbl::OrdSet;
 use sha2::{Digest as _, Sha256};
-use weir_runtime::yield_cpu::yielding;
+use weir_runtime::cpu::yield_cpu::yielding;
 
 use super::layout::check_size;
 use crate::{Content, StoreError};

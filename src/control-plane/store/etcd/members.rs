@@ -14,7 +14,7 @@ use std::time::Instant;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use weir_config::{Password, Secret, StoreConfig};
-use weir_runtime::files::read_secret;
+use weir_runtime::fs::files::read_secret;
 
 use super::client::{Error, EtcdClient, Options};
 

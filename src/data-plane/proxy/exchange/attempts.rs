@@ -13,7 +13,7 @@ use weir_balance::backends::availability::ExchangeResult;
 use weir_base::cold::unlikely;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
-use weir_base::ticks::{Timeout, ticks};
+use weir_base::time::ticks::{Timeout, ticks};
 
 use crate::transport::clock::LoopTime;
 use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};

@@ -17,7 +17,7 @@ use weir_balance::route::shard::key::{Extracted, KeyRoom};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
 use weir_base::fault::Fault;
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 use weir_http::{Body, BodyFraming, BodyLimits, Framing, Refusal, RequestHead};
 
 use crate::exchange::{is_trickling, request_limits};

@@ -7,9 +7,9 @@ use rustix::io::Errno;
 use weir_balance::backends::availability::ClientMark;
 use weir_base::slab::Key;
 use weir_http::{Body, BodyFraming};
-use weir_runtime::buffer_files::FileJob;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
+use weir_runtime::fs::buffer_files::FileJob;
 
 use crate::transport::backlog::send_now;
 use crate::transport::spool::{BodyBuffer, BodyGrowth};

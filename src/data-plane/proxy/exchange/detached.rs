@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use weir_balance::admission::fair_queue::{FairQueue, QueueTicket};
+use weir_balance::admission::shared_capacity::{QueueTicket, SharedCapacity};
 use weir_base::limits::{ABANDONED_MAX, DROPPED_RESPONSE_BYTES_MAX, MIRRORED_MAX};
 use weir_runtime::driver::Driver;
 
@@ -44,11 +44,11 @@ pub(crate) struct DetachedCounts {
 }
 
 /// A limited number of permits, each with the exchange that holds it.
-pub(crate) struct ExchangePermits(Rc<RefCell<FairQueue<ExchangeId>>>);
+pub(crate) struct ExchangePermits(Rc<RefCell<SharedCapacity<ExchangeId>>>);
 
 /// A permit that returns when dropped.
 pub(crate) struct ExchangePermit {
-    holders: Rc<RefCell<FairQueue<ExchangeId>>>,
+    holders: Rc<RefCell<SharedCapacity<ExchangeId>>>,
     ticket: QueueTicket,
 }
 
@@ -94,7 +94,7 @@ impl DetachedCounts {
 
 impl ExchangePermits {
     fn new(count: usize) -> ExchangePermits {
-        ExchangePermits(Rc::new(RefCell::new(FairQueue::new(count))))
+        ExchangePermits(Rc::new(RefCell::new(SharedCapacity::new(count))))
     }
 
     /// Takes a permit for an exchange. If none was free, also returns the exchange that has lost

@@ -13,7 +13,7 @@
 
 use weir_balance::backends::restart::PROBE_INTERVAL;
 use weir_base::cold::unlikely;
-use weir_base::ticks::{Timeout, ticks};
+use weir_base::time::ticks::{Timeout, ticks};
 use weir_runtime::driver::Driver;
 
 use super::limits::{AUTHENTICATION_WAIT, PIPELINED_BYTES_MAX};

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_http::grpc::{http_status, is_grpc, timeout};
 use weir_http::{Framing, RequestHead, ResponseHead};
 use weir_runtime::driver::Driver;

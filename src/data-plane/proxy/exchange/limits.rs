@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weir_base::limits::{BUFFER_BYTES, BUFFERED_RATE_GRACE, BUFFERED_RATE_MIN};
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_config::ListenerLimits;
 use weir_http::{Body, BodyFraming, BodyLimits, FIELDS_MAX, Framing, HeadLimits};
 

@@ -14,7 +14,7 @@ use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, ShardIndex};
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_http::RefusalReason;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;

@@ -13,8 +13,8 @@ use weir_balance::rules::RuleError;
 use weir_base::fault::Fault;
 use weir_base::limits::BUFFER_BYTES;
 use weir_http::with_length;
-use weir_runtime::buffer_files::FileJob;
 use weir_runtime::driver::Driver;
+use weir_runtime::fs::buffer_files::FileJob;
 
 use super::dispatch::Dispatcher;
 use super::request::{with_proxy_header, write_head};

@@ -12,7 +12,7 @@ use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
-use weir_base::ticks::{Timeout, ticks};
+use weir_base::time::ticks::{Timeout, ticks};
 use weir_config::Bytes;
 use weir_http::h2::Http2Settings;
 use weir_runtime::driver::Driver;

@@ -11,8 +11,8 @@ use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::limits::COMPRESSION_TURN_BYTES;
 use weir_base::slab::Key;
-use weir_runtime::buffer_files::FileJob;
 use weir_runtime::driver::Driver;
+use weir_runtime::fs::buffer_files::FileJob;
 
 use super::client::resume_client;
 use super::dispatch::mirror;

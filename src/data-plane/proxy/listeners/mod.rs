@@ -21,8 +21,8 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::{ListenerPermits, Permit};
+use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{Call, Calls, Ticket, TicketRequest, Waiter};
 use weir_balance::route::site::Site;
 use weir_balance::route::successors::SiteSuccessors;
@@ -32,7 +32,7 @@ use weir_base::cold::unlikely;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupSlot, ListenerSlot, WorkerId};
-use weir_base::ticks::TICK_MILLIS;
+use weir_base::time::ticks::TICK_MILLIS;
 use weir_config::{Priority, QueueOrder, Steering, TcpKeepalive};
 use weir_link::ListenSocket;
 use weir_runtime::driver::{Driver, SystemCalls};

@@ -25,9 +25,9 @@ use weir_balance::admission::overload::{
 use weir_balance::table::Table;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
-use weir_base::ticks::TICK_MILLIS;
+use weir_base::time::ticks::TICK_MILLIS;
 use weir_runtime::driver::{Driver, SystemCalls};
-use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::process::resource_usage::ResourceSampler;
 use weir_telemetry::overload::{OverloadStats, Resource, Shed};
 use weir_telemetry::stats::WorkerStats;
 

@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use weir_base::ticks::TICK_MILLIS;
-use weir_runtime::resource_usage::{ResourceSample, ResourceSampler};
+use weir_base::time::ticks::TICK_MILLIS;
+use weir_runtime::process::resource_usage::{ResourceSample, ResourceSampler};
 
 /// Number of new connections after which a worker takes a sample itself. Each connection may hold a
 /// whole request head, so a memory limit of a few dozen MiB can be reached within a second.

@@ -13,7 +13,7 @@
 use weir_base::fault::Fault;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_http::websocket::{CloseCode, Frames, close_of_client, close_of_server};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;

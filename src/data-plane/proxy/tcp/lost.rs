@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weir_base::fault::Fault;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use super::Relay;

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use weir_balance::backends::limit::Limited;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_base::slab::Key;
-use weir_base::ticks::noticed_at;
+use weir_base::time::ticks::noticed_at;
 use weir_runtime::driver::Driver;
 
 use crate::exchange::flow::{Deadline, Links, Progress, TimeoutKind, flow};

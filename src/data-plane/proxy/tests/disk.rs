@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 
 use rustix::io::Errno;
 use weir_fixtures::simulated::SeededRng;
-use weir_runtime::buffer_files::{FileJob, FileOperation, FileRequest};
+use weir_runtime::fs::buffer_files::{FileJob, FileOperation, FileRequest};
 
 use crate::tests::network::Network;
 

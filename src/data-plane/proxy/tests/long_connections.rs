@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::date::time_text;
 use weir_base::fault::Fault;
+use weir_base::time::date::time_text;
 use weir_link::connection_dump::{Inquiry, RequestFilter};
 
 use crate::tests::crowd::{SECOND, Stadium, Wish, group, peak};

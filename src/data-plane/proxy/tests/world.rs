@@ -23,7 +23,7 @@ use weir_planner::registry::Registry;
 use weir_runtime::driver::IoKind;
 use weir_runtime::executor::EventLoop;
 use weir_runtime::kick::Kick;
-use weir_runtime::resource_usage::ResourceSampler;
+use weir_runtime::process::resource_usage::ResourceSampler;
 use weir_telemetry::stats::{ListenerStats, WorkerStats};
 use weir_tls::SharedTls;
 

@@ -9,8 +9,8 @@ use std::os::fd::AsFd;
 
 use rustix::io::Errno;
 use weir_base::slab::Key;
-use weir_runtime::buffer_files::FileJob;
 use weir_runtime::driver::Driver;
+use weir_runtime::fs::buffer_files::FileJob;
 
 use super::Connections;
 use super::conn::{Next, SendingHalf, Transport};

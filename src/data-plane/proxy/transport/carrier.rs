@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use weir_base::cold::unlikely;
 use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::slab::Key;
-use weir_base::ticks::{Timeout, ticks};
+use weir_base::time::ticks::{Timeout, ticks};
 use weir_http::h2::{
     AbuseCounts, Connection, ErrorCode, Http2Settings, StreamEvent, StreamId, head_end,
 };

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use weir_base::cold::unlikely;
-use weir_base::ticks::TICK_MILLIS;
+use weir_base::time::ticks::TICK_MILLIS;
 use weir_runtime::driver::SystemCalls;
 
 /// This many iterations at the start of each second are all measured, so that a few requests are

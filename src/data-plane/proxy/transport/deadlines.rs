@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use weir_base::limits::DEADLINES_MAX;
 use weir_base::slab::{Key, Slab};
-use weir_base::ticks::{noticed_at, ticks, until};
-use weir_base::timer_wheel::TimerWheel;
+use weir_base::time::ticks::{noticed_at, ticks, until};
+use weir_base::time::timer_wheel::TimerWheel;
 
 use super::conn::{Conn, NEVER};
 

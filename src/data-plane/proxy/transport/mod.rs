@@ -47,7 +47,7 @@ use rustix::io::Errno;
 use weir_base::cold::unlikely;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
-use weir_base::ticks::TICK_MILLIS;
+use weir_base::time::ticks::TICK_MILLIS;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Completion, Driver, Receive};
 use weir_telemetry::stats::WorkerStats;

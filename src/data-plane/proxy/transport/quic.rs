@@ -10,7 +10,7 @@ use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::table::Listener;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
-use weir_base::ticks::{Timeout, ticks};
+use weir_base::time::ticks::{Timeout, ticks};
 use weir_http::h3::Http3Code;
 use weir_quic::{QuicClient, ReadProgress};
 use weir_runtime::driver::Driver;

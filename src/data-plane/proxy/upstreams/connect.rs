@@ -10,7 +10,7 @@ use weir_base::address::{Address, UNIX_CLIENT};
 use weir_base::fault::Fault;
 use weir_base::id::BackendSlot;
 use weir_base::slab::Key;
-use weir_base::ticks::TICK_MILLIS;
+use weir_base::time::ticks::TICK_MILLIS;
 use weir_config::TcpKeepalive;
 use weir_http::proxy_protocol::{Endpoints, ProxyVersion, write_proxy_header};
 use weir_runtime::driver::SystemCalls;

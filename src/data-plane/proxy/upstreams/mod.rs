@@ -37,7 +37,7 @@ use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, WorkerId};
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 use weir_telemetry::stats::BackendStats;
 use weir_tls::VerifiedName;

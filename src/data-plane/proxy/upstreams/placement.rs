@@ -7,10 +7,10 @@ use std::time::Duration;
 use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::breaker::Overflow;
-use weir_balance::backends::claim::Claim;
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::policy::response_observer::{AttemptProgress, ResponseSample};
 use weir_balance::backends::prefix::text::MarkedText;
+use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{
     Calls, FreedCapacity, InFlightGuard, LineId, Ticket, TicketRequest, Waiter,
 };
@@ -26,7 +26,7 @@ use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, GroupIndex, ShardIndex, WorkerId};
 use weir_base::slab::Key;
-use weir_base::ticks::{Timeout, ticks};
+use weir_base::time::ticks::{Timeout, ticks};
 use weir_config::{Priority, QueueOrder};
 use weir_http::Method;
 use weir_link::worker_side;

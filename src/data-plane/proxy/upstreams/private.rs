@@ -10,7 +10,7 @@ use weir_balance::table::BackendState;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_http::ResponseHead;
 use weir_runtime::driver::Driver;
 

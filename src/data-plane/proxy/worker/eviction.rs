@@ -4,7 +4,7 @@ use rustix::io::Errno;
 use weir_base::fault::Fault;
 use weir_base::limits::EVICTED_MAX;
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 

@@ -10,9 +10,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use weir_base::closing_window::ClosingWindow;
 use weir_base::limits::HANGING_AFTER;
 use weir_base::slab::Key;
+use weir_base::time::closing_window::ClosingWindow;
 use weir_link::connection_dump::{
     ClosingForecast, DumpResponder, HangingRequests, Inquiry, RequestDump, RequestFilter,
 };

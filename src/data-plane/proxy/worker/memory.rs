@@ -72,7 +72,7 @@ fn reclaim<D: Driver>(plane: &mut DataPlane<D>) -> Option<MemoryLevel> {
 /// Returns unused memory to the kernel, and measures what remains.
 fn release_unused<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
     parts.conns.driver.buffers().clear();
-    weir_runtime::memory::trim();
+    weir_runtime::process::memory::trim();
     measure(parts)
 }
 

@@ -12,7 +12,7 @@ use weir_balance::table::Listener;
 use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
-use weir_base::ticks::ticks;
+use weir_base::time::ticks::ticks;
 use weir_http::proxy_protocol::read_proxy_header;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;

@@ -1,6 +1,6 @@
 //! Time of day for log lines, in UTC. Both formats are written once per second and then copied.
 
-use weir_base::date::date_of;
+use weir_base::time::date::date_of;
 
 const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",

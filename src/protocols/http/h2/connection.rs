@@ -18,7 +18,7 @@ use super::hpack_decode::Decoder;
 use super::settings::{Http2Settings, NUMBER_MAX, PeerSettings};
 use super::stream::{Closed, ClosedStreams, Outgoing, StreamId, Streams};
 use super::to_http1::{HeadWriter, Incoming, Malformed, Section, TranslatedHead};
-use crate::chunk::write_size;
+use crate::h1::chunk::write_size;
 
 /// The first bytes from a client (RFC 9113 section 3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -7,7 +7,7 @@
 
 use super::static_table::{FIELDS, index_of};
 use crate::fields::{FieldKind, classify, number, trim};
-use crate::framing::Framing;
+use crate::h1::framing::Framing;
 
 /// Indexes of pseudo fields in the static table.
 const AUTHORITY: u8 = 1;

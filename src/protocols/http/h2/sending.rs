@@ -12,8 +12,8 @@ use super::from_http1::{Encoded, encode_fields, encode_request, encode_response}
 use super::settings::NUMBER_MAX;
 use super::stream::{Closed, Outgoing, Stream, StreamId};
 use super::to_http1::{Incoming, TranslatedHead};
-use crate::body::{Body, BodyFraming, BodyLimits};
-use crate::framing::Framing;
+use crate::h1::body::{Body, BodyFraming, BodyLimits};
+use crate::h1::framing::Framing;
 
 /// No message that we send reaches these limits, because it was checked before.
 pub(crate) const NO_LIMITS: BodyLimits = BodyLimits {

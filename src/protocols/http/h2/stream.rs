@@ -2,7 +2,7 @@
 
 use super::flow_control::{ForwardingRate, ReceiveWindow, SendWindow};
 use super::to_http1::Incoming;
-use crate::body::Body;
+use crate::h1::body::Body;
 
 /// The number of a stream on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use super::Room;
 use crate::fields::{FieldKind, classify, is_token_byte, is_value_byte, number, trim};
+use crate::h1::response::has_no_body;
 use crate::local_reply::reason_phrase;
-use crate::response::has_no_body;
 
 /// The part of a message that violates RFC 9113 section 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,7 +255,7 @@ impl<'r> HeadWriter<'r> {
                 if status < 100 || status == 101 {
                     return Err(Malformed::Start);
                 }
-                crate::encode::write_status_line(self.text, status, reason_phrase(status));
+                crate::h1::encode::write_status_line(self.text, status, reason_phrase(status));
                 Ok(())
             }
             Section::Trailers { .. } => {

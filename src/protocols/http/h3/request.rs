@@ -10,7 +10,7 @@ use super::frame::{
 };
 use super::qpack;
 use super::session::Http3Session;
-use crate::chunk::write_chunk;
+use crate::h1::chunk::write_chunk;
 use crate::h2::Room;
 use crate::h2::to_http1::{HeadWriter, Incoming, Section, TranslatedHead};
 

@@ -4,8 +4,8 @@
 
 use super::frame::{DATA, HEADERS, write_frame, write_varint};
 use super::qpack;
-use crate::body::{Body, BodyFraming};
-use crate::framing::Framing;
+use crate::h1::body::{Body, BodyFraming};
+use crate::h1::framing::Framing;
 use crate::h2::from_http1::{describe_response, permitted_fields, split_line};
 use crate::h2::head_end;
 use crate::h2::sending::NO_LIMITS;

@@ -6,7 +6,6 @@
 pub mod access;
 pub mod authentication;
 pub mod client_limits;
-pub mod fair_queue;
 pub mod identity;
 pub mod memory_reserve;
 pub mod network_set;
@@ -14,3 +13,4 @@ pub mod overload;
 pub mod own_rates;
 pub mod rate_reports;
 mod rate_table;
+pub mod shared_capacity;

@@ -4,7 +4,7 @@
 //! effect only if the pools are emptied. Workers do that when [`ConnectionSettings`] or the TLS
 //! settings of a backend differ.
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 use weir_config::{
     GroupConfig, GroupHttp2, GroupLimits, GroupTimeouts, ProxyProtocol, TcpKeepalive,
 };

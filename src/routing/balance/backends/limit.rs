@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use weir_config::Queue;
 
-use super::claim::Fairness;
 use super::queue::{FreedCapacity, WaitQueue};
 use super::shared_limits::rank;
+use crate::backends::queue::claim::Fairness;
 use crate::table::Group;
 
 /// The kind of use that is limited.

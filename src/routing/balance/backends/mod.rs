@@ -4,21 +4,13 @@
 //! [`availability`] and the [`load`] of each one. If all have reached their [`limit`], the request
 //! waits in the group's [`queue`].
 
-// `queue.rs` imports its locks and atomics from its parent module, so that `tests/queue_model.rs`
-// can replace them.
-use std::sync;
-
 pub mod attempt;
 pub mod auto_limit;
 pub mod availability;
 pub mod breaker;
-pub mod claim;
 pub mod connection_settings;
-mod fair_order;
 pub mod limit;
-pub mod lines;
 pub mod load;
-mod losses;
 pub mod outlier;
 pub mod policy;
 pub mod prefix;

@@ -9,7 +9,7 @@
 //! Rejected: a token bucket. If its cap is low, the tokens of a busy second are lost before a
 //! failure that needs them; if it is high, it permits a storm of retries long after the busy time.
 
-use weir_base::sliding_counter::{SlidingCounter, WINDOW_SECONDS};
+use weir_base::time::sliding_counter::{SlidingCounter, WINDOW_SECONDS};
 use weir_config::Retry;
 
 /// The retries that one worker may start in a window.

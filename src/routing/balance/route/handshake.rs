@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 use weir_config::HostPattern;
 use weir_tls::{ClientHandshake, ServerTls, Verification};
 

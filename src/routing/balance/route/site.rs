@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use weir_base::id::{GroupIndex, RouteSerial};
-use weir_base::ticks::Timeout;
+use weir_base::time::ticks::Timeout;
 use weir_config::{
     BufferLimit, Compression, Cors, IdentityHeaders, MirrorConfig, Priority, RouteAction,
     RouteTimeouts, SiteConfig,

@@ -2,9 +2,9 @@
 
 use weir_balance::backends::availability::Availability;
 use weir_balance::table::Table;
-use weir_base::date::time_of;
 use weir_base::epoch::Epoch;
 use weir_base::key_load::KeyUsage;
+use weir_base::time::date::time_of;
 
 use super::*;
 use crate::compile::{Resolved, plan};

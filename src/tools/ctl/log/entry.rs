@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use weir_balance::admission::network_set::NetworkSet;
-use weir_base::date::{time_of, time_text};
+use weir_base::time::date::{time_of, time_text};
 use weir_cli::{LogArgs, Since, StatusFilter};
 use weir_telemetry::access_log::text_line::TextLine;
 use weir_telemetry::access_log::timestamp::Timestamp;

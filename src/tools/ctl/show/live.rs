@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize as _;
 use serde_json::Value;
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_cli::TopList;
 use weir_config::duration_text;
 use weir_state::{

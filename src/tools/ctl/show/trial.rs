@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weir_base::date::time_text;
+use weir_base::time::date::time_text;
 use weir_state::{Trial, TrialComparison};
 
 use super::table::{Table, in_one_line};

@@ -10,9 +10,9 @@ use weir_base::auto_limit::LimitState;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_cluster::AutoLimitMessage;
+use weir_health::tracker::auto_limit::{AutoLimits, STEP_EVERY};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
-use weir_tracker::auto_limit::{AutoLimits, STEP_EVERY};
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_base::id::WorkerId;
 use weir_cluster::AutoLimitMessage;
-use weir_tracker::auto_limit::STEP_EVERY;
+use weir_health::tracker::auto_limit::STEP_EVERY;
 
 use super::{Event, World};
 

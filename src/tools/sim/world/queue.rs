@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use weir_balance::backends::claim::Claim;
+use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{TicketRequest, Waiter};
 use weir_balance::table::Group;
 use weir_base::fault::Fault;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weir_balance::backends::availability::ExchangeResult as Shown;
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
-use weir_tracker::TICK;
+use weir_health::tracker::TICK;
 
 use super::propagation::sums;
 use super::{Event, World, balancers_of};

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use weir_base::limits::ADMIN_BODY_BYTES_MAX;
 use weir_config::BackendConfig;
 use weir_config::{MembersForm, load_members};
-use weir_runtime::files::{READ_WITHIN, read_now, within};
+use weir_runtime::fs::files::{READ_WITHIN, read_now, within};
 
 mod path_watch;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use weir_runtime::watch::{ChangedNames, DirectoryWatch};
+use weir_runtime::fs::watch::{ChangedNames, DirectoryWatch};
 
 use super::blocking;
 

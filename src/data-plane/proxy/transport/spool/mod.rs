@@ -16,8 +16,8 @@ use rustix::io::Errno;
 use weir_balance::backends::availability::ClientMark;
 use weir_base::limits::{BODY_MEMORY_MAX, BUFFER_BYTES, FILE_BATCH_BYTES};
 use weir_base::slab::Key;
-use weir_runtime::buffer_files::{FileId, FileJob, FileOperation};
 use weir_runtime::buffers::{BufPool, Segment};
+use weir_runtime::fs::buffer_files::{FileId, FileJob, FileOperation};
 
 use self::space::BufferStore;
 use crate::transport::{HELD_MAX, SendQueue};

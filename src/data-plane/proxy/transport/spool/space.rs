@@ -12,7 +12,7 @@ use std::task::Waker;
 
 use weir_balance::backends::availability::ClientMark;
 use weir_config::BufferConfig;
-use weir_runtime::buffer_files::{FileId, FileJob, FileOperation, FileRequest, JobReply};
+use weir_runtime::fs::buffer_files::{FileId, FileJob, FileOperation, FileRequest, JobReply};
 use weir_telemetry::counter::Counter;
 use weir_telemetry::stats::WorkerStats;
 

@@ -9,11 +9,11 @@ use weir_balance::backends::rebalance::{ConnectionRebalancer, HeldConnection};
 use weir_balance::route::shard::kept::KeyOwners;
 use weir_balance::route::shard::key::chance;
 use weir_balance::table::{Backend, Group, OnDown, Table};
-use weir_base::closing_window::ClosingWindow;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendSlot, GroupIndex, GroupSlot, ListenerSlot};
 use weir_base::limits::KEYS_MOVE_WITHIN;
 use weir_base::slab::Key;
+use weir_base::time::closing_window::ClosingWindow;
 use weir_link::DrainLimits;
 use weir_runtime::driver::Driver;
 

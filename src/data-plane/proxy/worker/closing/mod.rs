@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weir_balance::table::Table;
-use weir_base::closing_window::{ClosingWindow, micros};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::limits::CLOSED_MAX;
 use weir_base::slab::Key;
-use weir_base::ticks::TICK_MILLIS;
+use weir_base::time::closing_window::{ClosingWindow, micros};
+use weir_base::time::ticks::TICK_MILLIS;
 use weir_link::DrainLimits;
 use weir_runtime::driver::Driver;
 

@@ -12,7 +12,8 @@ use weir_base::slab::Key;
 use super::{PATIENCE, Rig, fill, key, listen, narrow_pair, pair, take, tcp_pair, text};
 use crate::buffers::HEAD_ROOM;
 use crate::driver::{Completion, Driver, Event, Readiness, Receive};
-use crate::{limits, net};
+use crate::net;
+use crate::process::limits;
 
 pub(super) fn received_bytes_have_head_room<D: Driver>(mut rig: Rig<D>) {
     let (ours, mut theirs) = pair();

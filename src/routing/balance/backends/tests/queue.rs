@@ -8,8 +8,8 @@ use weir_base::id::GroupSlot;
 use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
 
-use crate::backends::claim::Claim;
 use crate::backends::limit::{LimitCounter, Limited};
+use crate::backends::queue::claim::Claim;
 use crate::backends::queue::{
     Call, Calls, FreedCapacity, LineId, Ticket, TicketRequest, WaitQueue, Waiter,
 };

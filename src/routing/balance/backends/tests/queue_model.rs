@@ -14,18 +14,19 @@ use weir_base::id::{GroupSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
 
-use crate::backends::claim::Claim;
+use crate::backends::queue::FreedCapacity;
+use crate::backends::queue::claim::Claim;
 
 // The real source file, compiled with the types of `loom` instead of those of `std`.
 #[expect(
     clippy::duplicate_mod,
     reason = "the same code, with the atomics of loom"
 )]
-#[path = "../queue.rs"]
+#[path = "../queue/wait_queue.rs"]
 #[expect(dead_code, unreachable_pub, reason = "the model uses a part of it")]
 mod queue;
 
-use queue::{Calls, FreedCapacity, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter};
+use queue::{Calls, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter};
 
 /// Lets a worker sleep until it is woken.
 struct Sleep(sync::Notify);

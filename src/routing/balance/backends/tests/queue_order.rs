@@ -6,7 +6,7 @@ use std::task::Waker;
 use weir_config::Priority::{self, High, Low, Normal};
 
 use super::queue::{LINE, request};
-use crate::backends::claim::{Claim, KEYS};
+use crate::backends::queue::claim::{Claim, KEYS};
 use crate::backends::queue::{
     Calls, FreedCapacity, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter,
 };

@@ -3,8 +3,8 @@
 use std::task::Waker;
 
 use proptest::prelude::*;
-use weir_balance::backends::claim::Claim;
 use weir_balance::backends::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
+use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{Calls, TicketRequest, Waiter};
 use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::Group;

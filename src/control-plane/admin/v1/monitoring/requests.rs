@@ -1,0 +1,193 @@
+//! `/v1/requests`, `/v1/connections/close` and `/v1/errors`: the requests in progress on this
+//! node, and the last messages that it has rejected.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::Value;
+use weir_balance::admission::network_set::NetworkSet;
+use weir_base::limits::REFUSED_KEPT_MAX;
+use weir_link::connection_dump::{Inquiry, RequestFilter};
+use weir_state::{ClosedConnections, RejectedMessage, RejectedMessages, RequestList, RequestPhase};
+
+use crate::ApiContext;
+use crate::inquiries::WorkerReplies;
+use crate::problem::bad_request;
+use crate::v1::extract::{JsonObject, QueryParams};
+use crate::v1::pages::json;
+use crate::v1::rpc::read;
+use crate::v1::shortcuts::DRAIN_MAX;
+use crate::v1::trial::NoTrial;
+
+/// The default and the maximum of `limit`.
+const ROWS: usize = 50;
+const ROWS_MAX: usize = 1000;
+
+/// The conditions on requests and connections, as a query or a body has them.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RequestParams {
+    id: Option<String>,
+    client: Option<String>,
+    listener: Option<String>,
+    group: Option<String>,
+    backend: Option<String>,
+    host: Option<String>,
+    path: Option<String>,
+    phase: Option<RequestPhase>,
+    older_ms: Option<u32>,
+    limit: Option<usize>,
+}
+
+impl RequestParams {
+    fn into_filter(self) -> Result<Arc<RequestFilter>, String> {
+        // They would select idle connections too, as when a variable of a script is not set.
+        if [self.host.as_deref(), self.path.as_deref()].contains(&Some("")) {
+            return Err("host and path must not be empty".to_owned());
+        }
+        let id = self.id.as_deref().map(str::parse).transpose();
+        let client = self
+            .client
+            .as_deref()
+            .map(weir_config::network)
+            .transpose()
+            .map_err(|error| format!("client: {error}"))?;
+        Ok(Arc::new(RequestFilter {
+            id: id.map_err(|fix: &str| format!("id: {fix}"))?,
+            client: client.map(|network| NetworkSet::new(&[network])),
+            listener: self.listener,
+            group: self.group,
+            backend: self.backend,
+            host: self.host,
+            path: self.path,
+            phase: self.phase,
+            age_min_micros: 1000 * u64::from(self.older_ms.unwrap_or(0)),
+        }))
+    }
+}
+
+pub(crate) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<RequestParams>,
+) -> Response {
+    let rows = params.limit.unwrap_or(ROWS);
+    let filter = match params.into_filter() {
+        Ok(filter) if rows <= ROWS_MAX => filter,
+        Ok(_) => return bad_request(&format!("limit: at most {ROWS_MAX}; use filters")),
+        Err(error) => return bad_request(&error),
+    };
+    let replies = WorkerReplies::to(&sources, |reply| {
+        Inquiry::Requests(Arc::clone(&filter), rows, reply)
+    })
+    .await;
+    let mut list = RequestList {
+        silent_workers: replies.silent(),
+        ..RequestList::default()
+    };
+    for dump in replies.received() {
+        list.items.extend(dump.rows);
+        let phases = RequestPhase::ALL.into_iter().zip(dump.phases);
+        for (phase, count) in phases.filter(|(_, count)| *count > 0) {
+            *list.phases.entry(phase.name().to_owned()).or_default() += count;
+        }
+    }
+    list.items.sort_by_key(|row| Reverse(row.age_ms));
+    list.items.truncate(rows);
+    json(&list)
+}
+
+pub(crate) async fn close(
+    _: NoTrial,
+    State(sources): State<Arc<ApiContext>>,
+    JsonObject(mut body): JsonObject,
+) -> Response {
+    let within_ms = match body.remove("within_ms") {
+        None | Some(Value::Null) => Some(0),
+        Some(written) => written.as_u64(),
+    };
+    let Some(within_ms) = within_ms.filter(|ms| Duration::from_millis(*ms) <= DRAIN_MAX) else {
+        return bad_request("within_ms: write a number of milliseconds, at most 24h");
+    };
+    let params: RequestParams = match read(body) {
+        Ok(params) => params,
+        Err(response) => return *response,
+    };
+    if params.limit.is_some() {
+        return bad_request("limit applies only to the list of requests");
+    }
+    if params == RequestParams::default() {
+        return bad_request("select the connections to close: by id, client, listener or backend");
+    }
+    let filter = match params.into_filter() {
+        Ok(filter) => filter,
+        Err(error) => return bad_request(&error),
+    };
+    let replies = WorkerReplies::to(&sources, |reply| {
+        Inquiry::Close(Arc::clone(&filter), Duration::from_millis(within_ms), reply)
+    })
+    .await;
+    let silent_workers = replies.silent();
+    let closed: u64 = replies.received().sum();
+    tracing::info!(closed, within_ms, "connections closed by an operator");
+    json(&ClosedConnections {
+        closed,
+        within_ms,
+        silent_workers,
+    })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RefusalParams {
+    listener: Option<String>,
+    group: Option<String>,
+}
+
+pub(crate) async fn errors(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<RefusalParams>,
+) -> Response {
+    let replies = WorkerReplies::to(&sources, Inquiry::Refused).await;
+    let silent_workers = replies.silent();
+    let mut all: Vec<RejectedMessage> = replies.received().flatten().collect();
+    all.retain(|message| {
+        params
+            .listener
+            .as_ref()
+            .is_none_or(|name| *name == message.listener)
+    });
+    all.retain(|message| params.group.is_none() || params.group == message.group);
+    all.sort_by_key(|message| Reverse(message.at_ms));
+    let mut items: Vec<RejectedMessage> = Vec::new();
+    for message in all {
+        let same_origin = items.iter().filter(|kept| kept.has_origin_of(&message));
+        if same_origin.count() < REFUSED_KEPT_MAX {
+            items.push(message);
+        }
+    }
+    json(&RejectedMessages {
+        items,
+        silent_workers,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_host_or_path_is_refused() {
+        for (body, is_valid) in [
+            (r#"{"host": ""}"#, false),
+            (r#"{"path": ""}"#, false),
+            (r#"{"host": "h", "path": "/"}"#, true),
+        ] {
+            let params: RequestParams = serde_json::from_str(body).unwrap();
+            assert_eq!(params.into_filter().is_ok(), is_valid, "{body}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! `/v1/top`: the busiest clients, paths, hosts and backends of this node in the last minutes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Deserialize;
+use weir_balance::table::{Backend, Table};
+use weir_state::{Busiest, RankBy};
+use weir_telemetry::top::{
+    MINUTES_MAX, SketchSummary, TopKind, backend_key, client_name, client_of_key,
+};
+
+use crate::problem::bad_request;
+use crate::v1::extract::QueryParams;
+use crate::v1::pages::json;
+use crate::{ApiContext, recent};
+
+/// Without `limit`, a list has this many rows, and all further ones above 0.5 %.
+const ROWS: usize = 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TopParams {
+    #[serde(default)]
+    by: RankBy,
+    minutes: Option<usize>,
+    limit: Option<usize>,
+}
+
+pub(crate) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<TopParams>,
+) -> Response {
+    let minutes = params.minutes.unwrap_or(1);
+    if !(1..=MINUTES_MAX).contains(&minutes) {
+        return bad_request(&format!("minutes: from 1 to {MINUTES_MAX}"));
+    }
+    recent::collect(&sources).await;
+    let table = sources.table();
+    let summary = |kind| sources.recent.summary(kind, minutes);
+    let ranked = |summary: &SketchSummary, name_of: &dyn Fn(&[u8]) -> Option<String>| {
+        let mut rows = summary.ranked(params.by, params.limit.unwrap_or(ROWS), name_of);
+        rows.truncate(params.limit.unwrap_or(usize::MAX));
+        rows
+    };
+
+    let clients = summary(TopKind::Client);
+    let backends = backends_by_key(&table);
+    let seconds = sources.recent.span(minutes).as_secs().max(1);
+    json(&Busiest {
+        seconds,
+        by: params.by,
+        total: clients.total(),
+        clients: ranked(&clients, &name_of_client),
+        paths: ranked(&summary(TopKind::Path), &|key| Some(text_of(key))),
+        hosts: ranked(&summary(TopKind::Host), &|key| Some(text_of(key))),
+        backends: ranked(&summary(TopKind::Backend), &|key| {
+            let (group, backend) = backends.get(key)?;
+            Some(format!("{group}/{}", backend.id))
+        }),
+    })
+}
+
+fn text_of(key: &[u8]) -> String {
+    String::from_utf8_lossy(key).into_owned()
+}
+
+pub(crate) fn name_of_client(key: &[u8]) -> Option<String> {
+    client_of_key(key).map(client_name)
+}
+
+/// Returns the backends with the names of their groups. Removed backends are not among them.
+fn backends_by_key(table: &Table) -> HashMap<[u8; 16], (&str, &Backend)> {
+    let each = table.whole_groups().flat_map(|group| {
+        let backends = group.backends.iter();
+        backends.map(|backend| {
+            (
+                backend_key(backend.slot, backend.identity),
+                (&*group.name, backend),
+            )
+        })
+    });
+    each.collect()
+}

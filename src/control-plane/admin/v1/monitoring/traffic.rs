@@ -1,0 +1,81 @@
+//! `/v1/traffic`: rates, the map of the traffic, and the history of this node.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use tokio::task::spawn_blocking;
+
+use crate::ApiContext;
+use crate::problem::{bad_request, problem};
+use crate::traffic::{ListKind, ListQuery, MapFocus, TrafficMeasurement, measure};
+use crate::v1::extract::QueryParams;
+use crate::v1::pages::json;
+
+/// The length of the history without `seconds`.
+const HISTORY_SECONDS: u64 = 300;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FocusParams {
+    site: Option<String>,
+    group: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct HistoryParams {
+    seconds: Option<u64>,
+}
+
+pub(crate) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<FocusParams>,
+) -> Response {
+    let focus = match (params.site, params.group) {
+        (Some(_), Some(_)) => return bad_request("site and group exclude each other"),
+        (Some(site), None) => MapFocus::Site(site),
+        (None, Some(group)) => MapFocus::Group(group),
+        (None, None) => MapFocus::All,
+    };
+    respond(&sources, move |measured| match measured.traffic(&focus) {
+        Some(traffic) => json(&traffic),
+        None => problem(StatusCode::NOT_FOUND, "no such site or group"),
+    })
+    .await
+}
+
+pub(crate) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    kind: Result<Path<ListKind>, PathRejection>,
+    QueryParams(query): QueryParams<ListQuery>,
+) -> Response {
+    let Ok(Path(kind)) = kind else {
+        let detail = "the lists are sites, routes, groups and backends";
+        return problem(StatusCode::NOT_FOUND, detail);
+    };
+    respond(&sources, move |measured| json(&measured.list(kind, &query))).await
+}
+
+pub(crate) async fn history(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<HistoryParams>,
+) -> Response {
+    let seconds = params.seconds.unwrap_or(HISTORY_SECONDS);
+    json(&sources.traffic.history(seconds))
+}
+
+/// Makes a response from the current measurement, outside the control loop.
+async fn respond(
+    sources: &Arc<ApiContext>,
+    make: impl FnOnce(&TrafficMeasurement) -> Response + Send + 'static,
+) -> Response {
+    let response = match measure(sources).await {
+        Some(measured) => spawn_blocking(move || make(&measured)).await.ok(),
+        None => None,
+    };
+    response.unwrap_or_else(|| problem(StatusCode::SERVICE_UNAVAILABLE, "no table published yet"))
+}

@@ -1,0 +1,122 @@
+//! `/v1/shards/NAME/handover`: shows the progress of a handover, and aborts it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+use weir_balance::table::Table;
+use weir_base::time::date::time_text;
+use weir_control::changes::request::ChangeError;
+use weir_document::{HANDOVER_KEY, Operation, Whole};
+use weir_planner::compare::handed_over;
+use weir_runtime::clock::unix_time;
+use weir_state::{Handover, HandoverWindow, MovedKeys};
+
+use crate::problem::{problem, refused};
+use crate::v1::ApiContext;
+use crate::v1::extract::{ChangeParams, ObjectPathParam};
+use crate::v1::pages;
+use crate::v1::plan::{moved_keys, share};
+
+/// Number of keys that are sampled for a shard rule that hashes keys.
+const KEYS: u32 = 4096;
+
+#[derive(Serialize)]
+struct AbortedHandover<'d> {
+    path: String,
+    value: Option<Whole<'d>>,
+    moves: Vec<MovedKeys>,
+}
+
+pub(crate) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let Some(value) = snapshot.document.value(&path) else {
+        return refused(&ChangeError::Absent(path), &[]);
+    };
+    let view = sources.node.view.load_full();
+    let (Some(section), Some(view), Some(name)) = (value.get(HANDOVER_KEY), view, path.name())
+    else {
+        return problem(StatusCode::NOT_FOUND, &format!("{path} has no handover"));
+    };
+    let table = Arc::clone(&view.table);
+    let rule = Arc::clone(name);
+    let progress = spawn_blocking(move || progress(&table, &rule, unix_time()));
+    match progress.await {
+        Ok(Some(progress)) => {
+            let body = Handover {
+                epoch: snapshot.epoch.revision(),
+                window: handover_window(section),
+                ..progress
+            };
+            pages::json(&body)
+        }
+        _ => problem(StatusCode::NOT_FOUND, &format!("{path} has no handover")),
+    }
+}
+
+/// Returns the time window in the section of a handover.
+pub(crate) fn handover_window(section: &Value) -> HandoverWindow {
+    HandoverWindow {
+        window: text_at(section, "window"),
+        since: text_at(section, "since"),
+    }
+}
+
+fn text_at(section: &Value, key: &str) -> Option<String> {
+    Some(section.get(key)?.as_str()?.to_owned())
+}
+
+/// Aborts a handover, and lists the keys that return to their previous groups.
+pub(crate) async fn abort(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+) -> Response {
+    let table = sources.table();
+    let op = Operation::AbortHandover { path: path.clone() };
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    let made = match params.change(&sources, vec![op], conditions).await {
+        Ok(made) => made,
+        Err(rejection) => return rejection,
+    };
+    let name = path.name().cloned().unwrap_or_default();
+    let aborted = spawn_blocking(move || progress(&table, &name, unix_time())).await;
+    let mut moves = aborted.ok().flatten().unwrap_or_default().moves;
+    for moved in &mut moves {
+        std::mem::swap(&mut moved.before, &mut moved.after);
+    }
+    let body = AbortedHandover {
+        path: path.to_string(),
+        value: made.done.after.document.whole(&path),
+        moves,
+    };
+    made.answer(StatusCode::OK, &body)
+}
+
+/// Returns the progress of a rule's handover on this node.
+fn progress(table: &Table, name: &str, now: Duration) -> Option<Handover> {
+    let rule = table.shards.iter().find(|rule| *rule.name == *name)?;
+    let handover = rule.handover.as_ref()?;
+    let change = handed_over(table, rule, KEYS)?;
+    let left = handover.until.saturating_sub(now);
+    Some(Handover {
+        shard: name.to_owned(),
+        open: !left.is_zero(),
+        until: time_text(handover.until),
+        left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+        keys_moved: change.moved,
+        requests_moved: handover.stats.sum(|worker| worker.moved.read()),
+        requests_to_previous: handover.stats.sum(|worker| worker.former.read()),
+        groups: change.groups.iter().map(share).collect(),
+        moves: change.moves.iter().map(moved_keys).collect(),
+        ..Handover::default()
+    })
+}

@@ -1,0 +1,99 @@
+//! `/v1/shards/NAME/map/KEY`: one entry of the map of a shard rule.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use serde_json::json;
+use weir_control::changes::request::ChangeError;
+use weir_document::{Document, HANDOVER_KEY, ObjectPath, Operation, Section};
+
+use crate::ApiContext;
+use crate::problem::refused;
+use crate::v1::extract::{ChangeParams, JsonObject};
+use crate::v1::objects::tagged;
+
+/// The rule and the key that a path names.
+type EntryPath = Path<(String, String)>;
+
+#[derive(Serialize)]
+struct ShownEntry {
+    path: String,
+    value: Section,
+}
+
+/// Returns an entry as the API shows it.
+fn shown(document: &Document, path: &ObjectPath, key: &str) -> Result<ShownEntry, ChangeError> {
+    if !document.contains(path) {
+        return Err(ChangeError::Absent(path.clone()));
+    }
+    match document.map_entry(path, key) {
+        Some(value) => Ok(ShownEntry {
+            path: format!("{path}/map/{key}"),
+            value,
+        }),
+        None => Err(ChangeError::NoMapEntry(path.clone(), key.to_owned())),
+    }
+}
+
+pub(crate) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    Path((rule, key)): EntryPath,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    match shown(&snapshot.document, &ObjectPath::Shard(rule.into()), &key) {
+        Ok(entry) => tagged(StatusCode::OK, snapshot.epoch, &entry),
+        Err(error) => refused(&error, &[]),
+    }
+}
+
+/// Leads a key to the group or shard rule in the body, which may also start a handover.
+pub(crate) async fn write(
+    State(sources): State<Arc<ApiContext>>,
+    Path((rule, key)): EntryPath,
+    params: ChangeParams,
+    JsonObject(mut destination): JsonObject,
+) -> Response {
+    let path = ObjectPath::Shard(rule.into());
+    let handover = destination.remove(HANDOVER_KEY);
+    let mut ops = vec![Operation::SetMapEntry {
+        path: path.clone(),
+        key: key.clone(),
+        destination: Some(destination),
+    }];
+    ops.extend(handover.map(|window| Operation::Patch {
+        path: path.clone(),
+        value: Section::from_iter([(HANDOVER_KEY.to_owned(), window)]),
+    }));
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    match params.change(&sources, ops, conditions).await {
+        Ok(made) => {
+            // A later change of the same epoch may have removed the entry.
+            let value = made.done.after.document.map_entry(&path, &key);
+            let entry = json!({"path": format!("{path}/map/{key}"), "value": value});
+            made.answer(StatusCode::OK, &entry)
+        }
+        Err(refusal) => refusal,
+    }
+}
+
+pub(crate) async fn remove(
+    State(sources): State<Arc<ApiContext>>,
+    Path((rule, key)): EntryPath,
+    params: ChangeParams,
+) -> Response {
+    let path = ObjectPath::Shard(rule.into());
+    let shown = format!("{path}/map/{key}");
+    let conditions = params.conditions(std::slice::from_ref(&path));
+    let op = Operation::SetMapEntry {
+        path,
+        key,
+        destination: None,
+    };
+    match params.change(&sources, vec![op], conditions).await {
+        Ok(made) => made.answer(StatusCode::OK, &json!({"path": shown})),
+        Err(refusal) => refusal,
+    }
+}

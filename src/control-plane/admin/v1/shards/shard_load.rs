@@ -1,0 +1,244 @@
+//! `/v1/shards/NAME/top` and `/v1/shards/NAME/rebalance`: the heaviest keys of a shard rule over
+//! all nodes, and the moves that would even out their load.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use weir_balance::route::shard::ShardRule;
+use weir_balance::table::Table;
+use weir_base::epoch::Epoch;
+use weir_base::key_load::{KeyUsage, shown_key};
+use weir_config::HIDDEN;
+use weir_control::changes::request::ChangeError;
+use weir_control::shard_keys::operations;
+use weir_document::ObjectPath;
+use weir_planner::rebalance::{KeyMove, LoadModel, RuleLoad, propose};
+use weir_runtime::clock::unix_time;
+use weir_state::{
+    LoadFigure, LoadScope, RebalanceProposal, ShardGroupLoad, ShardKeyLoad, ShardLoad, ShardTop,
+};
+
+use crate::ApiContext;
+use crate::problem::{bad_request, problem, refused};
+use crate::v1::extract::{ChangeParams, JsonObject, ObjectPathParam, QueryParams};
+use crate::v1::pages::json;
+
+/// The number of keys of each group without `limit`.
+const KEYS: usize = 5;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ShardTopParams {
+    #[serde(default)]
+    by: LoadFigure,
+    group: Option<String>,
+    limit: Option<usize>,
+    #[serde(default)]
+    secrets: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RebalanceOrder {
+    handover: Option<String>,
+}
+
+/// A rule with its load over all nodes.
+struct MeasuredRule {
+    epoch: Epoch,
+    table: Arc<Table>,
+    rule: Arc<ShardRule>,
+    load: RuleLoad,
+    scope: LoadScope,
+}
+
+pub(crate) async fn top(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    QueryParams(params): QueryParams<ShardTopParams>,
+) -> Response {
+    if let Some(group) = params.group.as_deref()
+        && sources.table().group_named(group).is_none()
+    {
+        return refused(&ChangeError::Absent(ObjectPath::Group(group.into())), &[]);
+    }
+    match MeasuredRule::of(&sources, &path).await {
+        Some(measured) => json(&measured.top(&params)),
+        None => refused(&ChangeError::Absent(path), &[]),
+    }
+}
+
+pub(crate) async fn proposal(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+) -> Response {
+    match planned(&sources, path).await {
+        Ok((_, proposal)) => json(&proposal),
+        Err(refusal) => refusal,
+    }
+}
+
+/// Makes the moves that the present load calls for.
+pub(crate) async fn apply(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Response {
+    let order: RebalanceOrder = match serde_json::from_value(body.into()) {
+        Ok(order) => order,
+        Err(error) => return bad_request(&format!("body: {error}")),
+    };
+    let mut conditions = params.conditions(std::slice::from_ref(&path));
+    let (moves, proposal) = match planned(&sources, path).await {
+        Ok(planned) => planned,
+        Err(refusal) => return refusal,
+    };
+    if !proposal.scope.missing.is_empty() {
+        let missing = proposal.scope.missing.join(", ");
+        let detail =
+            format!("no keys were moved, because these nodes have not reported: {missing}");
+        return problem(StatusCode::SERVICE_UNAVAILABLE, &detail);
+    }
+    if proposal.scope.nodes > 1 && sources.node.store.following.is_none() {
+        let detail = "no keys were moved, because the nodes share no store and each would plan \
+                      other moves; run `weir ctl shard map set` on each node";
+        return problem(StatusCode::CONFLICT, detail);
+    }
+    if moves.is_empty() {
+        return json(&proposal);
+    }
+    // The moves must not replace what another node has stored since they were planned.
+    let planned_at = vec![Epoch::of(proposal.epoch)];
+    conditions.epochs.get_or_insert(planned_at);
+    let ops = operations(
+        &proposal.shard,
+        &moves,
+        order.handover.as_deref(),
+        unix_time(),
+    );
+    match params.change(&sources, ops, conditions).await {
+        Ok(made) => {
+            let epoch = made.done.after.epoch;
+            for moved in &moves {
+                tracing::info!(%epoch, "shard rule {}: moved {moved}", proposal.shard);
+            }
+            let applied = RebalanceProposal {
+                epoch: epoch.revision(),
+                applied: true,
+                ..proposal
+            };
+            made.answer(StatusCode::OK, &applied)
+        }
+        Err(refusal) => refusal,
+    }
+}
+
+async fn planned(
+    sources: &ApiContext,
+    path: ObjectPath,
+) -> Result<(Vec<KeyMove>, RebalanceProposal), Response> {
+    let impossible = |reason| problem(StatusCode::CONFLICT, &format!("{path}: {reason}"));
+    if let Some(rule) = rule_at(&sources.table(), &path) {
+        LoadModel::hash_of(rule).map_err(impossible)?;
+    }
+    let Some(measured) = MeasuredRule::of(sources, &path).await else {
+        return Err(refused(&ChangeError::Absent(path), &[]));
+    };
+    let (moves, proposal) = propose(measured.model().map_err(impossible)?);
+    let proposal = RebalanceProposal {
+        shard: measured.rule.name.to_string(),
+        epoch: measured.epoch.revision(),
+        scope: measured.scope,
+        ..proposal
+    };
+    Ok((moves, proposal))
+}
+
+fn rule_at<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRule>> {
+    let mut rules = table.shards.iter();
+    rules.find(|rule| Some(&rule.name) == path.name())
+}
+
+impl MeasuredRule {
+    /// Returns `None` if there is no such rule.
+    async fn of(sources: &ApiContext, path: &ObjectPath) -> Option<MeasuredRule> {
+        let name = Arc::clone(&rule_at(&sources.table(), path)?.name);
+        let keys = sources.node.monitor.shard_keys();
+        let (load, scope) = keys.watch(&name, sources.node.cluster.as_ref()).await;
+        // The rule may have changed during the wait.
+        let epoch = sources.node.handle.snapshot().epoch;
+        let table = sources.table();
+        Some(MeasuredRule {
+            epoch,
+            rule: Arc::clone(rule_at(&table, path)?),
+            table,
+            load,
+            scope,
+        })
+    }
+
+    fn model(&self) -> Result<LoadModel<'_>, &'static str> {
+        LoadModel::new(&self.table, &self.rule, &self.load, unix_time())
+    }
+
+    fn top(&self, params: &ShardTopParams) -> ShardTop {
+        let figure = |usage: KeyUsage| {
+            params
+                .by
+                .of(usage.micros, usage.requests, usage.connections)
+        };
+        let totals = self.load.groups.values().map(|group| figure(group.total));
+        let total = totals.fold(0, u64::saturating_add).max(1);
+        let shown = |usage: KeyUsage| ShardLoad {
+            share: figure(usage) as f64 / total as f64,
+            micros: usage.micros,
+            requests: usage.requests,
+            connections: usage.connections,
+        };
+        let hides_keys = self.rule.source.may_be_secret() && !params.secrets;
+        let mut groups: Vec<_> = self.load.groups.iter().collect();
+        groups.retain(|(name, _)| params.group.as_deref().is_none_or(|only| only == &***name));
+        groups.sort_by_key(|(_, group)| Reverse(figure(group.total)));
+        let groups = groups.into_iter().map(|(name, group)| {
+            let mut keys: Vec<_> = group.keys.iter().collect();
+            keys.sort_by_key(|(_, usage)| Reverse(figure(*usage)));
+            keys.truncate(params.limit.unwrap_or(KEYS));
+            let keys = keys.into_iter().map(|(key, usage)| ShardKeyLoad {
+                key: if hides_keys {
+                    HIDDEN.to_owned()
+                } else {
+                    shown_key(key)
+                },
+                load: shown(*usage),
+                placed: self.placed(key).map(Into::into),
+            });
+            ShardGroupLoad {
+                name: name.to_string(),
+                load: shown(group.total),
+                keys: keys.collect(),
+            }
+        });
+        let attention = self.model().map(|model| model.attention());
+        ShardTop {
+            shard: self.rule.name.to_string(),
+            by: params.by,
+            scope: self.scope.clone(),
+            groups: groups.collect(),
+            attention: attention.unwrap_or_default(),
+        }
+    }
+
+    fn placed(&self, key: &[u8]) -> Option<&'static str> {
+        let entry = self.rule.function.hashed()?.exception(key)?;
+        Some(if entry.at.is_some() {
+            "moved"
+        } else {
+            "pinned"
+        })
+    }
+}

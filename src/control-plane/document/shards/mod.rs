@@ -1,0 +1,8 @@
+//! The state of shard rules: maps, moved keys and handovers.
+
+pub(crate) mod handover;
+pub(crate) mod kept_entries;
+pub(crate) mod map_entries;
+pub(crate) mod moved_keys;
+pub(crate) mod shared_map;
+pub(crate) mod stored_maps;

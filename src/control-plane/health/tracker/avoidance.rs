@@ -1,0 +1,146 @@
+//! Backends that are up, but that the adaptive policy avoids.
+//!
+//! Workers decide that in every pick. The tracker only looks once a second, so that operators learn
+//! of it: the reason is shown with the state of the backend, and logged once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::Moment;
+use crate::status::HealthStatus;
+use weir_balance::backends::policy::Avoidance;
+use weir_base::id::BackendSlot;
+
+use crate::tracker::table::TrackedTable;
+use crate::tracker::unix_micros;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// A backend is reported once it has been avoided for this long.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
+
+/// Minimum time between two warnings about one backend. On a quiet site, a few long polls or
+/// unfinished uploads stall a backend again and again.
+const WARN_EVERY: Duration = Duration::from_secs(300);
+
+/// The backends that were avoided at the last look.
+#[derive(Default)]
+pub struct AvoidedBackends {
+    backends: BTreeMap<BackendSlot, AvoidedBackend>,
+    /// When each backend was last warned of, within [`WARN_EVERY`].
+    warned: BTreeMap<BackendSlot, Moment>,
+    next_look: Moment,
+}
+
+struct AvoidedBackend {
+    why: Avoidance,
+    since: Moment,
+    is_reported: bool,
+    is_logged: bool,
+}
+
+impl AvoidedBackends {
+    /// Returns why a backend is avoided, if it is.
+    #[must_use]
+    pub fn reason(&self, slot: BackendSlot) -> Option<Avoidance> {
+        let backend = self.backends.get(&slot)?;
+        backend.is_reported.then_some(backend.why)
+    }
+
+    /// Returns all avoided backends with their reasons.
+    pub fn iter(&self) -> impl Iterator<Item = (BackendSlot, Avoidance)> {
+        let reported = self
+            .backends
+            .iter()
+            .filter(|(_, backend)| backend.is_reported);
+        reported.map(|(slot, backend)| (*slot, backend.why))
+    }
+
+    pub(crate) fn forget(&mut self, slot: BackendSlot) {
+        self.backends.remove(&slot);
+        self.warned.remove(&slot);
+    }
+
+    /// Replaces the avoided backends, and returns what to log: a reason, or its end.
+    fn update(
+        &mut self,
+        avoided: Vec<(BackendSlot, Avoidance)>,
+        now: Moment,
+    ) -> Vec<(BackendSlot, Option<Avoidance>)> {
+        self.warned.retain(|_, at| now < *at + WARN_EVERY);
+        let mut before = std::mem::take(&mut self.backends);
+        let mut lines = Vec::new();
+        for (slot, why) in avoided {
+            let known = before.remove(&slot);
+            let (since, was_logged) = known.map_or((now, false), |it| (it.since, it.is_logged));
+            let is_reported = now >= since + REPORT_AFTER;
+            let is_due = is_reported && !was_logged && !self.warned.contains_key(&slot);
+            if is_due {
+                self.warned.insert(slot, now);
+                lines.push((slot, Some(why)));
+            }
+            let backend = AvoidedBackend {
+                why,
+                since,
+                is_reported,
+                is_logged: was_logged || is_due,
+            };
+            self.backends.insert(slot, backend);
+        }
+        let ended = before.iter().filter(|(_, backend)| backend.is_logged);
+        lines.extend(ended.map(|(slot, _)| (*slot, None)));
+        lines
+    }
+}
+
+/// Updates the avoided backends if that is due, and logs changes.
+pub(crate) fn look(table: &mut TrackedTable, now: Moment) {
+    if now < table.avoided.next_look {
+        return;
+    }
+    table.avoided.next_look = now + LOOK_EVERY;
+    let micros = unix_micros(table.origin + now);
+    let was_avoided = |slot| table.avoided.backends.contains_key(&slot);
+    let groups = table.groups.values();
+    let avoided = groups.flat_map(|group| group.compiled.avoided(was_avoided, micros));
+    let avoided = avoided.collect();
+    for (slot, why) in table.avoided.update(avoided, now) {
+        log(table, slot, why, now);
+    }
+}
+
+fn log(table: &TrackedTable, slot: BackendSlot, why: Option<Avoidance>, now: Moment) {
+    // A backend that has left the rotation has its own line.
+    let backend = table.backends.get(&slot);
+    let Some(backend) = backend.filter(|backend| backend.status() == HealthStatus::Up) else {
+        return;
+    };
+    let entry = &backend.entry;
+    let group = table.groups.get(&entry.group);
+    if !group.is_some_and(|group| group.transitions.admits(now)) {
+        return;
+    }
+    let name = format_args!("backend {}/{}", entry.group_name, entry.id);
+    match why {
+        Some(why) => tracing::warn!(address = %entry.address, "{name} is avoided: {why}"),
+        None => tracing::info!(address = %entry.address, "{name} is no longer avoided"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backend_that_stalls_again_and_again_is_logged_once_in_a_while() {
+        let mut backends = AvoidedBackends::default();
+        let mut lines = Vec::new();
+        for second in 0..1000 {
+            let is_avoided = second % 10 < 5 || second > 100;
+            let avoided = is_avoided.then_some((BackendSlot(1), Avoidance::Stalled(2)));
+            let logged = backends.update(Vec::from_iter(avoided), Duration::from_secs(second));
+            lines.extend(logged.iter().map(|(_, why)| (second, why.is_some())));
+        }
+        assert_eq!(lines, [(2, true), (5, false), (302, true)]);
+    }
+}

@@ -1,0 +1,242 @@
+//! The health check of one backend: when this node runs it, and what follows from the results.
+//!
+//! `crate::probe` counts the results. If nodes share the check, their verdict replaces that
+//! of this node. A check on demand runs only from a failed connection until the backend is up.
+
+use std::time::Duration;
+
+use crate::Moment;
+use crate::probe::{CheckState, Probe};
+use crate::status::{CONNECTION_REFUSED, HealthReason, Opinion};
+use weir_cluster::shared_checks::{Finding, SharedCheckState};
+
+use super::{StepContext, TableBackend};
+use crate::tracker::group::TrackedGroup;
+use crate::tracker::shared_checks::CheckAssignment;
+use crate::tracker::unix_micros;
+
+pub struct ActiveCheck {
+    pub probe: Probe,
+    /// Spreads the checks of different backends and nodes over time.
+    seed: u64,
+    pub(crate) is_in_flight: bool,
+    /// The assignment of the check to nodes, if nodes share it.
+    pub assignment: Option<CheckAssignment>,
+    /// True if the check runs only while this node has doubts.
+    is_on_demand: bool,
+    /// True if this node checks the backend although it otherwise would not, because it cannot
+    /// connect.
+    doubts: bool,
+    /// Why the last check made by this node failed, if it did.
+    failure: Option<HealthReason>,
+    /// The bytes received from the backend and the failed connects, at the last tick.
+    traffic: (u64, u64),
+    opinion: Opinion,
+}
+
+impl ActiveCheck {
+    /// Returns `None` if the group has no health check.
+    pub(super) fn new(entry: &TableBackend, context: StepContext<'_>) -> Option<ActiveCheck> {
+        let seed = entry.identity ^ context.group.salt;
+        context.group.check_hash.map(|_| ActiveCheck {
+            probe: Probe::new(seed, &context.group.pace, context.now),
+            seed,
+            is_in_flight: false,
+            assignment: None,
+            is_on_demand: context.group.checks_on_demand,
+            doubts: false,
+            failure: None,
+            traffic: traffic_of(entry),
+            opinion: Opinion::Unknown,
+        })
+    }
+
+    /// Applies a new table. The results of another kind of check are forgotten.
+    pub(super) fn carry_over(
+        old: Option<ActiveCheck>,
+        entry: &TableBackend,
+        before: &TrackedGroup,
+        context: StepContext<'_>,
+    ) -> Option<ActiveCheck> {
+        let is_same = before.check_hash == context.group.check_hash;
+        match old {
+            Some(mut check) if is_same && check.is_on_demand == context.group.checks_on_demand => {
+                if before.pace != context.group.pace {
+                    check.probe.change_pace(&context.group.pace, context.now);
+                }
+                Some(check)
+            }
+            old => {
+                let mut check = ActiveCheck::new(entry, context)?;
+                check.is_in_flight = old.as_ref().is_some_and(|old| old.is_in_flight);
+                // Only the occasions for the check have changed, so a dead backend stays out.
+                if is_same && let Some(Opinion::Down(reason)) = old.map(|old| old.opinion) {
+                    check.restore(reason, context);
+                }
+                Some(check)
+            }
+        }
+    }
+
+    pub(crate) fn opinion(&self) -> &Opinion {
+        &self.opinion
+    }
+
+    pub(super) fn is_on_demand(&self) -> bool {
+        self.is_on_demand
+    }
+
+    /// Reports whether this node checks the backend.
+    #[must_use]
+    pub fn runs_here(&self) -> bool {
+        let is_mine = self.assignment.is_none_or(|assignment| assignment.mine);
+        self.doubts || is_mine && !self.is_on_demand
+    }
+
+    /// Reports whether the backend fails the checks of this node, whatever other nodes find.
+    pub(crate) fn fails_here(&self) -> bool {
+        self.runs_here() && self.probe.opinion() == CheckState::Down
+    }
+
+    /// Returns when this node runs the check next; `None` while one is in flight.
+    pub(super) fn due(&self) -> Option<Moment> {
+        (!self.is_in_flight && self.runs_here()).then(|| self.probe.due())
+    }
+
+    /// Records a result. Returns whether it has set the opinion.
+    pub(super) fn record(
+        &mut self,
+        result: &Result<Duration, HealthReason>,
+        context: StepContext<'_>,
+    ) -> bool {
+        self.is_in_flight = false;
+        context
+            .stats
+            .checks
+            .inc(if result.is_ok() { "passed" } else { "failed" });
+        let took = result.as_ref().ok().copied();
+        self.probe.record(took, &context.group.pace, context.now);
+        self.doubts &= result.is_err() || self.probe.opinion() != CheckState::Up;
+        self.failure = result.as_ref().err().cloned();
+        if self.assignment.is_some() {
+            return false;
+        }
+        self.opinion = match (self.probe.opinion(), &self.failure) {
+            (CheckState::Down, Some(reason)) => Opinion::Down(reason.clone()),
+            (CheckState::Up, _) => Opinion::Up,
+            // Not enough checks have passed.
+            (CheckState::Down | CheckState::Unknown, _) => return false,
+        };
+        true
+    }
+
+    /// Publishes whether the backend refuses connections, as far as the last check shows it. One
+    /// that is down because nothing responds at its address may be restarting just as well.
+    pub(super) fn publish_refusals(&self, entry: &TableBackend, context: StepContext<'_>) {
+        if context.group.check().port.is_some() {
+            return;
+        }
+        let is_gone = self.fails_here() && context.group.traffic_is_a_check();
+        match &self.failure {
+            Some(reason) if is_gone || reason == CONNECTION_REFUSED => {
+                entry.standing.begin_refusing(unix_micros(context.unix));
+            }
+            // Requests keep waiting until the backend may be used again. On demand there are none,
+            // and a mark that stayed would keep the check running.
+            None if self.probe.opinion() == CheckState::Up
+                && (self.is_on_demand || entry.standing.get().available)
+                && entry.standing.end_refusing() =>
+            {
+                context.group.compiled.queue.waiting.open();
+            }
+            _ => {}
+        }
+    }
+
+    /// Brings the next check forward after failed connects, or postpones it after traffic that
+    /// proves as much. `is_unreachable` is true while the backend is ejected for failed connects.
+    pub(super) fn watch_traffic(
+        &mut self,
+        entry: &TableBackend,
+        is_unreachable: bool,
+        context: StepContext<'_>,
+    ) {
+        let StepContext { now, group, .. } = context;
+        let (received, failures) = std::mem::replace(&mut self.traffic, traffic_of(entry));
+        let is_awaited =
+            entry.standing.refusing_since().is_some() && !group.compiled.queue.waiting.is_empty();
+        let needs_passes = is_unreachable && self.is_on_demand && !self.doubts;
+        if self.traffic.1 != failures || is_awaited || needs_passes {
+            if self.is_on_demand {
+                self.doubts = true;
+            } else if !self.runs_here() && self.opinion == Opinion::Up {
+                self.doubts = true;
+                self.probe = Probe::taken_over(self.seed, CheckState::Up, &group.pace, now);
+            }
+            self.probe.suspect(&group.pace, now);
+        } else if group.traffic_is_a_check() && self.traffic.0 != received {
+            self.probe.relieve(&group.pace, now);
+        }
+    }
+
+    /// Returns the result of this node's own checks; `None` if it is unknown or has not changed.
+    pub(crate) fn finding(&self, before: &Finding) -> Option<Finding> {
+        let finding = match (self.probe.opinion(), &self.failure) {
+            (CheckState::Unknown, _) => return None,
+            (CheckState::Up, _) => Finding::Up,
+            (CheckState::Down, Some(reason)) => Finding::Down((&**reason).into()),
+            (CheckState::Down, None) if before.is_down() => return None,
+            (CheckState::Down, None) => Finding::Down("not enough checks passed".into()),
+        };
+        (finding != *before).then_some(finding)
+    }
+
+    /// Applies the verdict of the nodes that check the backend, and notes whether this node is one
+    /// of them. Returns whether the opinion has changed.
+    pub(crate) fn apply_shared(
+        &mut self,
+        shared: &SharedCheckState,
+        context: StepContext<'_>,
+    ) -> bool {
+        let pace = &context.group.pace;
+        let now = context.now;
+        let (state, opinion) = match &shared.verdict {
+            Finding::Down(reason) => (CheckState::Down, Opinion::Down(reason.to_string().into())),
+            Finding::Said(_) | Finding::Unknown => (CheckState::Unknown, Opinion::Unknown),
+            Finding::Up => (CheckState::Up, Opinion::Up),
+        };
+        if self
+            .assignment
+            .as_mut()
+            .is_some_and(|assignment| assignment.takes_over(shared))
+        {
+            self.probe = Probe::taken_over(self.seed, state, pace, now);
+            self.failure = None;
+        }
+        self.doubts &= !shared.mine && !shared.verdict.is_down();
+        if shared.look {
+            self.probe.suspect(pace, now);
+        }
+        std::mem::replace(&mut self.opinion, opinion) != self.opinion
+    }
+
+    /// Continues with a backend that the previous process of this node found down.
+    pub(super) fn restore(&mut self, reason: HealthReason, context: StepContext<'_>) {
+        self.probe = Probe::of_one_down(self.seed, &context.group.pace, context.now);
+        self.opinion = Opinion::Down(reason);
+        self.doubts = self.is_on_demand;
+    }
+}
+
+/// Sums two counters of the workers. That is cheap enough for ten thousand backends in every tick.
+fn traffic_of(entry: &TableBackend) -> (u64, u64) {
+    let received = entry
+        .stats
+        .iter()
+        .map(|worker| worker.bytes_received.read());
+    let failures = entry
+        .stats
+        .iter()
+        .map(|worker| worker.connect_failures.read());
+    (received.sum(), failures.sum())
+}

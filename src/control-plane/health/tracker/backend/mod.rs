@@ -1,0 +1,579 @@
+//! One backend, made of a part for each source of health.
+//!
+//! | part | finds the backend down when |
+//! |---|---|
+//! | [`DeclaredState`] | an external check has failed; it also has `drain` and `maint` |
+//! | [`Heartbeats`] | they are missing, or say that it is unhealthy |
+//! | [`PolledAgent`] | its agent says `down` |
+//! | [`ActiveCheck`] | `fall` health checks in a row have failed |
+//! | [`PassiveCheck`] | its responses have opened its circuit: it is ejected |
+//!
+//! Each part keeps its own state and has one opinion. After a part has changed,
+//! `TrackedBackend::update_status` gets the status from [`Opinions::judge`] and logs a change.
+//! `TrackedBackend::publish_availability` decides from the same opinions whether workers use the
+//! backend.
+
+pub mod active_check;
+pub mod agent;
+mod drains;
+mod heartbeats;
+pub mod load_reports;
+mod passive_check;
+mod shared_ejection;
+pub mod snapshot;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::agent::AgentState;
+use crate::circuit::{CircuitEvent, CircuitState};
+use crate::heartbeat::{AcceptedHeartbeat, HeartbeatRejection, HeartbeatReport};
+use crate::load_report::LoadReport;
+use crate::panic::HealthCounts;
+use crate::status::{
+    CONNECTION_REFUSED, HealthReason, HealthRecord, HealthSource, HealthStatus, HealthSummary,
+    OperatorState, Opinion, Opinions,
+};
+use crate::{Moment, ramp};
+use weir_balance::backends::availability::{Availability, BackendAvailability, RAMP_FULL};
+use weir_balance::backends::load::BackendLoad;
+use weir_balance::table::{Backend, BackendState};
+use weir_base::address::Address;
+use weir_base::id::{BackendSlot, GroupSlot};
+use weir_telemetry::stats::{BackendStats, HealthStats, PerWorker};
+
+use self::active_check::ActiveCheck;
+use self::agent::PolledAgent;
+pub use self::drains::BackendDrains;
+pub(crate) use self::heartbeats::HeartbeatOrigin;
+pub use self::heartbeats::Heartbeats;
+use self::load_reports::{LoadReports, ReportSource};
+pub use self::passive_check::PassiveCheck;
+pub use self::shared_ejection::SharedEjection;
+use crate::tracker::check_queue::{CheckTarget, NextChecks};
+use crate::tracker::group::TrackedGroup;
+use crate::tracker::outlier_inputs::EjectionReason;
+pub use crate::tracker::weights::WeightAdjuster;
+
+pub struct TrackedBackend {
+    pub entry: TableBackend,
+    /// The state in the configuration.
+    pub configured: DeclaredState,
+    /// The state on this node only. It needs no store, so a broken backend can be taken out of
+    /// service while the store is unreachable. It applies to all addresses of the backend,
+    /// including new ones, and survives an upgrade, but not a restart.
+    pub local: DeclaredState,
+    pub heartbeats: Heartbeats,
+    pub agent: Option<PolledAgent>,
+    pub check: Option<ActiveCheck>,
+    pub passive: PassiveCheck,
+    pub reports: LoadReports,
+    pub drains: BackendDrains,
+    pub dynamic_weight: WeightAdjuster,
+    slow_start_since: Option<Moment>,
+    /// The status that follows from all opinions, with its history.
+    pub record: HealthRecord,
+}
+
+/// The names of a backend in the routing table, and the state that it shares with the workers.
+pub struct TableBackend {
+    pub slot: BackendSlot,
+    pub group: GroupSlot,
+    pub group_name: Arc<str>,
+    pub id: Arc<str>,
+    pub address: Address,
+    pub(crate) weight: u16,
+    pub(crate) identity: u64,
+    pub(crate) load: BackendLoad,
+    pub(crate) stats: PerWorker<BackendStats>,
+    pub(crate) standing: BackendAvailability,
+}
+
+/// The state that an operator has set, and the result of external health checks.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DeclaredState {
+    pub state: OperatorState,
+    pub verdict: Opinion,
+}
+
+/// The time, the counters and the backend's group, which every step needs.
+#[derive(Clone, Copy)]
+pub(crate) struct StepContext<'s> {
+    pub(crate) now: Moment,
+    /// The same time, since 1970.
+    pub(crate) unix: Duration,
+    /// True if missing heartbeats say nothing about their backends.
+    pub(crate) ignores_silence: bool,
+    pub(crate) stats: &'s HealthStats,
+    pub(crate) group: &'s TrackedGroup,
+}
+
+impl From<OperatorState> for DeclaredState {
+    fn from(state: OperatorState) -> DeclaredState {
+        let verdict = Opinion::Unknown;
+        DeclaredState { state, verdict }
+    }
+}
+
+impl TrackedBackend {
+    /// Creates the state of a new backend. Nothing remains of the previous backend in its slot.
+    pub(crate) fn new(
+        backend: &Backend,
+        configured: DeclaredState,
+        local: DeclaredState,
+        joins_group: bool,
+        context: StepContext<'_>,
+    ) -> TrackedBackend {
+        let StepContext { now, group, .. } = context;
+        let entry = TableBackend {
+            slot: backend.slot,
+            group: group.compiled.slot,
+            group_name: Arc::clone(&group.compiled.name),
+            id: Arc::clone(&backend.id),
+            address: backend.address.clone(),
+            weight: backend.weight,
+            identity: backend.identity,
+            load: backend.load.clone(),
+            stats: backend.stats.clone(),
+            standing: backend.standing.clone(),
+        };
+        let starts_slowly = joins_group && !group.check().slow_start.is_zero();
+        let mut tracked = TrackedBackend {
+            configured,
+            local,
+            heartbeats: Heartbeats::new(now),
+            agent: PolledAgent::new(backend, context),
+            check: ActiveCheck::new(&entry, context),
+            passive: PassiveCheck::new(&entry),
+            reports: LoadReports::default(),
+            drains: BackendDrains::new(backend.drain),
+            dynamic_weight: WeightAdjuster::new(&entry),
+            slow_start_since: starts_slowly.then_some(now),
+            record: HealthRecord::new(&Opinions::default(), now),
+            entry,
+        };
+        tracked.record = HealthRecord::new(&tracked.opinions(), now);
+        tracked.entry.standing.readmit();
+        tracked.publish_availability(context);
+        tracked
+    }
+
+    /// Collects the opinion of each part.
+    #[must_use]
+    pub fn opinions(&self) -> Opinions {
+        let agent = self.agent_state();
+        Opinions {
+            operator: self.configured.state,
+            verdict: self.configured.verdict.clone(),
+            node_state: self.local.state,
+            node: self.local.verdict.clone(),
+            heartbeat: self.heartbeats.opinion().clone(),
+            agent: agent.map(|agent| agent.opinion.clone()).unwrap_or_default(),
+            agent_request: agent.map(AgentState::admin_state).unwrap_or_default(),
+            check: self.check_opinion().clone(),
+            ejection: self.passive.opinion().clone(),
+        }
+    }
+
+    /// Decides whether the backend is up, after a change at `source`. Logs a new status and
+    /// publishes it. `why_up` is the reason if the backend returns.
+    pub(crate) fn update_status(
+        &mut self,
+        source: HealthSource,
+        why_up: &'static str,
+        context: StepContext<'_>,
+    ) {
+        let StepContext { now, group, .. } = context;
+        let opinions = self.opinions();
+        let entry = &self.entry;
+        if let Some(change) = self.record.update(&opinions, source, &why_up.into(), now) {
+            let source = change.source.name();
+            context.stats.transitions.inc(source);
+            let status = match change.to {
+                // The reason is "draining" or "maintenance", perhaps "on this node only".
+                HealthStatus::Drain => "",
+                HealthStatus::Maint => "in ",
+                HealthStatus::Down => "down: ",
+                HealthStatus::Up => "up: ",
+            };
+            let name = &entry.group_name;
+            let id = &entry.id;
+            let reason = &change.reason;
+            let text = format!("backend {name}/{id} is {status}{reason} ({source})");
+            if group.transitions.admits(now) {
+                match change.to {
+                    HealthStatus::Down => tracing::warn!(address = %entry.address, "{text}"),
+                    _ => tracing::info!(address = %entry.address, "{text}"),
+                }
+            }
+            let has_returned = change.to == HealthStatus::Up;
+            // After a failure or maintenance, earlier behaviour does not count.
+            if has_returned && change.from != HealthStatus::Drain {
+                entry.load.reputation().forget();
+                entry.standing.forget_rows();
+                self.passive.forget_traffic(entry);
+            }
+            if has_returned && !group.check().slow_start.is_zero() {
+                self.slow_start_since = Some(now);
+            }
+        }
+        self.publish_availability(context);
+    }
+
+    /// Publishes the availability to the workers. Ejections are not part of it: they have their own
+    /// bit.
+    pub(crate) fn publish_availability(&mut self, context: StepContext<'_>) {
+        let opinions = self.opinions();
+        let group = context.group;
+        self.drains.follow(&opinions, context);
+        let mut sources = HealthSource::RANK.into_iter();
+        let is_down =
+            sources.any(|source| source != HealthSource::Ejection && opinions.of(source).is_down());
+        let states = self.requested_states();
+        let load = self.reports.load(context.now);
+        let percents = [self.agent_percent(), self.dynamic_weight.percent()];
+        let ramp = u32::from(self.slow_start_percent(group, context.now));
+        let share = percents
+            .iter()
+            .fold(ramp, |share, percent| share * u32::from(*percent) / 100);
+        let before = self.entry.standing.get();
+        let state = if states.contains(&OperatorState::Maint) {
+            BackendState::Maint
+        } else if states.contains(&OperatorState::Drain) {
+            BackendState::Drain
+        } else {
+            BackendState::Ready
+        };
+        let availability = Availability {
+            available: !is_down,
+            refused: group.traffic_is_a_check() && self.refuses_connections(),
+            state,
+            released: self.drains.are_over(context.unix),
+            ramp: u8::try_from(share).unwrap_or(RAMP_FULL),
+            capacity: load.room.into_iter().chain(self.agent_capacity()).min(),
+            others: u16::try_from(load.others).unwrap_or(u16::MAX),
+        };
+        // If only the load of direct clients has changed, no waiting request is woken: this happens
+        // often, and frees no capacity.
+        let others = availability.others;
+        let is_same = availability == Availability { others, ..before };
+        if self.entry.standing.set(availability) && !is_same {
+            group.compiled.queue.waiting.open();
+        }
+    }
+
+    /// Applies a new table: the operator's settings and the checks may have changed.
+    pub(crate) fn carry_over(
+        &mut self,
+        backend: &Backend,
+        configured: DeclaredState,
+        before: &TrackedGroup,
+        context: StepContext<'_>,
+    ) {
+        (self.entry.weight, self.entry.identity) = (backend.weight, backend.identity);
+        self.drains.terms = backend.drain;
+        self.check = ActiveCheck::carry_over(self.check.take(), &self.entry, before, context);
+        self.agent = PolledAgent::carry_over(self.agent.take(), backend, before, context);
+        self.passive.carry_over(&self.entry, before, context.group);
+        // Traffic from before dynamic weights were enabled is not compared.
+        if before
+            .weight_interval()
+            .and(context.group.weight_interval())
+            .is_none()
+        {
+            self.dynamic_weight = WeightAdjuster::new(&self.entry);
+        }
+        if self.configured != configured {
+            self.configure(configured, context);
+        } else if self.check.is_none() {
+            self.update_status(HealthSource::Operator, "no longer checked", context);
+        } else {
+            self.update_status(
+                HealthSource::Operator,
+                "the configuration has changed",
+                context,
+            );
+        }
+    }
+
+    /// Applies a new name of the group. Nodes share their findings under keys that contain it, so
+    /// these must be assigned again.
+    pub(crate) fn rename_group(&mut self, name: &Arc<str>) {
+        self.entry.group_name = Arc::clone(name);
+        if let Some(check) = &mut self.check {
+            check.assignment = None;
+        }
+        if let Some(agent) = &mut self.agent {
+            agent.assignment = None;
+        }
+        self.passive.shared = SharedEjection::default();
+    }
+
+    pub(crate) fn configure(&mut self, configured: DeclaredState, context: StepContext<'_>) {
+        let before = std::mem::replace(&mut self.configured, configured);
+        if before.verdict == self.configured.verdict {
+            self.update_status(HealthSource::Operator, "set to ready", context);
+        } else {
+            self.update_status(HealthSource::Verdict, "passed", context);
+        }
+    }
+
+    /// Records the result of a health check.
+    pub(crate) fn checked(
+        &mut self,
+        result: &Result<Duration, HealthReason>,
+        context: StepContext<'_>,
+    ) {
+        if self
+            .check
+            .as_mut()
+            .is_some_and(|check| check.record(result, context))
+        {
+            self.update_status(HealthSource::Check, "checks passed", context);
+        }
+        if let Some(check) = &self.check {
+            check.publish_refusals(&self.entry, context);
+        }
+        if self
+            .passive
+            .is_ended_by_check(result.is_ok(), context.group)
+        {
+            self.readmit(HealthSource::Check, "checks passed", context);
+        }
+    }
+
+    /// Ejects the backend. `cause` is the label in metrics; `reason` is shown.
+    pub(crate) fn eject(
+        &mut self,
+        cause: &'static str,
+        reason: HealthReason,
+        kind: EjectionReason,
+        context: StepContext<'_>,
+    ) {
+        context
+            .group
+            .compiled
+            .standing
+            .ejections()
+            .by_cause
+            .inc(cause);
+        self.passive.eject(reason, kind, &self.entry, context);
+        if let Some(check) = &mut self.check {
+            check.probe.suspect(&context.group.pace, context.now);
+        }
+        self.update_status(HealthSource::Ejection, cause, context);
+    }
+
+    /// Ends the ejection.
+    pub(crate) fn readmit(
+        &mut self,
+        source: HealthSource,
+        why: &'static str,
+        context: StepContext<'_>,
+    ) {
+        self.passive.readmit(source, &self.entry, context.now);
+        self.update_status(source, why, context);
+        context.group.compiled.queue.waiting.open();
+    }
+
+    /// Records the result of a half-open probe.
+    pub(crate) fn probed(&mut self, passed: bool, context: StepContext<'_>) {
+        if self.passive.probed(passed, &self.entry, context) == CircuitEvent::Close {
+            self.readmit(HealthSource::Ejection, "half-open probes passed", context);
+        }
+    }
+
+    pub(crate) fn accept_heartbeat(
+        &mut self,
+        report: &HeartbeatReport,
+        origin: HeartbeatOrigin,
+        context: StepContext<'_>,
+    ) -> Result<AcceptedHeartbeat, HeartbeatRejection> {
+        let accepted = self
+            .heartbeats
+            .accept(report, origin, &self.entry, context)?;
+        let load = (!accepted.discounted).then_some(report.load);
+        let valid_for = context.group.check().heartbeat_timeout;
+        self.reports.record(
+            ReportSource::Heartbeat,
+            load,
+            valid_for,
+            &self.entry,
+            context.now,
+        );
+        self.judge_heartbeats(context);
+        self.publish_availability(context);
+        Ok(accepted)
+    }
+
+    pub(crate) fn judge_heartbeats(&mut self, context: StepContext<'_>) {
+        if self.heartbeats.judge(context) {
+            self.update_status(HealthSource::Heartbeat, "heartbeat", context);
+        }
+    }
+
+    /// Reports whether time alone may change the backend's state. Most of ten thousand backends are
+    /// healthy, have no checks and send no heartbeats; they are skipped.
+    pub(crate) fn changes_with_time(&self, group: &TrackedGroup) -> bool {
+        self.check.is_some()
+            || !self.passive.circuit.is_closed()
+            || self.passive.shared.is_some()
+            || self.heartbeats.are_expected(group)
+            || self.reports.is_some()
+            || self.agent.is_some()
+            || self.slow_start_since.is_some()
+            || self.drains.will_end()
+    }
+
+    /// Applies changes that depend on time alone.
+    pub(crate) fn tick(&mut self, context: StepContext<'_>) {
+        if self.passive.tick(&self.entry, context) == CircuitEvent::Close {
+            self.readmit(HealthSource::Ejection, "ejection ended", context);
+        }
+        self.judge_heartbeats(context);
+        if let Some(check) = &mut self.check {
+            check.watch_traffic(&self.entry, self.passive.is_unreachable(), context);
+        }
+        if self.slow_start_since.is_some() || self.reports.is_some() {
+            if self.slow_start_percent(context.group, context.now) == RAMP_FULL {
+                self.slow_start_since = None;
+            }
+            self.reports.tick(self.entry.load.in_flight(), context.now);
+            self.publish_availability(context);
+        }
+        let is_over = self.drains.are_over(context.unix);
+        if is_over != self.entry.standing.get().released {
+            self.publish_availability(context);
+            if is_over && context.group.transitions.admits(context.now) {
+                tracing::info!(
+                    group = &*self.entry.group_name,
+                    backend = &*self.entry.id,
+                    address = %self.entry.address,
+                    "drain time is over, sticky clients move to other backends"
+                );
+            }
+        }
+    }
+
+    /// Returns when this node checks the backend and polls its agent next.
+    pub(crate) fn next_checks(&self) -> NextChecks {
+        let check = self.check.as_ref().and_then(ActiveCheck::due);
+        let poll = self.agent.as_ref().and_then(PolledAgent::due);
+        [
+            check.map(|due| (due, CheckTarget::Backend(self.entry.slot))),
+            poll.map(|due| (due, CheckTarget::Agent(self.entry.slot))),
+        ]
+    }
+
+    #[must_use]
+    pub fn status(&self) -> HealthStatus {
+        self.record.judgement().status
+    }
+
+    /// Returns the status to show, with its reason. A backend of which nothing is known is
+    /// "unknown", although it gets traffic: no source has found it healthy, and none unhealthy.
+    #[must_use]
+    pub fn shown_status(&self) -> (&'static str, HealthReason) {
+        let HealthSummary { status, reason, .. } = self.record.judgement();
+        let is_known = *status != HealthStatus::Up
+            || self.opinions().is_confirmed()
+            || self.record.history().next().is_some();
+        match (is_known, &self.check) {
+            (true, _) => (status.name(), reason.clone()),
+            (false, Some(check)) if check.is_on_demand() => {
+                ("unknown", "checked only after a failed connection".into())
+            }
+            (false, Some(_)) => ("unknown", "not checked yet".into()),
+            (false, None) => ("unknown", "no health check".into()),
+        }
+    }
+
+    /// Reports whether panic mode may use the backend: it has a weight, and neither its operator,
+    /// its agent nor an external check has taken it out of service.
+    pub(crate) fn is_in_service(&self) -> bool {
+        self.requested_states() == [OperatorState::Ready; 3]
+            && self.entry.weight > 0
+            && !self.configured.verdict.is_down()
+            && !self.local.verdict.is_down()
+    }
+
+    /// Returns how the backend counts for panic mode.
+    #[must_use]
+    pub fn health_counts(&self) -> HealthCounts {
+        let counts = self.is_in_service();
+        let is_up = self.status() == HealthStatus::Up;
+        let is_ejected = !is_up && self.entry.standing.word().is_usable_in_panic();
+        HealthCounts {
+            total: usize::from(counts),
+            healthy: usize::from(counts && is_up),
+            ejected: usize::from(counts && is_ejected),
+        }
+    }
+
+    /// Returns when the backend may be up again, if that is known: at the end of its ejection, or
+    /// at its next check.
+    pub(crate) fn returns_at(&self) -> Option<Moment> {
+        if self.status() == HealthStatus::Up || !self.is_in_service() {
+            return None;
+        }
+        match self.passive.circuit.state() {
+            CircuitState::Open => self.passive.circuit.ejection().until(),
+            _ => self.check.as_ref().map(|check| check.probe.due()),
+        }
+    }
+
+    /// Returns the percentage of its share that the backend receives during a slow start.
+    #[must_use]
+    pub fn slow_start_percent(&self, group: &TrackedGroup, now: Moment) -> u8 {
+        self.slow_start_since.map_or(RAMP_FULL, |since| {
+            ramp::percent(now.saturating_sub(since), group.check().slow_start, 1.0)
+        })
+    }
+
+    /// Returns the percentage of the backend's normal share that its agent asks for.
+    #[must_use]
+    pub fn agent_percent(&self) -> u8 {
+        self.agent_state()
+            .map_or(100, |agent| agent.percent(self.entry.weight))
+    }
+
+    /// Returns the agent's limit on the backend's concurrent requests.
+    #[must_use]
+    pub fn agent_capacity(&self) -> Option<u32> {
+        self.agent_state()?.capacity
+    }
+
+    /// Returns all figures that the backend reports about itself.
+    #[must_use]
+    pub fn load_report(&self, now: Moment) -> LoadReport {
+        let of_agent = self.agent_state().map(AgentState::load_report);
+        self.reports.joined(now).or(of_agent.unwrap_or_default())
+    }
+
+    pub(crate) fn check_opinion(&self) -> &Opinion {
+        self.check
+            .as_ref()
+            .map_or(&Opinion::Unknown, ActiveCheck::opinion)
+    }
+
+    fn agent_state(&self) -> Option<&AgentState> {
+        self.agent.as_ref().map(|agent| agent.machine.state())
+    }
+
+    fn requested_states(&self) -> [OperatorState; 3] {
+        let of_agent = self.agent_state().map(AgentState::admin_state);
+        [
+            self.configured.state,
+            self.local.state,
+            of_agent.unwrap_or_default(),
+        ]
+    }
+
+    /// Reports whether the backend is down only because its last check was refused. Connecting to a
+    /// unix socket never takes long, whatever its error is.
+    fn refuses_connections(&self) -> bool {
+        let HealthSummary { source, reason, .. } = self.record.judgement();
+        let is_unix = matches!(self.entry.address, Address::Unix(_));
+        *source == Some(HealthSource::Check) && (is_unix || reason == CONNECTION_REFUSED)
+    }
+}

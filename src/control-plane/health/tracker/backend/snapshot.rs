@@ -1,0 +1,285 @@
+//! Health state for a process that takes over, so that it sends nothing to backends known to be
+//! down, accepts no heartbeat twice, and can show what happened before it started.
+//!
+//! Times are on the clock of the old process, which the new one continues. State that the new
+//! process soon finds out by itself is not included: consecutive failures, response times, slow
+//! starts.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Moment;
+use crate::agent::AgentState;
+use crate::circuit::{Circuit, CircuitState};
+use crate::heartbeat::{AcceptedHeartbeat, HeartbeatReport, HeartbeatState, Receiver};
+use crate::load_report::LoadReport;
+use crate::status::{HealthRecord, HealthSource, HealthStatus, OperatorState, Opinion, Transition};
+use serde::{Deserialize, Serialize};
+use weir_base::address::Address;
+use weir_cluster::shared_checks::{AgentTopics, Finding};
+
+use super::agent::PolledAgent;
+use super::{PassiveCheck, StepContext, TrackedBackend};
+use crate::tracker::outlier_inputs::EjectionReason;
+use crate::tracker::shared_checks::CheckExchange;
+
+/// The state of one backend that is handed over.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackendSnapshot {
+    pub(crate) group: String,
+    pub(crate) id: String,
+    pub(crate) address: Address,
+    /// Why the health checks report the backend as down, if they do.
+    check: Option<String>,
+    ejection: Option<EjectionSnapshot>,
+    heartbeat: Option<HeartbeatSnapshot>,
+    agent: Option<AgentSnapshot>,
+    /// When an operator began to drain the backend, as the time since 1970.
+    drained_since: Option<Duration>,
+    /// The state set for this node only, if there is one.
+    node_state: Option<String>,
+    /// The failure of an external check that applies to this node only.
+    node_failure: Option<String>,
+    /// When the backend's status last changed.
+    since: Moment,
+    history: Vec<TransitionSnapshot>,
+}
+
+/// Past ejections of a backend; `until` is set while it is ejected.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct EjectionSnapshot {
+    times: u32,
+    until: Option<Moment>,
+    cause: String,
+    opened: EjectionReason,
+}
+
+/// The state of the agent at a port: the change count and the text of each topic.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct AgentSnapshot {
+    port: u16,
+    topics: Vec<(u64, String)>,
+}
+
+/// The last accepted heartbeat.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct HeartbeatSnapshot {
+    incarnation: u64,
+    sequence: u64,
+    #[serde(flatten)]
+    load: LoadReport,
+    sent: Option<Duration>,
+    healthy: bool,
+    at: Moment,
+    sender: Option<IpAddr>,
+    discounted: bool,
+    /// True if another node has received the heartbeat.
+    #[serde(default)]
+    relayed: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct TransitionSnapshot {
+    at: Moment,
+    from: String,
+    to: String,
+    source: String,
+    reason: String,
+}
+
+impl TrackedBackend {
+    /// Returns the state to hand over, if there is any.
+    pub(crate) fn snapshot(&self, exchange: Option<&dyn CheckExchange>) -> Option<BackendSnapshot> {
+        let snapshot = BackendSnapshot {
+            group: self.entry.group_name.to_string(),
+            id: self.entry.id.to_string(),
+            address: self.entry.address.clone(),
+            check: reason_of(self.check_opinion()),
+            ejection: EjectionSnapshot::of(&self.passive),
+            heartbeat: self.heartbeats.state.last().map(HeartbeatSnapshot::of),
+            agent: self
+                .agent
+                .as_ref()
+                .and_then(|agent| AgentSnapshot::of(agent, exchange)),
+            drained_since: self.drains.since(),
+            node_state: (self.local.state != OperatorState::Ready)
+                .then(|| self.local.state.name().to_owned()),
+            node_failure: reason_of(&self.local.verdict),
+            since: self.record.since(),
+            history: self.record.history().map(TransitionSnapshot::of).collect(),
+        };
+        let says_something = snapshot.check.is_some()
+            || snapshot.ejection.is_some()
+            || snapshot.heartbeat.is_some()
+            || snapshot.agent.is_some()
+            || snapshot.drained_since.is_some()
+            || snapshot.node_state.is_some()
+            || snapshot.node_failure.is_some()
+            || !snapshot.history.is_empty();
+        says_something.then_some(snapshot)
+    }
+
+    pub(crate) fn restore(
+        &mut self,
+        snapshot: &BackendSnapshot,
+        exchange: Option<&dyn CheckExchange>,
+        context: StepContext<'_>,
+    ) {
+        if let (Some(check), Some(reason)) = (&mut self.check, &snapshot.check) {
+            check.restore(reason.clone().into(), context);
+            if let Some((exchange, assignment)) = exchange.zip(check.assignment) {
+                exchange.restore(assignment.key, Finding::Down((&**reason).into()));
+            }
+        }
+        let state = snapshot
+            .node_state
+            .as_deref()
+            .and_then(OperatorState::named);
+        self.local.state = state.unwrap_or_default();
+        if let Some(reason) = &snapshot.node_failure {
+            self.local.verdict = Opinion::Down(reason.clone().into());
+        }
+        if let Some(ejection) = &snapshot.ejection {
+            self.passive.circuit = Circuit::after(ejection.times, ejection.until, context.now);
+            if ejection.until.is_some() {
+                let reason = ejection.cause.clone().into();
+                self.passive
+                    .set_ejected(reason, ejection.opened, &self.entry);
+            }
+        }
+        if let Some(last) = &snapshot.heartbeat {
+            self.heartbeats.state = HeartbeatState::after(last.heard());
+            if !last.discounted {
+                self.reports
+                    .restore(last.load, last.at, context.group.check().heartbeat_timeout);
+            }
+        }
+        if let (Some(agent), Some(snapshot)) = (&mut self.agent, &snapshot.agent) {
+            snapshot.restore(agent, exchange);
+        }
+        self.judge_heartbeats(context);
+        let history = snapshot
+            .history
+            .iter()
+            .filter_map(TransitionSnapshot::transition);
+        self.record = HealthRecord::restored(&self.opinions(), snapshot.since, history.collect());
+        self.drains.restore(snapshot.drained_since);
+        self.publish_availability(context);
+    }
+}
+
+fn reason_of(opinion: &Opinion) -> Option<String> {
+    opinion.down_reason().map(ToString::to_string)
+}
+
+impl EjectionSnapshot {
+    fn of(passive: &PassiveCheck) -> Option<EjectionSnapshot> {
+        let ejection = passive.circuit.ejection();
+        let until = if passive.shared.follows {
+            // The node that has reported this ejection will report it to the new process, too.
+            None
+        } else {
+            match passive.circuit.state() {
+                // A backend with half-open probes in flight gets new ones.
+                CircuitState::HalfOpen { .. } => Some(Moment::ZERO),
+                CircuitState::Closed | CircuitState::Open => ejection.until(),
+            }
+        };
+        (ejection.count() > 0).then(|| EjectionSnapshot {
+            times: ejection.count(),
+            until,
+            cause: reason_of(passive.opinion()).unwrap_or_default(),
+            opened: passive.kind,
+        })
+    }
+}
+
+impl AgentSnapshot {
+    fn of(agent: &PolledAgent, exchange: Option<&dyn CheckExchange>) -> Option<AgentSnapshot> {
+        let topics = agent.topics(exchange);
+        (*topics != AgentTopics::default()).then(|| AgentSnapshot {
+            port: agent.port,
+            topics: topics
+                .topics()
+                .map(|(count, text)| (count, text.to_owned()))
+                .collect(),
+        })
+    }
+
+    /// Restores the state of an agent, unless it is at another port now.
+    fn restore(&self, agent: &mut PolledAgent, exchange: Option<&dyn CheckExchange>) {
+        if agent.port == self.port {
+            let topics = AgentTopics::of(self.topics.iter().map(|(count, text)| (*count, &**text)));
+            agent.machine.set_state(AgentState::by(topics.texts()));
+            if let Some((exchange, assignment)) = exchange.zip(agent.assignment) {
+                exchange.restore(assignment.key, Finding::Said(Arc::new(topics)));
+            }
+        }
+    }
+}
+
+impl HeartbeatSnapshot {
+    fn of(heard: &AcceptedHeartbeat) -> HeartbeatSnapshot {
+        let report = &heard.report;
+        HeartbeatSnapshot {
+            incarnation: report.incarnation,
+            sequence: report.sequence,
+            load: report.load,
+            sent: report.sent,
+            healthy: report.healthy,
+            at: heard.at,
+            sender: heard.sender,
+            discounted: heard.discounted,
+            relayed: heard.receiver != Receiver::Here,
+        }
+    }
+
+    fn heard(&self) -> AcceptedHeartbeat {
+        AcceptedHeartbeat {
+            report: HeartbeatReport {
+                incarnation: self.incarnation,
+                sequence: self.sequence,
+                load: self.load,
+                sent: self.sent,
+                healthy: self.healthy,
+            },
+            at: self.at,
+            sender: self.sender,
+            discounted: self.discounted,
+            receiver: if self.relayed {
+                Receiver::elsewhere(false, self.at)
+            } else {
+                Receiver::Here
+            },
+        }
+    }
+}
+
+impl TransitionSnapshot {
+    fn of(was: &Transition) -> TransitionSnapshot {
+        TransitionSnapshot {
+            at: was.at,
+            from: was.from.name().to_owned(),
+            to: was.to.name().to_owned(),
+            source: was.source.name().to_owned(),
+            reason: was.reason.clone().into_owned(),
+        }
+    }
+
+    /// Returns `None` if this version does not know one of the names.
+    fn transition(&self) -> Option<Transition> {
+        let mut sources = HealthSource::RANK.into_iter();
+        Some(Transition {
+            at: self.at,
+            from: HealthStatus::ALL
+                .into_iter()
+                .find(|status| status.name() == self.from)?,
+            to: HealthStatus::ALL
+                .into_iter()
+                .find(|status| status.name() == self.to)?,
+            source: sources.find(|source| source.name() == self.source)?,
+            reason: self.reason.clone().into(),
+        })
+    }
+}

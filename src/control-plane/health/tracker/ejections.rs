@@ -1,0 +1,144 @@
+//! Ejections that need more than the view of one worker, which ejects a backend after consecutive
+//! failures. Each function runs once a tick.
+
+use std::collections::BTreeMap;
+
+use crate::Moment;
+use crate::circuit::CircuitEvent;
+use crate::outlier::outliers;
+use crate::status::HealthSource;
+use weir_balance::backends::availability::{ConsecutiveLimits, EjectionCause};
+use weir_balance::backends::outlier::EjectionResult;
+use weir_balance::table::Group;
+use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};
+
+use crate::tracker::group_breaker;
+use crate::tracker::outlier_inputs::{EjectionReason, has_responsive_backend, rules_of};
+use crate::tracker::table::TrackedTable;
+
+/// The cause in metrics if this node ejects a backend because another node has.
+const BY_OTHER_NODE: &str = "other_node";
+
+/// Opens the circuits of backends and groups whose error rate in the last ten seconds is too high.
+///
+/// Such a backend is ejected, within the maximum ejection percentage. Each of these ejections lasts
+/// twice as long as the one before, and the backend returns only through half-open probes.
+pub(crate) fn open_failing_circuits(table: &mut TrackedTable, now: Moment) {
+    for (group, rate) in table.select_groups(|group| {
+        let breaker = group.breaker.as_ref()?;
+        Some(breaker.rate(breaker.limits.error_percent))
+    }) {
+        for (index, compiled) in (0..).map(BackendIndex).zip(&group.backends) {
+            let Some(backend) = table.backends.get_mut(&compiled.slot) else {
+                continue;
+            };
+            backend.passive.count_attempts(&backend.entry, now);
+            if backend.passive.circuit.should_open(rate)
+                && group.eject(index) == EjectionResult::Done
+            {
+                table.eject(compiled.slot, "error_rate", EjectionReason::Errors, now);
+            }
+        }
+        let breaker = table
+            .groups
+            .get_mut(&group.slot)
+            .and_then(|tracked| tracked.breaker.as_mut());
+        let event = breaker.map_or(CircuitEvent::Nothing, |breaker| breaker.judge(&group, now));
+        group_breaker::publish(event, &group, table.origin, &table.stats.health);
+        // The failures that opened the circuit of the group no longer count.
+        for compiled in group
+            .backends
+            .iter()
+            .take_while(|_| event == CircuitEvent::Close)
+        {
+            if let Some(backend) = table.backends.get_mut(&compiled.slot) {
+                backend.passive.circuit.forget_attempts();
+            }
+        }
+    }
+}
+
+/// Compares the backends of each group whose interval has passed, and ejects outliers.
+pub(crate) fn eject_outliers(table: &mut TrackedTable, now: Moment) {
+    while let Some(group) = table.take_comparison(now) {
+        let mut samples = Vec::with_capacity(group.backends.len());
+        for compiled in &group.backends {
+            let backend = table.backends.get_mut(&compiled.slot);
+            samples.push(
+                backend
+                    .map(|backend| backend.passive.sample(&backend.entry))
+                    .unwrap_or_default(),
+            );
+        }
+        for (at, deviation) in outliers(&samples, &rules_of(&group.outlier)) {
+            if u32::try_from(at)
+                .is_ok_and(|at| group.eject(BackendIndex(at)) == EjectionResult::Done)
+            {
+                let slot = group.backends[at].slot;
+                table.eject(slot, deviation.name(), EjectionReason::Traffic, now);
+            }
+        }
+    }
+}
+
+/// Ejects the backends that other nodes have ejected, unless they respond to this node.
+pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
+    let mut agreed = Vec::new();
+    for slot in &table.agenda.changing {
+        if let Some(backend) = table.backends.get_mut(slot)
+            && backend.passive.circuit.is_closed()
+            && let Some(reason) = backend.passive.shared.compare(&backend.entry, now)
+        {
+            agreed.push((*slot, reason));
+        }
+    }
+    for (slot, reason) in agreed {
+        let is_unreachable = reason.starts_with(EjectionCause::ConnectFailures.name());
+        let (kind, eject): (_, fn(&_, _) -> _) = if is_unreachable {
+            (EjectionReason::Connects, Group::eject_unreachable)
+        } else {
+            (EjectionReason::Traffic, Group::eject)
+        };
+        table.update(slot, now, |backend, context| {
+            let group = &*context.group.compiled;
+            let mut indexed = (0..).map(BackendIndex).zip(&group.backends);
+            let index = indexed.find(|(_, compiled)| compiled.slot == slot);
+            // Each node applies its own limits, such as `max_ejection_percent`.
+            if index.is_some_and(|(index, _)| eject(group, index) == EjectionResult::Done) {
+                backend.eject(BY_OTHER_NODE, reason.into(), kind, context);
+            } else {
+                backend.passive.shared.postpone(now);
+            }
+        });
+    }
+}
+
+/// Readmits the backends that were ejected for their traffic if no other backend of their group
+/// responds. They may have recovered, and there is no better choice.
+pub(crate) fn end_needless(table: &mut TrackedTable, now: Moment) {
+    let mut ejected: BTreeMap<GroupSlot, Vec<BackendSlot>> = BTreeMap::new();
+    for backend in table
+        .agenda
+        .changing
+        .iter()
+        .filter_map(|slot| table.backends.get(slot))
+    {
+        if !backend.passive.circuit.is_closed() && backend.passive.kind != EjectionReason::Errors {
+            ejected
+                .entry(backend.entry.group)
+                .or_default()
+                .push(backend.entry.slot);
+        }
+    }
+    ejected.retain(|group, _| {
+        let group = table.groups.get(group).map(|group| &group.compiled);
+        group.is_some_and(|group| {
+            !has_responsive_backend(group, &ConsecutiveLimits::from(&group.outlier))
+        })
+    });
+    for slot in ejected.into_values().flatten() {
+        table.update(slot, now, |backend, context| {
+            backend.readmit(HealthSource::Ejection, "no other backend responds", context);
+        });
+    }
+}

@@ -1,0 +1,297 @@
+//! The health of one group as a whole: how often its backends are checked, its circuit breaker, and
+//! panic mode.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use crate::ejection::EjectionTimes;
+use crate::panic::HealthCounts;
+use crate::probe::CheckInterval;
+use crate::{Moment, outlier};
+use weir_balance::backends::restart::RestartPhase;
+use weir_balance::table::Group;
+use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+pub use crate::tracker::group_breaker::GroupBreaker;
+use crate::tracker::outlier_inputs::{EjectionReason, pace_of, rules_of, times_of};
+use crate::tracker::transition_log::TransitionLog;
+
+/// Minimum time between two checks of this node that have default settings. A TCP check takes some
+/// 100 us of CPU, so these checks take at most a twentieth of a CPU.
+const DEFAULT_CHECK_EVERY: Duration = Duration::from_millis(2);
+
+/// Creating it takes as long as reading a section of a configuration.
+static DEFAULT_CHECK: LazyLock<Check> = LazyLock::new(Check::default);
+
+pub struct TrackedGroup {
+    /// The group in the current table, with its settings.
+    pub(crate) compiled: Arc<Group>,
+    has_default_check: bool,
+    /// Hash of the check's definition, if there is a check.
+    pub(crate) check_hash: Option<u64>,
+    /// True if backends are checked only after a failed connection. Nodes do not share such checks.
+    pub(crate) checks_on_demand: bool,
+    /// Spreads the checks of several nodes over time.
+    pub(crate) salt: u64,
+    /// The present intervals between checks, and those while a backend of the group is healthy.
+    pub(crate) pace: CheckInterval,
+    usual_pace: CheckInterval,
+    /// Whether the backends are compared to find outliers: a rule requires it, and there are enough
+    /// of them.
+    pub(crate) compares: bool,
+    pub(crate) next_comparison: Moment,
+    /// The time of the next change of dynamic weights.
+    pub(crate) next_weighing: Moment,
+    /// The breaker of the group, if errors open breakers.
+    pub breaker: Option<GroupBreaker>,
+    pub is_panicking: bool,
+    /// True while no backend gets requests.
+    is_unavailable: bool,
+    pub(crate) transitions: TransitionLog,
+    /// Limits the lines about the group as a whole, which those about its backends must not hide.
+    own_transitions: TransitionLog,
+}
+
+impl TrackedGroup {
+    /// Begins to track a group, or continues with its `old` state. The table has `backends` in all.
+    pub(crate) fn new(
+        compiled: &Arc<Group>,
+        old: Option<&TrackedGroup>,
+        speaks_http: bool,
+        salt: u64,
+        backends: usize,
+        now: Moment,
+    ) -> TrackedGroup {
+        let check = &compiled.config.check;
+        let outlier = &compiled.outlier;
+        let weight_interval = compiled.config.dynamic_weights;
+        let checks_on_demand = check.kind == CheckKind::Auto && !speaks_http;
+        let mut group = TrackedGroup {
+            compiled: Arc::clone(compiled),
+            has_default_check: *check == *DEFAULT_CHECK,
+            check_hash: (check.kind != CheckKind::None).then(|| hash_of(check)),
+            checks_on_demand,
+            salt,
+            pace: pace_of(check),
+            usual_pace: pace_of(check),
+            compares: outlier::may_find(&rules_of(outlier), compiled.backends.len()),
+            next_comparison: old
+                .filter(|old| old.compiled.outlier.interval == outlier.interval)
+                .map_or(now + outlier.interval, |old| old.next_comparison),
+            next_weighing: old
+                .filter(|old| old.weight_interval() == weight_interval)
+                .map_or(now + weight_interval.unwrap_or_default(), |old| {
+                    old.next_weighing
+                }),
+            breaker: GroupBreaker::new(compiled, old.and_then(|old| old.breaker.as_ref())),
+            is_panicking: compiled.standing.is_panicking(),
+            is_unavailable: old.is_some_and(|old| old.is_unavailable),
+            transitions: old.map(|old| old.transitions.clone()).unwrap_or_default(),
+            own_transitions: old
+                .map(|old| old.own_transitions.clone())
+                .unwrap_or_default(),
+        };
+        group.spread_default_checks(backends);
+        // The more frequent checks of an outage continue.
+        if let Some(old) = old.filter(|old| old.check() == check && old.pace != old.usual_pace) {
+            group.pace = old.pace;
+        }
+        group
+    }
+
+    pub(crate) fn check(&self) -> &Check {
+        &self.compiled.config.check
+    }
+
+    pub(crate) fn agent(&self) -> &AgentConfig {
+        &self.compiled.config.agent
+    }
+
+    /// Returns the interval of dynamic weights, if the group has them.
+    pub(crate) fn weight_interval(&self) -> Option<Duration> {
+        self.compiled.config.dynamic_weights
+    }
+
+    /// Returns how long sticky sessions stay on a draining backend, if that is limited.
+    pub(crate) fn drain_timeout(&self) -> Option<Duration> {
+        self.compiled.config.sticky.as_ref()?.drain_timeout
+    }
+
+    /// Makes default checks rarer at a node with thousands of backends. Returns whether their
+    /// interval has changed.
+    pub(crate) fn spread_default_checks(&mut self, backends: usize) -> bool {
+        if !self.has_default_check {
+            return false;
+        }
+        let backends = u32::try_from(backends).unwrap_or(u32::MAX);
+        let least = DEFAULT_CHECK_EVERY.saturating_mul(backends);
+        let mut pace = pace_of(self.check());
+        for interval in [&mut pace.interval, &mut pace.stable, &mut pace.down_max] {
+            *interval = least.max(*interval);
+        }
+        let before = std::mem::replace(&mut self.usual_pace, pace);
+        // Checks are more frequent during an outage.
+        if self.pace == before {
+            self.pace = pace;
+        }
+        before != pace
+    }
+
+    /// Reports whether a check does no more than every request does anyway: connect to the
+    /// backend's port.
+    pub(crate) fn traffic_is_a_check(&self) -> bool {
+        let check = self.check();
+        let needs_tls = !matches!(check.tls, None | Some(CheckTls::Off));
+        let connects_only = check.dialogue.is_empty() && !needs_tls;
+        let is_tcp = matches!(check.kind, CheckKind::Auto | CheckKind::Tcp);
+        is_tcp && check.port.is_none() && connects_only
+    }
+
+    /// Returns the longest time that continuous checks need to detect a change.
+    pub(crate) fn patience(&self) -> Duration {
+        let results = self.usual_pace.rise.max(self.usual_pace.fall) + 1;
+        self.usual_pace.interval * results + self.check().timeout
+    }
+
+    /// Returns a hash of the request to the agent at this port.
+    pub(crate) fn agent_hash(&self, port: u16) -> u64 {
+        let sent = self.agent().send.as_deref().unwrap_or_default();
+        xxh3_64_with_seed(sent.as_bytes(), 1 << 16 | u64::from(port))
+    }
+
+    /// Returns how long a backend is ejected, and how many half-open probes it must pass.
+    pub(crate) fn ejection_terms(&self, kind: EjectionReason) -> (EjectionTimes, u32) {
+        let outlier = &self.compiled.outlier;
+        match (&self.breaker, kind) {
+            (Some(breaker), EjectionReason::Errors) => {
+                (breaker.times, breaker.limits.half_open_requests)
+            }
+            _ => (times_of(outlier), outlier.half_open_requests),
+        }
+    }
+
+    /// Reports whether the backends are treated as they were with the settings `before`.
+    pub(crate) fn has_rules_of(&self, before: &TrackedGroup) -> bool {
+        self.check() == before.check()
+            && self.agent() == before.agent()
+            && self.compiled.outlier == before.compiled.outlier
+            && self.compiled.adaptive() == before.compiled.adaptive()
+            && self.compares == before.compares
+            && self.weight_interval() == before.weight_interval()
+            && self.drain_timeout() == before.drain_timeout()
+            && self.breaker.is_some() == before.breaker.is_some()
+    }
+
+    /// Starts or ends panic mode, and logs when the last backend becomes unavailable or one is
+    /// available again.
+    pub fn judge_panic(&mut self, counts: HealthCounts, now: Moment) {
+        let is_panicking = counts.is_panic(self.compiled.outlier.panic_threshold);
+        if std::mem::replace(&mut self.is_panicking, is_panicking) != is_panicking {
+            self.compiled.standing.set_panicking(is_panicking);
+            if self.own_transitions.admits(now) {
+                tracing::warn!("{}", self.panic_message(counts));
+            }
+        }
+        let name = &self.compiled.name;
+        let is_unavailable = counts.healthy == 0 && !is_panicking;
+        let queue = &self.compiled.queue.limits;
+        // At the time 0 no wait has ended yet, so this tells whether all backends refuse.
+        let pauses = || {
+            queue.requests_max > 0
+                && RestartPhase::of(&self.compiled, 0) == RestartPhase::Restarting
+        };
+        let has_changed =
+            std::mem::replace(&mut self.is_unavailable, is_unavailable) != is_unavailable;
+        if !has_changed || !self.own_transitions.admits(now) {
+            return;
+        }
+        // A Service without ready pods is ordinary, and any tenant can have thousands of them.
+        if name.starts_with(weir_config::KUBERNETES_PREFIX) {
+            tracing::debug!("group {name} has {} available backends", counts.healthy);
+        } else if !is_unavailable {
+            tracing::info!("group {name} has an available backend again");
+        } else if pauses() {
+            tracing::warn!(
+                "group {name} has no available backend: requests wait until one accepts \
+                 connections again, for at most {} (queue.timeout)",
+                weir_config::duration_text(&queue.timeout)
+            );
+        } else {
+            tracing::error!("group {name} has no available backend: requests fail");
+        }
+    }
+
+    /// Reports whether each tick must look at the group as a whole.
+    pub(crate) fn changes_with_time(&self) -> bool {
+        self.breaker.is_some() || self.weight_interval().is_some() || self.has_left_out()
+    }
+
+    pub(crate) fn has_left_out(&self) -> bool {
+        self.transitions.has_left_out() || self.own_transitions.has_left_out()
+    }
+
+    /// Logs how many changes got no line of their own.
+    pub(crate) fn log_left_out(&self, now: Moment) {
+        let name = &self.compiled.name;
+        self.transitions
+            .log_left_out(name, "the status of its backends", now);
+        self.own_transitions
+            .log_left_out(name, "its availability", now);
+    }
+
+    /// Makes checks more frequent while no backend of the group is healthy, because all requests
+    /// fail until one returns. Returns whether such an outage begins now.
+    pub(crate) fn outage_begins(&mut self, counts: HealthCounts) -> bool {
+        let mut pace = self.usual_pace;
+        if counts.healthy == 0 {
+            let backends = u32::try_from(counts.total).unwrap_or(u32::MAX);
+            let least = DEFAULT_CHECK_EVERY.saturating_mul(backends);
+            pace.interval = (pace.fast / 2).max(least).min(pace.interval);
+            (pace.fast, pace.stable, pace.down_max) = (pace.interval, pace.interval, pace.interval);
+        }
+        let before = std::mem::replace(&mut self.pace, pace);
+        pace.interval < before.interval
+    }
+
+    /// Returns the log message for the beginning or end of panic mode.
+    pub fn panic_message(&self, counts: HealthCounts) -> String {
+        let HealthCounts {
+            total,
+            healthy,
+            ejected,
+        } = counts;
+        let name = &self.compiled.name;
+        let threshold = self.compiled.outlier.panic_threshold;
+        if !self.is_panicking {
+            return format!("group {name}: panic mode ends, {healthy} of {total} backends healthy");
+        }
+        let used = match healthy + ejected {
+            used if used == total => "all".to_owned(),
+            used => format!("{used}"),
+        };
+        format!(
+            "group {name}: only {healthy} of {total} backends healthy, sending to {used} \
+             (panic_threshold = {threshold})"
+        )
+    }
+}
+
+/// Returns a hash of a check's definition: findings of nodes are comparable only for the same
+/// check.
+fn hash_of(check: &Check) -> u64 {
+    let Check {
+        kind,
+        method,
+        path,
+        host,
+        expect,
+        body,
+        port,
+        user,
+        ..
+    } = check;
+    let request =
+        format!("{kind:?} {method} {path} {host:?} {expect:?} {body:?} {port:?} {user:?}");
+    xxh3_64(request.as_bytes())
+}

@@ -1,0 +1,319 @@
+//! All backends and groups of the current routing table, and the one way to change a backend.
+//!
+//! `TrackedTable::update` notes what follows from each change: the checks to queue, the groups to
+//! judge again, and the backends that need a tick. So no caller can forget one of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Moment;
+use crate::panic::HealthCounts;
+use weir_balance::backends::availability::Return;
+use weir_balance::table::{Group, Table};
+use weir_base::address::Address;
+use weir_base::id::{BackendSlot, GroupSlot};
+use weir_telemetry::stats::ControlStats;
+
+use crate::tracker::avoidance::AvoidedBackends;
+use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
+use crate::tracker::check_queue::{CheckQueue, NextChecks};
+use crate::tracker::group::TrackedGroup;
+use crate::tracker::heartbeats::HeartbeatReception;
+use crate::tracker::http_uses::HttpUses;
+use crate::tracker::outlier_inputs::EjectionReason;
+use crate::tracker::unix_millis;
+
+/// The backends and groups that a tick must look at, which few of thousands are.
+#[derive(Default)]
+pub(crate) struct TickAgenda {
+    /// Backends whose state may change without any event, just because time passes.
+    pub(crate) changing: BTreeSet<BackendSlot>,
+    /// At least the groups for which the same is true.
+    pub(crate) changing_groups: BTreeSet<GroupSlot>,
+    /// The groups whose backends are compared, by the time at which that may be due.
+    pub(crate) comparisons: BTreeSet<(Moment, GroupSlot)>,
+    /// Groups in which a backend has changed since they were last judged.
+    pub(crate) unjudged: BTreeSet<GroupSlot>,
+}
+
+#[derive(Default)]
+pub struct TrackedTable {
+    pub stats: Arc<ControlStats>,
+    /// Start of the tracker's clock, since 1970.
+    pub origin: Duration,
+    pub routing: Option<Arc<Table>>,
+    pub backends: BTreeMap<BackendSlot, TrackedBackend>,
+    pub groups: BTreeMap<GroupSlot, TrackedGroup>,
+    pub avoided: AvoidedBackends,
+    /// The id, the group and the slot of each backend. All addresses of one name have the same id.
+    names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
+    /// Indexes of the groups that have backends in maintenance.
+    pub(crate) in_maintenance: BTreeSet<usize>,
+    /// Groups to look into even if the next table has them unchanged: the state of a backend was
+    /// set, or HTTP requests begin or cease to reach them.
+    pub(crate) restated: BTreeSet<GroupSlot>,
+    pub(crate) http_uses: HttpUses,
+    /// Backends at which a check or a connection has failed, until discovery takes them.
+    pub(crate) failing: BTreeSet<BackendSlot>,
+    pub(crate) agenda: TickAgenda,
+    pub(crate) queue: CheckQueue,
+    pub(crate) reception: HeartbeatReception,
+    /// Time of the last tick.
+    pub(crate) ticked: Moment,
+}
+
+impl TrackedTable {
+    pub(crate) fn new(stats: Arc<ControlStats>, origin: Duration) -> TrackedTable {
+        TrackedTable {
+            stats,
+            origin,
+            ..TrackedTable::default()
+        }
+    }
+
+    /// Changes a backend, if there is one in the slot.
+    pub(crate) fn update<R>(
+        &mut self,
+        slot: BackendSlot,
+        now: Moment,
+        change: impl FnOnce(&mut TrackedBackend, StepContext<'_>) -> R,
+    ) -> Option<R> {
+        let backend = self.backends.get_mut(&slot)?;
+        let group = self.groups.get(&backend.entry.group)?;
+        let context = StepContext {
+            now,
+            unix: self.origin + now,
+            ignores_silence: self.reception.is_ignored(now),
+            stats: &self.stats.health,
+            group,
+        };
+        let before = (backend.health_counts(), backend.returns_at());
+        let checks = backend.next_checks();
+        let result = change(backend, context);
+        if before != (backend.health_counts(), backend.returns_at()) {
+            self.agenda.unjudged.insert(backend.entry.group);
+        }
+        self.queue
+            .reschedule(backend.entry.group, checks, backend.next_checks());
+        if group.has_left_out() {
+            self.agenda.changing_groups.insert(backend.entry.group);
+        }
+        if backend.changes_with_time(group) {
+            self.agenda.changing.insert(slot);
+        } else {
+            self.agenda.changing.remove(&slot);
+        }
+        Some(result)
+    }
+
+    /// Changes all addresses of a backend, and judges their group.
+    pub(crate) fn update_named(
+        &mut self,
+        group: &str,
+        id: &str,
+        now: Moment,
+        change: impl Fn(&mut TrackedBackend, StepContext<'_>),
+    ) {
+        let slots: Vec<_> = self
+            .named(Some(group), id)
+            .map(|backend| backend.entry.slot)
+            .collect();
+        for slot in slots {
+            self.update(slot, now, &change);
+        }
+        self.judge_groups();
+    }
+
+    /// Returns the backends with this id, in all groups, or in one and its version on trial.
+    pub(crate) fn named(
+        &self,
+        group: Option<&str>,
+        id: &str,
+    ) -> impl Iterator<Item = &TrackedBackend> {
+        let mut found: Vec<_> = self.with_id(group, id).collect();
+        if let Some(group) = group {
+            let on_trial = weir_config::trial_name(group);
+            found.extend(self.with_id(Some(&on_trial), id));
+        }
+        found.into_iter()
+    }
+
+    fn with_id(&self, group: Option<&str>, id: &str) -> impl Iterator<Item = &TrackedBackend> {
+        let first = (
+            Arc::from(id),
+            Arc::from(group.unwrap_or_default()),
+            BackendSlot(0),
+        );
+        self.names
+            .range(first..)
+            .take_while(move |(other_id, other_group, _)| {
+                **other_id == *id && group.is_none_or(|group| **other_group == *group)
+            })
+            .filter_map(|(_, _, slot)| self.backends.get(slot))
+    }
+
+    pub(crate) fn slot_of(&self, group: &str, id: &str, address: &Address) -> Option<BackendSlot> {
+        let mut entries = self.with_id(Some(group), id).map(|backend| &backend.entry);
+        entries
+            .find(|entry| entry.address == *address)
+            .map(|entry| entry.slot)
+    }
+
+    /// Returns what applies to a backend on this node only.
+    #[must_use]
+    pub fn local_state(&self, group: &str, id: &str) -> DeclaredState {
+        let first = self.named(Some(group), id).next();
+        first
+            .map(|backend| backend.local.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns at least the backends that report something about themselves.
+    pub fn reporting(&self) -> impl Iterator<Item = &TrackedBackend> {
+        self.agenda
+            .changing
+            .iter()
+            .filter_map(|slot| self.backends.get(slot))
+    }
+
+    /// Returns those groups that change with time for which `select` returns a value, each with
+    /// that value.
+    pub(crate) fn select_groups<T>(
+        &mut self,
+        select: impl Fn(&mut TrackedGroup) -> Option<T>,
+    ) -> Vec<(Arc<Group>, T)> {
+        let selected = self.agenda.changing_groups.iter().filter_map(|slot| {
+            let group = self.groups.get_mut(slot)?;
+            select(group).map(|value| (Arc::clone(&group.compiled), value))
+        });
+        selected.collect()
+    }
+
+    /// Returns a group whose backends must be compared now, and schedules its next comparison.
+    pub(crate) fn take_comparison(&mut self, now: Moment) -> Option<Arc<Group>> {
+        while self.agenda.comparisons.first()?.0 <= now {
+            let (due, slot) = self.agenda.comparisons.pop_first()?;
+            // A new table may have removed the group, or changed its interval.
+            if let Some(group) = self.groups.get_mut(&slot)
+                && group.compares
+                && group.next_comparison == due
+            {
+                group.next_comparison = now + group.compiled.outlier.interval;
+                self.agenda
+                    .comparisons
+                    .insert((group.next_comparison, slot));
+                return Some(Arc::clone(&group.compiled));
+            }
+        }
+        None
+    }
+
+    /// Logs how many changes got no line of their own, and forgets the groups that need no more
+    /// ticks.
+    pub(crate) fn log_left_out(&mut self, now: Moment) {
+        self.agenda.changing_groups.retain(|slot| {
+            self.groups.get(slot).is_some_and(|group| {
+                group.log_left_out(now);
+                group.changes_with_time()
+            })
+        });
+    }
+
+    /// Ejects a backend. `cause` is shown as the reason, and is the label in metrics.
+    pub(crate) fn eject(
+        &mut self,
+        slot: BackendSlot,
+        cause: &'static str,
+        kind: EjectionReason,
+        now: Moment,
+    ) {
+        self.update(slot, now, |backend, context| {
+            backend.eject(cause, cause.into(), kind, context)
+        });
+    }
+
+    /// Starts or ends panic mode in every group that has changed, and publishes when the first of
+    /// its unavailable backends returns. That takes time in a large group, so for checks it is left
+    /// to the next tick.
+    pub(crate) fn judge_groups(&mut self) {
+        for slot in std::mem::take(&mut self.agenda.unjudged) {
+            let Some(group) = self.groups.get_mut(&slot) else {
+                continue;
+            };
+            let compiled = Arc::clone(&group.compiled);
+            let mut counts = HealthCounts::default();
+            let mut first = None;
+            for backend in compiled
+                .backends
+                .iter()
+                .filter_map(|backend| self.backends.get(&backend.slot))
+            {
+                counts = counts.and(backend.health_counts());
+                first = backend.returns_at().into_iter().chain(first).min();
+            }
+            let returns = first.map_or(0, |at| unix_millis(self.origin + at));
+            compiled.standing.set_returns(Return::Backend, returns);
+            group.judge_panic(counts, self.ticked);
+            self.agenda
+                .changing_groups
+                .extend(group.has_left_out().then_some(slot));
+            if !group.outage_begins(counts) {
+                continue;
+            }
+            for backend in &compiled.backends {
+                self.update(backend.slot, self.ticked, |backend, context| {
+                    if let Some(check) = &mut backend.check {
+                        check.probe.change_pace(&context.group.pace, context.now);
+                    }
+                });
+            }
+        }
+    }
+
+    /// Moves the backends that stay in a renamed group to its new name.
+    pub(crate) fn rename_group(&mut self, group: &Group) {
+        for backend in &group.backends {
+            if let Some(mut tracked) = self.remove(backend.slot) {
+                tracked.rename_group(&group.name);
+                self.insert(tracked);
+            }
+        }
+    }
+
+    /// Adds a backend in place of the previous one in its slot.
+    pub(crate) fn insert(&mut self, backend: TrackedBackend) {
+        let slot = backend.entry.slot;
+        let group = backend.entry.group;
+        self.remove(slot);
+        self.names.insert((
+            Arc::clone(&backend.entry.id),
+            Arc::clone(&backend.entry.group_name),
+            slot,
+        ));
+        self.queue
+            .reschedule(group, NextChecks::default(), backend.next_checks());
+        if self
+            .groups
+            .get(&group)
+            .is_some_and(|group| backend.changes_with_time(group))
+        {
+            self.agenda.changing.insert(slot);
+        }
+        self.agenda.unjudged.insert(group);
+        self.backends.insert(slot, backend);
+    }
+
+    pub(crate) fn remove(&mut self, slot: BackendSlot) -> Option<TrackedBackend> {
+        let backend = self.backends.remove(&slot)?;
+        let entry = &backend.entry;
+        self.queue
+            .reschedule(entry.group, backend.next_checks(), NextChecks::default());
+        self.agenda.changing.remove(&slot);
+        self.avoided.forget(slot);
+        self.agenda.unjudged.insert(entry.group);
+        self.names
+            .remove(&(Arc::clone(&entry.id), Arc::clone(&entry.group_name), slot));
+        Some(backend)
+    }
+}

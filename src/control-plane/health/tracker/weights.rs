@@ -1,0 +1,117 @@
+//! Shares of traffic that follow the behaviour of backends: dynamic weights, and reported response
+//! times for the adaptive policy.
+//!
+//! Dynamic weights are percentages of the configured weights and reach the workers like those of a
+//! slow start, without a new table. Requests in flight and response times of other nodes count like
+//! those of this node, as far as the monitoring service knows them, so that all nodes find the same
+//! weights. They are not handed to a process that takes over, which finds them again.
+
+use std::collections::BTreeMap;
+
+use crate::Moment;
+use crate::dynamic_weight::{self, DynamicWeight};
+use weir_base::id::GroupSlot;
+
+use crate::tracker::backend::TableBackend;
+use crate::tracker::outlier_inputs::BackendTotals;
+use crate::tracker::table::TrackedTable;
+use crate::tracker::unix_micros;
+
+/// The dynamic part of a backend's weight.
+pub struct WeightAdjuster {
+    portion: DynamicWeight,
+    /// Counters at the last change of weights.
+    counted: BackendTotals,
+}
+
+impl WeightAdjuster {
+    pub(crate) fn new(entry: &TableBackend) -> WeightAdjuster {
+        WeightAdjuster {
+            portion: DynamicWeight::default(),
+            counted: BackendTotals::of(&entry.stats),
+        }
+    }
+
+    /// Returns the percentage of its weight that the backend receives.
+    #[must_use]
+    pub fn percent(&self) -> u8 {
+        self.portion.percent()
+    }
+}
+
+/// Changes the dynamic weights of each group whose interval has passed.
+pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
+    let micros = unix_micros(table.origin + now);
+    for (group, interval) in table.select_groups(|group| {
+        let interval = group
+            .weight_interval()
+            .filter(|_| group.next_weighing <= now)?;
+        group.next_weighing = now + interval;
+        Some(interval)
+    }) {
+        let mut slots = Vec::new();
+        let mut portions = Vec::new();
+        for compiled in &group.backends {
+            let Some(backend) = table.backends.get_mut(&compiled.slot) else {
+                continue;
+            };
+            let weight = &mut backend.dynamic_weight;
+            let entry = &backend.entry;
+            let before = weight.counted;
+            let own = weight.counted.advance(&entry.stats).latency_micros;
+            let (responses, _) = weight.counted.answered_since(before);
+            let took = backend
+                .reports
+                .remote
+                .mean_latency(own, responses, interval);
+            let others = entry.load.others().in_flight(micros).unwrap_or(0);
+            weight
+                .portion
+                .see(took, entry.load.in_flight().saturating_add(others));
+            slots.push(entry.slot);
+            portions.push(weight.portion);
+        }
+        dynamic_weight::balance(&mut portions);
+        for (slot, portion) in slots.into_iter().zip(portions) {
+            table.update(slot, now, |backend, context| {
+                backend.dynamic_weight.portion = portion;
+                backend.publish_availability(context);
+            });
+        }
+    }
+}
+
+/// Passes new response times that backends have reported to the adaptive policy, each as a ratio to
+/// the mean of its group. The times themselves cannot be compared with those that workers measure,
+/// because a backend does not measure the same interval.
+pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) {
+    let mut sums: BTreeMap<GroupSlot, (f64, u32)> = BTreeMap::new();
+    let mut new = Vec::new();
+    for slot in &table.agenda.changing {
+        let backend = table.backends.get_mut(slot);
+        let Some(backend) = backend.filter(|backend| backend.reports.is_some()) else {
+            continue;
+        };
+        let is_new = std::mem::take(&mut backend.reports.is_new);
+        if let Some(latency) = backend
+            .reports
+            .joined(now)
+            .latency_ms
+            .filter(|latency| *latency > 0.0)
+        {
+            let (sum, count) = sums.entry(backend.entry.group).or_default();
+            (*sum, *count) = (*sum + latency, *count + 1);
+            new.extend(is_new.then_some((slot, latency)));
+        }
+    }
+    for (slot, latency) in new {
+        let entry = &table.backends[slot].entry;
+        let (sum, count) = sums[&entry.group];
+        let group = table.groups.get(&entry.group).filter(|_| count > 1);
+        if group.is_some_and(|group| group.compiled.adaptive().is_some()) {
+            let pace = latency * f64::from(count) / sum;
+            let micros = unix_micros(table.origin + now);
+            entry.load.reputation().observe_pace(pace as f32, micros);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Canaries: Ingresses that get a part of the requests for the paths of another Ingress.
+//!
+//! Shard rules choose between the two, so the route and its protection exist only once.
+
+use serde_json::{Value, json};
+use weir_document::ObjectPath;
+
+use super::annotations::UnreadAnnotations;
+use crate::kinds::ResourceId;
+use crate::objects::{NeededObject, PlannedObject, object_name};
+
+/// The weights of a shard rule add up to at most this.
+const WEIGHTS_MAX: u64 = 10_000;
+
+/// The requests that a canary gets.
+pub(crate) struct CanaryRules {
+    header: Option<String>,
+    /// The value of the header, instead of `always` and `never`.
+    value: Option<String>,
+    /// An expression for the header, unless there is a value.
+    pattern: Option<String>,
+    cookie: Option<String>,
+    weight: u64,
+    weight_total: u64,
+}
+
+impl CanaryRules {
+    pub(crate) fn of(unread: &mut UnreadAnnotations<'_>) -> Option<CanaryRules> {
+        let [header, value, pattern, cookie] = [
+            "canary-by-header",
+            "canary-by-header-value",
+            "canary-by-header-pattern",
+            "canary-by-cookie",
+        ]
+        .map(|name| unread.take(name).map(str::to_owned));
+        let [weight, total] =
+            ["canary-weight", "canary-weight-total"].map(|name| unread.number::<u32>(name));
+        let rules = CanaryRules {
+            header,
+            pattern: pattern.filter(|_| value.is_none()),
+            value,
+            cookie,
+            weight: weight.unwrap_or(0).into(),
+            weight_total: total.unwrap_or(0).max(100).into(),
+        };
+        unread.flag("canary")?.then_some(rules)
+    }
+
+    /// Returns the condition of a route of its own, which a shard rule cannot express.
+    pub(crate) fn header_condition(&self) -> Option<Value> {
+        Some(json!([{"name": self.header.as_ref()?, "regex": self.pattern.as_ref()?}]))
+    }
+
+    /// Returns the group or shard rule that chooses between two groups, followed by all that it
+    /// refers to.
+    pub(crate) fn destination(
+        &self,
+        owner: &ResourceId,
+        stable: &NeededObject,
+        canary: &NeededObject,
+    ) -> Vec<NeededObject> {
+        let mut needs = vec![stable.clone(), canary.clone()];
+        if stable.path == canary.path {
+            return needs;
+        }
+        let shard = |purpose: &str, settings: Value| {
+            let variant = format!("canary {purpose} {} {}", stable.name(), canary.name());
+            let name = object_name(&[&owner.namespace, &owner.name], &variant);
+            PlannedObject::new(settings, Some(owner)).at(ObjectPath::Shard(name))
+        };
+        if self.weight >= self.weight_total {
+            needs.swap(0, 1);
+        } else if self.weight > 0 {
+            let total = self.weight_total.min(WEIGHTS_MAX);
+            let weight = (self.weight * total / self.weight_total).max(1);
+            let groups = json!([
+                {"group": stable.name(), "weight": total - weight},
+                {"group": canary.name(), "weight": weight},
+            ]);
+            let is_sticky = stable.object.settings.contains_key("sticky");
+            let source = if is_sticky {
+                "client_address"
+            } else {
+                "random"
+            };
+            let settings = json!({"key": {source: true}, "hash": {"groups": groups}});
+            needs.insert(0, shard("weight", settings));
+        }
+        let by_word = json!([
+            {"key": "always", "group": canary.name()},
+            {"key": "never", "group": stable.name()},
+        ]);
+        let by_header = match &self.value {
+            Some(value) => json!([{"key": value, "group": canary.name()}]),
+            None => by_word.clone(),
+        };
+        let header = self.header.as_ref().filter(|_| self.pattern.is_none());
+        // Each rule leaves the other requests to the one before it in this list.
+        for (source, name, map) in [
+            ("cookie", self.cookie.as_ref(), by_word),
+            ("header", header, by_header),
+        ] {
+            let Some(name) = name else { continue };
+            let settings = json!({
+                "key": {source: name},
+                "map": map,
+                "default": needs[0].as_destination(),
+                "missing": "default",
+                "malformed": "default",
+                "oversized": "default",
+            });
+            needs.insert(0, shard(source, settings));
+        }
+        needs
+    }
+}

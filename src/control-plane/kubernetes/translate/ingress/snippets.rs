@@ -1,0 +1,390 @@
+//! Snippets: pieces of nginx.conf in annotations.
+//!
+//! weir understands headers, access lists, `return`, `rewrite`, and locations that respond
+//! themselves. Any other directive may protect something, so it makes the whole snippet an error;
+//! inside a location it closes that location.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::str::Chars;
+
+use serde_json::json;
+use weir_document::Section;
+
+use super::authentication::AccessLists;
+use super::variables::{
+    HeaderEdits, NginxRedirect, backend_host, is_url, merge, path_replacement, template,
+};
+use crate::kinds::ResourceId;
+use crate::objects::section;
+use crate::translate::plan::patterns::has_known_syntax;
+
+const SNIPPET_BYTES_MAX: usize = 16 * 1024;
+const DEPTH_MAX: usize = 4;
+const LOCATIONS_MAX: usize = 32;
+const REWRITES_MAX: usize = 8;
+
+/// Directives that only tune nginx, or that ingress-nginx overrides in each location.
+const TUNING: &str = "access_log chunked_transfer_encoding client_body_buffer_size \
+    client_body_timeout client_header_buffer_size client_header_timeout client_max_body_size \
+    error_log grpc_read_timeout grpc_send_timeout grpc_socket_keepalive gzip gzip_comp_level \
+    gzip_min_length gzip_proxied gzip_types gzip_vary http2_max_field_size http2_max_header_size \
+    ignore_invalid_headers keepalive_requests keepalive_timeout large_client_header_buffers \
+    log_not_found proxy_buffer_size proxy_buffering proxy_buffers proxy_busy_buffers_size \
+    proxy_cache proxy_cache_bypass proxy_cache_key proxy_cache_lock proxy_cache_min_uses \
+    proxy_cache_revalidate proxy_cache_use_stale proxy_cache_valid proxy_no_cache \
+    proxy_connect_timeout proxy_http_version proxy_max_temp_file_size \
+    proxy_pass_header proxy_read_timeout proxy_request_buffering proxy_send_timeout \
+    proxy_socket_keepalive send_timeout server_tokens underscores_in_headers";
+
+/// The effects of a snippet.
+#[derive(Default)]
+pub(crate) struct NginxSnippet {
+    pub(crate) request: HeaderEdits,
+    /// The `Host` for the backends.
+    pub(crate) host: Option<String>,
+    pub(crate) response: HeaderEdits,
+    pub(crate) access: Option<AccessLists>,
+    /// They precede `reply`.
+    pub(crate) rewrites: Vec<SnippetRewrite>,
+    /// The keys of a route for `return`.
+    pub(crate) reply: Option<Section>,
+    pub(crate) locations: Vec<SnippetLocation>,
+    /// Items of `forward_auth.set_header`.
+    pub(crate) copied_headers: Vec<String>,
+}
+
+pub(crate) struct SnippetRewrite {
+    pub(crate) regex: String,
+    pub(crate) effect: RewriteEffect,
+}
+
+pub(crate) enum RewriteEffect {
+    /// The keys of a route.
+    Redirect(Section),
+    /// The new path. The request stays in its location.
+    Break(String),
+    /// The new path, for which the location is chosen again.
+    Last(String),
+    /// The same, after the following rewrites.
+    Continue(String),
+}
+
+pub(crate) struct SnippetLocation {
+    pub(crate) modifier: LocationModifier,
+    /// With `(?i)` if it is an expression that ignores case.
+    pub(crate) pattern: String,
+    /// The keys of its route, or the reason why it is closed.
+    pub(crate) keys: Result<Section, String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LocationModifier {
+    Exact,
+    Prefix,
+    PrefixBeforeRegexes,
+    Regex,
+}
+
+struct SnippetDirective {
+    words: Vec<String>,
+    block: Option<Vec<SnippetDirective>>,
+}
+
+impl NginxSnippet {
+    /// Reads a snippet of an Ingress.
+    ///
+    /// # Errors
+    /// The first thing that weir does not understand.
+    pub(crate) fn read(text: &str, ingress: &ResourceId) -> Result<NginxSnippet, String> {
+        if text.len() > SNIPPET_BYTES_MAX {
+            return Err(format!("it is longer than {SNIPPET_BYTES_MAX} bytes"));
+        }
+        if text.contains("_by_lua") {
+            // Lua has other quotes and comments, so the end of its block would be a guess.
+            return Err("weir runs no Lua".to_owned());
+        }
+        let snippet = NginxSnippet::of(&read_block(&mut text.chars().peekable(), 0)?, ingress)?;
+        if snippet.locations.len() > LOCATIONS_MAX || snippet.rewrites.len() > REWRITES_MAX {
+            return Err(format!(
+                "it has more than {LOCATIONS_MAX} locations or {REWRITES_MAX} rewrites"
+            ));
+        }
+        Ok(snippet)
+    }
+
+    fn of(directives: &[SnippetDirective], ingress: &ResourceId) -> Result<NginxSnippet, String> {
+        let mut snippet = NginxSnippet::default();
+        let mut access = Vec::new();
+        let mut content_type = None;
+        // The headers of the authentication's response, by the variables that hold them.
+        let mut granted = BTreeMap::new();
+        for directive in directives {
+            let words: Vec<&str> = directive.words.iter().map(String::as_str).collect();
+            match (&words[..], &directive.block) {
+                (["location", pattern @ ..], Some(block)) => {
+                    let location = SnippetLocation::of(pattern, block, ingress)?;
+                    snippet.locations.push(location);
+                }
+                (_, Some(_)) => return Err(unknown(&words)),
+                ([verb @ ("allow" | "deny"), network], None) => access.push((*verb, *network)),
+                (["default_type", kind], None) => content_type = Some(*kind),
+                (["auth_request_set", variable, source], None) => {
+                    let header = source.strip_prefix("$upstream_http_");
+                    granted.insert(*variable, header.ok_or_else(|| unknown(&words))?);
+                }
+                (["proxy_set_header", name, value], None) if granted.contains_key(value) => {
+                    let source = granted[value].replace('_', "-");
+                    snippet.copied_headers.push(format!("{name}: {source}"));
+                }
+                (["return" | "rewrite", ..], None) => snippet.add_rewriting(&words, ingress)?,
+                (_, None) => snippet.add_headers(&words, ingress)?,
+            }
+        }
+        if let Some(reply) = &mut snippet.reply {
+            if let (Some(fixed), Some(kind)) = (reply.get_mut("return"), content_type) {
+                fixed["content_type"] = kind.into();
+            }
+            let mut effects = snippet.rewrites.iter().map(|rewrite| &rewrite.effect);
+            if effects.any(|effect| matches!(effect, RewriteEffect::Continue(_))) {
+                return Err("a return follows a rewrite without a flag".to_owned());
+            }
+        }
+        if !access.is_empty() {
+            snippet.access = Some(AccessLists::of_directives(&access)?);
+        }
+        Ok(snippet)
+    }
+
+    fn add_headers(&mut self, words: &[&str], ingress: &ResourceId) -> Result<(), String> {
+        match *words {
+            ["proxy_set_header" | "grpc_set_header", name, value] => {
+                match (&*name.to_ascii_lowercase(), value) {
+                    ("host", _) => self.host = backend_host(value, ingress)?,
+                    // weir writes these itself.
+                    ("connection" | "upgrade", _)
+                    | ("x-forwarded-for", "$proxy_add_x_forwarded_for") => {}
+                    _ => self.request.set(name, &template(value, ingress)?),
+                }
+            }
+            ["more_set_input_headers", ref lines @ ..] => {
+                set_lines(&mut self.request, lines, ingress)?;
+            }
+            ["more_set_headers", ref lines @ ..] => set_lines(&mut self.response, lines, ingress)?,
+            ["more_clear_input_headers", ref names @ ..] => clear(&mut self.request, names)?,
+            ["more_clear_headers" | "proxy_hide_header", ref names @ ..] => {
+                clear(&mut self.response, names)?;
+            }
+            ["add_header", name, value] => {
+                let value = template(value, ingress)?;
+                self.response.add_on_success(name, &value);
+            }
+            ["add_header", name, value, "always"] => {
+                self.response.add(name, &template(value, ingress)?);
+            }
+            [name, ..] if TUNING.split(' ').any(|known| known == name) => {}
+            _ => return Err(unknown(words)),
+        }
+        Ok(())
+    }
+
+    fn add_rewriting(&mut self, words: &[&str], ingress: &ResourceId) -> Result<(), String> {
+        if self.reply.is_some() {
+            return Ok(());
+        }
+        match *words {
+            ["return", url] if is_url(url) => self.reply = Some(reply("302", url, ingress)?),
+            ["return", status] => self.reply = Some(reply(status, "", ingress)?),
+            ["return", status, text] => self.reply = Some(reply(status, text, ingress)?),
+            ["rewrite", regex, with, ref flag @ ..] if has_known_syntax(regex) => {
+                let effect = RewriteEffect::of(regex, with, flag, ingress)?;
+                let regex = regex.to_owned();
+                self.rewrites.push(SnippetRewrite { regex, effect });
+            }
+            _ => return Err(unknown(words)),
+        }
+        Ok(())
+    }
+}
+
+impl RewriteEffect {
+    fn of(
+        regex: &str,
+        with: &str,
+        flag: &[&str],
+        ingress: &ResourceId,
+    ) -> Result<RewriteEffect, String> {
+        if is_url(with) || matches!(flag, ["permanent" | "redirect"]) {
+            let redirect = NginxRedirect {
+                status: if flag == ["permanent"] { 301 } else { 302 },
+                url: with.to_owned(),
+                keeps_query: true,
+            };
+            return redirect.keys(regex, ingress).map(RewriteEffect::Redirect);
+        }
+        path_replacement(regex, with)?;
+        match flag {
+            ["break"] => Ok(RewriteEffect::Break(with.to_owned())),
+            ["last"] => Ok(RewriteEffect::Last(with.to_owned())),
+            [] => Ok(RewriteEffect::Continue(with.to_owned())),
+            _ => Err(unknown(flag)),
+        }
+    }
+}
+
+impl SnippetLocation {
+    fn of(
+        words: &[&str],
+        block: &[SnippetDirective],
+        ingress: &ResourceId,
+    ) -> Result<SnippetLocation, String> {
+        let (modifier, pattern) = match *words {
+            ["=", path] => (LocationModifier::Exact, path.to_owned()),
+            ["^~", path] => (LocationModifier::PrefixBeforeRegexes, path.to_owned()),
+            ["~", regex] => (LocationModifier::Regex, regex.to_owned()),
+            ["~*", regex] => (LocationModifier::Regex, format!("(?i){regex}")),
+            [path] if path.starts_with('/') => (LocationModifier::Prefix, path.to_owned()),
+            _ => return Err(format!("weir lacks `location {}`", words.join(" "))),
+        };
+        if modifier == LocationModifier::Regex && !has_known_syntax(&pattern) {
+            return Err(format!("weir lacks the syntax of {pattern}"));
+        }
+        let keys = NginxSnippet::of(block, ingress).and_then(|inner| {
+            if !inner.rewrites.is_empty() || !inner.locations.is_empty() {
+                return Err("it has a rewrite or another location".to_owned());
+            }
+            let mut keys = inner.reply.unwrap_or_else(|| {
+                // nginx looks for a file, and has none.
+                let mut keys = inner.access.unwrap_or_default().keys();
+                keys.insert("return".into(), json!({"status": 404}));
+                keys
+            });
+            let response = inner.response.keys();
+            merge(&mut keys, section(json!({"response": response})));
+            Ok(keys)
+        });
+        Ok(SnippetLocation {
+            modifier,
+            pattern,
+            keys,
+        })
+    }
+}
+
+/// Returns the keys of a route for `return status text`.
+fn reply(status: &str, text: &str, ingress: &ResourceId) -> Result<Section, String> {
+    match status.parse() {
+        Ok(status @ (301..=303 | 307 | 308)) => {
+            if text
+                .split('$')
+                .skip(1)
+                .any(|rest| rest.starts_with(char::is_numeric))
+            {
+                return Err(format!("weir has no groups for {text}"));
+            }
+            let redirect = NginxRedirect {
+                status,
+                url: text.to_owned(),
+                keeps_query: false,
+            };
+            redirect.keys("^", ingress)
+        }
+        Ok(status @ 200..=599) if !text.contains('$') => {
+            let body = Some(text).filter(|text| !text.is_empty());
+            let fixed = section(json!({"status": status, "body": body}));
+            Ok(section(json!({"return": fixed})))
+        }
+        _ => Err(unknown(&["return", status, text])),
+    }
+}
+
+fn set_lines(edits: &mut HeaderEdits, lines: &[&str], ingress: &ResourceId) -> Result<(), String> {
+    for line in lines {
+        let (name, value) = line.split_once(':').unwrap_or((line, ""));
+        check_name(name)?;
+        edits.set(name.trim(), &template(value.trim(), ingress)?);
+    }
+    Ok(())
+}
+
+fn clear(edits: &mut HeaderEdits, names: &[&str]) -> Result<(), String> {
+    for name in names {
+        check_name(name)?;
+        edits.set(name.trim_end_matches([':', ' ']), "");
+    }
+    Ok(())
+}
+
+/// Rejects the options and wildcards that may stand in the place of the name of a header.
+fn check_name(name: &str) -> Result<(), String> {
+    if name.starts_with('-') || name.contains('*') {
+        return Err(unknown(&[name]));
+    }
+    Ok(())
+}
+
+fn unknown(words: &[&str]) -> String {
+    // Further words may be credentials.
+    format!("weir lacks `{}`", words[..words.len().min(2)].join(" "))
+}
+
+/// Reads directives up to the end of the text, or of a block if `depth` is not zero.
+fn read_block(
+    letters: &mut Peekable<Chars<'_>>,
+    depth: usize,
+) -> Result<Vec<SnippetDirective>, String> {
+    let mut directives = Vec::new();
+    let mut words = Vec::new();
+    loop {
+        while letters.next_if(char::is_ascii_whitespace).is_some() {}
+        let Some(sign) = letters.next_if(|letter| ";{}#".contains(*letter)) else {
+            if letters.peek().is_some() {
+                words.push(read_word(letters)?);
+                continue;
+            }
+            if depth > 0 || !words.is_empty() {
+                return Err("it ends inside a directive".to_owned());
+            }
+            return Ok(directives);
+        };
+        let block = match (sign, words.is_empty()) {
+            ('#', _) => {
+                while letters.next_if(|letter| *letter != '\n').is_some() {}
+                continue;
+            }
+            ('}', true) if depth > 0 => return Ok(directives),
+            (';', false) => None,
+            ('{', false) if depth < DEPTH_MAX => Some(read_block(letters, depth + 1)?),
+            _ => return Err(format!("it has an unexpected {sign}")),
+        };
+        let words = std::mem::take(&mut words);
+        directives.push(SnippetDirective { words, block });
+    }
+}
+
+fn read_word(letters: &mut Peekable<Chars<'_>>) -> Result<String, String> {
+    let quote = letters.next_if(|letter| matches!(letter, '"' | '\''));
+    let mut word = String::new();
+    loop {
+        let is_variable = word.ends_with('$');
+        let next = letters.next_if(|letter| {
+            let ends_word =
+                letter.is_ascii_whitespace() || *letter == ';' || *letter == '{' && !is_variable;
+            quote.is_some() || !ends_word
+        });
+        if next == quote {
+            return Ok(word);
+        }
+        match next {
+            Some('\\') => match letters.next() {
+                Some(letter @ ('"' | '\'' | '\\')) => word.push(letter),
+                Some('n') => word.push('\n'),
+                Some('r') => word.push('\r'),
+                Some('t') => word.push('\t'),
+                other => word.extend(['\\'].into_iter().chain(other)),
+            },
+            Some(letter) => word.push(letter),
+            None => return Err("it ends inside quotes".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! Measures what a plan costs, and has the rules of the configuration check it alone.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, LazyLock};
+
+use serde_json::{Value, json};
+use weir_base::limits::REGEX_BYTES_MAX;
+use weir_config::compiled_regex_bytes;
+use weir_document::{Document, ObjectError, ObjectPath, Operation, Section, validate};
+
+use crate::budget::{Commodity, RouteCost, Usage};
+use crate::objects::{MatchEntry, PlannedObject, PlannedObjects, section};
+use crate::translate::plan::patterns::has_unicode_flag;
+use crate::translate::plan::sites::ordered_routes;
+
+/// Maximum size of the expressions whose compiled sizes are remembered.
+const REMEMBERED_BYTES_MAX: usize = 16 << 20;
+
+/// Maximum number of hosts of a site.
+const HOSTS_MAX: usize = 1024;
+
+/// Maximum number of variables and references to groups in a route or site. Each may stand for the
+/// whole head of a request.
+const VARIABLES_MAX: usize = 64;
+
+/// A path counts the square of its length divided by this, since all its beginnings are looked up.
+const PATH_SQUARES_PER_BYTE: usize = 256;
+
+/// The reason why a plan cannot be served.
+#[derive(Clone, Debug)]
+pub(crate) enum Unfit {
+    Invalid(String),
+    /// It needs at least this much.
+    TooLarge(Usage),
+}
+
+/// The compiled sizes of expressions. Finding one takes up to milliseconds.
+#[derive(Default)]
+pub(crate) struct RegexSizes(RefCell<KnownSizes>);
+
+#[derive(Default)]
+struct KnownSizes {
+    all: HashMap<Box<str>, Result<usize, String>>,
+    bytes: usize,
+}
+
+/// Adds up a cost, and stops as soon as it exceeds a limit.
+pub(crate) struct CostMeter<'r> {
+    sizes: &'r RegexSizes,
+    limit: Usage,
+    pub(crate) cost: RouteCost,
+}
+
+/// A configuration with only the sites of some resources.
+#[derive(Default)]
+pub(crate) struct IsolatedConfig {
+    sites: Vec<PlannedObject>,
+    needs: PlannedObjects,
+    hosts: BTreeSet<String>,
+}
+
+impl RegexSizes {
+    fn of(&self, pattern: &str) -> Result<usize, String> {
+        let known = &mut *self.0.borrow_mut();
+        if let Some(size) = known.all.get(pattern) {
+            return size.clone();
+        }
+        let size = if has_unicode_flag(pattern) {
+            Err("must not have the flag u".to_owned())
+        } else {
+            compiled_regex_bytes(pattern).map_err(|(what, _)| what)
+        };
+        known.bytes += pattern.len() + 100;
+        if known.bytes > REMEMBERED_BYTES_MAX {
+            *known = KnownSizes::default();
+        }
+        known.all.insert(pattern.into(), size.clone());
+        size
+    }
+}
+
+impl<'r> CostMeter<'r> {
+    pub(crate) fn new(sizes: &'r RegexSizes, limit: Usage) -> CostMeter<'r> {
+        let cost = RouteCost::default();
+        CostMeter { sizes, limit, cost }
+    }
+
+    /// Returns how much of a commodity may still be added.
+    pub(crate) fn left(&self, commodity: Commodity) -> usize {
+        self.limit[commodity].saturating_sub(self.cost.own[commodity])
+    }
+
+    /// Checks that an amount would fit, without adding it.
+    pub(crate) fn expect(&self, commodity: Commodity, amount: usize) -> Result<(), Unfit> {
+        if amount > self.left(commodity) {
+            return Err(Unfit::TooLarge(Usage::of(commodity, amount)));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add(&mut self, commodity: Commodity, amount: usize) -> Result<(), Unfit> {
+        self.cost.own += Usage::of(commodity, amount);
+        match self.cost.own.beyond(&self.limit) {
+            Some(_) => Err(Unfit::TooLarge(self.cost.own)),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the work of looking up all wildcards above a host, which each translation does.
+    pub(crate) fn add_host(&mut self, host: &str) -> Result<(), Unfit> {
+        self.add(Commodity::Bytes, host.matches('.').count().pow(2))
+    }
+
+    /// Adds entries that are in so many sites, and the groups and shard rules that they need.
+    pub(crate) fn add_entries<'e>(
+        &mut self,
+        entries: impl IntoIterator<Item = &'e Arc<MatchEntry>>,
+        copies: usize,
+    ) -> Result<(), Unfit> {
+        for entry in entries {
+            self.add_keys(&entry.settings, copies)?;
+            for needed in &entry.needs {
+                if !self.cost.shared.contains_key(&needed.path) {
+                    let usage = usage_of(&needed.path, &needed.object);
+                    self.cost.shared.insert(needed.path.clone(), usage);
+                    self.add_keys(&needed.object.settings, 1)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_keys(&mut self, keys: &Section, copies: usize) -> Result<(), Unfit> {
+        self.add(Commodity::Bytes, bytes_of(keys) * copies)?;
+        if variables_in(keys) > VARIABLES_MAX {
+            let why = format!("a path has more than {VARIABLES_MAX} variables");
+            return Err(Unfit::Invalid(why));
+        }
+        keys.iter()
+            .try_for_each(|(key, value)| self.add_expressions(key, value, copies))
+    }
+
+    fn add_expressions(&mut self, key: &str, value: &Value, copies: usize) -> Result<(), Unfit> {
+        match value {
+            Value::String(pattern) if key.ends_with("regex") => match self.sizes.of(pattern) {
+                Ok(bytes) => self.add(Commodity::RegexBytes, bytes * copies),
+                Err(what) => {
+                    // It may have taken as long as the largest.
+                    self.cost.own += Usage::of(Commodity::RegexBytes, REGEX_BYTES_MAX);
+                    let start = &pattern[..pattern.floor_char_boundary(200)];
+                    Err(Unfit::Invalid(format!("the expression {start:?} {what}")))
+                }
+            },
+            Value::String(path) if key.starts_with("path") => {
+                let bytes = path.len().pow(2) / PATH_SQUARES_PER_BYTE;
+                self.add(Commodity::Bytes, bytes * copies)
+            }
+            Value::Array(items) => items
+                .iter()
+                .try_for_each(|item| self.add_expressions(key, item, copies)),
+            Value::Object(keys) => keys
+                .iter()
+                .try_for_each(|(key, value)| self.add_expressions(key, value, copies)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl IsolatedConfig {
+    pub(crate) fn add_hosts<'h>(&mut self, hosts: impl IntoIterator<Item = &'h String>) {
+        let named = hosts.into_iter().filter(|host| !host.is_empty());
+        self.hosts.extend(named.cloned());
+    }
+
+    /// Adds what the entries refer to.
+    pub(crate) fn add_needs(&mut self, entries: &[Arc<MatchEntry>]) {
+        let needs = entries.iter().flat_map(|entry| &entry.needs);
+        needs.for_each(|needed| needed.add_to(&mut self.needs));
+    }
+
+    /// Adds a site for HTTP, which gets a host of its own.
+    pub(crate) fn add_site(&mut self, entries: &[Arc<MatchEntry>], settings: Section) {
+        if !entries.is_empty() {
+            self.add_needs(entries);
+            self.sites.push(PlannedObject {
+                settings,
+                routes: ordered_routes(entries),
+                ..PlannedObject::default()
+            });
+        }
+    }
+
+    pub(crate) fn extend(&mut self, other: IsolatedConfig) {
+        self.sites.extend(other.sites);
+        self.needs.extend(other.needs);
+        self.hosts.extend(other.hosts);
+    }
+
+    /// Returns the first error of the configuration.
+    pub(crate) fn check(self) -> Result<(), Unfit> {
+        if self.sites.is_empty() && self.needs.is_empty() && self.hosts.is_empty() {
+            return Ok(());
+        }
+        let listener = ObjectPath::Listener("plain".into());
+        let mut all = vec![(listener, section(json!({"address": "192.0.2.1:80"})))];
+        let has_tls = |site: &PlannedObject| site.settings.contains_key("tls");
+        if self.sites.iter().any(has_tls) {
+            all.extend(TLS_OBJECTS.iter().cloned());
+        }
+        for (number, site) in self.sites.iter().enumerate() {
+            let name = format!("site{number}.invalid");
+            let listener = if has_tls(site) { "secure" } else { "plain" };
+            let mut keys = site.keys();
+            keys.extend(section(json!({"hosts": name, "listeners": listener})));
+            all.push((ObjectPath::Site(name.into()), keys));
+        }
+        let hosts = Vec::from_iter(self.hosts);
+        for (number, hosts) in hosts.chunks(HOSTS_MAX).enumerate() {
+            let site = json!({"hosts": hosts, "listeners": "plain", "return": {"status": 404}});
+            all.push((
+                ObjectPath::Site(format!("hosts{number}").into()),
+                section(site),
+            ));
+        }
+        let planned = self
+            .needs
+            .into_iter()
+            .map(|(path, object)| (path, object.keys()));
+        let operations: Vec<Operation> = all
+            .into_iter()
+            .chain(planned)
+            .map(|(path, value)| Operation::Put {
+                path,
+                value,
+                place: None,
+            })
+            .collect();
+        let document = Document::default().apply(&operations);
+        let document = document.map_err(|error| Unfit::Invalid(error.to_string()))?;
+        let errors = validate(&Section::new(), &document)
+            .err()
+            .unwrap_or_default();
+        errors
+            .first()
+            .map_or(Ok(()), |error| Err(Unfit::Invalid(reason_of(error))))
+    }
+}
+
+/// A listener for the sites that verify their clients.
+static TLS_OBJECTS: LazyLock<[(ObjectPath, Section); 2]> = LazyLock::new(|| {
+    let (certificate, key) = weir_tls::self_signed(&["weir.invalid"]).unwrap_or_default();
+    let offered = json!({"certificates": [{"name": "any", "hosts": ["*"]}]});
+    [
+        (
+            ObjectPath::Certificate("any".into()),
+            section(json!({"certificate": certificate, "private_key": key})),
+        ),
+        (
+            ObjectPath::Listener("secure".into()),
+            section(json!({"address": "192.0.2.1:443", "tls": offered})),
+        ),
+    ]
+});
+
+/// Returns an error without the name of its object, which means nothing to the owner of a resource.
+pub(crate) fn reason_of(error: &ObjectError) -> String {
+    let colon = if error.field.is_empty() { "" } else { ": " };
+    format!("{}{colon}{}", error.field, error.problem)
+}
+
+/// Returns about the size of some keys as JSON.
+pub(crate) fn bytes_of(keys: &Section) -> usize {
+    fn of_value(value: &Value) -> usize {
+        4 + match value {
+            Value::String(text) => text.len(),
+            Value::Array(items) => items.iter().map(of_value).sum(),
+            Value::Object(keys) => bytes_of(keys),
+            _ => 0,
+        }
+    }
+    keys.iter()
+        .map(|(key, value)| key.len() + of_value(value))
+        .sum()
+}
+
+/// Returns at least the number of variables such as `{host}`, and of references such as `$1`.
+fn variables_in(keys: &Section) -> usize {
+    fn of_value(key: &str, value: &Value) -> usize {
+        match value {
+            Value::String(text) => {
+                let names = text.split('{').skip(1);
+                let names = names.filter(|rest| rest.starts_with(char::is_lowercase));
+                names.count() + text.matches('$').take_while(|_| key == "with").count()
+            }
+            Value::Array(items) => items.iter().map(|item| of_value(key, item)).sum(),
+            Value::Object(keys) => variables_in(keys),
+            _ => 0,
+        }
+    }
+    keys.iter().map(|(key, value)| of_value(key, value)).sum()
+}
+
+fn usage_of(path: &ObjectPath, object: &PlannedObject) -> Usage {
+    if matches!(path, ObjectPath::Shard(_)) {
+        return Usage::of(Commodity::Shards, 1);
+    }
+    let mut usage = Usage::of(Commodity::Groups, 1);
+    let policy = object.settings.get("policy").and_then(Value::as_str);
+    usage[Commodity::HashingGroups] = match policy {
+        Some("maglev" | "rendezvous" | "ring_hash") => 1,
+        // Its table has 4 MiB, and those of the others about 256 KiB.
+        Some("prefix") => 16,
+        _ => 0,
+    };
+    usage
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::Ledger;
+
+    #[test]
+    fn node_has_tables_for_all_groups_with_prefixes_that_fit_into_the_budgets() {
+        let config = weir_config::load("[kubernetes]", "weir.toml").unwrap();
+        let room = Ledger::new(&config.kubernetes.unwrap()).room_of_all();
+        let group = PlannedObject::new(json!({"policy": "prefix"}), None);
+        let usage = usage_of(&ObjectPath::Group("g".into()), &group);
+        assert!(room[Commodity::HashingGroups] < 64 * usage[Commodity::HashingGroups]);
+    }
+}

@@ -1,0 +1,251 @@
+//! What the queue knows about a request: its priority, and the key by which it shares the backends
+//! with other requests.
+//!
+//! Keys are hashed into [`KEYS`] counters, so their number affects neither memory nor time. Two
+//! keys with the same counter share one share. Clients do not know the seed, so they cannot choose
+//! a key that collides with that of another client.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use weir_base::limits::SHARD_KEY_BYTES_MAX;
+use weir_config::Priority;
+use weir_hashing::hash_key;
+
+use crate::admission::client_limits::{ClientLimits, hash_of_client};
+use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
+
+/// Number of keys that the queue of a group tells apart.
+pub const KEYS: usize = 4096;
+
+/// Maximum length of a key that is shown.
+const SHOWN_BYTES_MAX: usize = 40;
+/// The same for a key that may be a credential. A token of 128 bits is longer, even in base64.
+const SHOWN_VALUE_BYTES_MAX: usize = 20;
+
+/// The priority and the key of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    priority: Priority,
+    hash: u64,
+    client: Option<IpAddr>,
+    name: KeyName,
+}
+
+/// How a key is shown to operators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KeyName {
+    None,
+    Address,
+    Fingerprint,
+    /// Printable ASCII, padded with zeros.
+    Text([u8; SHOWN_BYTES_MAX]),
+}
+
+/// The number of a key's counter, less than [`KEYS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyIndex(u16);
+
+/// How the requests to a group get their claims. By default they all have the same key.
+#[derive(Clone, Debug, Default)]
+pub struct Fairness {
+    /// `None` if all requests have the same key.
+    source: Option<KeySource>,
+    seed: u64,
+    shown_bytes_max: usize,
+    is_limited: bool,
+}
+
+impl Claim {
+    /// Returns the claim of a request without a key.
+    #[must_use]
+    pub fn anonymous(priority: Priority) -> Claim {
+        Claim {
+            name: KeyName::None,
+            ..Claim::of_hash(0, priority)
+        }
+    }
+
+    /// Returns the claim of a request whose key has this hash.
+    #[must_use]
+    pub fn of_hash(hash: u64, priority: Priority) -> Claim {
+        Claim {
+            priority,
+            hash,
+            client: None,
+            name: KeyName::Fingerprint,
+        }
+    }
+
+    #[must_use]
+    pub fn priority(&self) -> Priority {
+        self.priority
+    }
+
+    /// Returns the address of the request's client.
+    #[must_use]
+    pub fn client(&self) -> Option<IpAddr> {
+        self.client
+    }
+
+    /// Returns the key in a form that is safe to show. A key that may be a secret, or has unusual
+    /// characters, is replaced by a fingerprint such as `#3fa2c19b`.
+    #[must_use]
+    pub fn shown_key(&self) -> Option<String> {
+        Some(match self.name {
+            KeyName::None => return None,
+            KeyName::Address => match self.client? {
+                IpAddr::V4(address) => address.to_string(),
+                IpAddr::V6(address) => {
+                    let network = address.to_bits() & !u128::from(u64::MAX);
+                    format!("{}/64", Ipv6Addr::from_bits(network))
+                }
+            },
+            KeyName::Fingerprint => format!("#{:08x}", self.hash >> 32),
+            KeyName::Text(padded) => {
+                let bytes = padded.into_iter().take_while(|byte| *byte != 0);
+                bytes.map(char::from).collect()
+            }
+        })
+    }
+
+    pub(crate) fn key(&self) -> KeyIndex {
+        KeyIndex((self.hash % KEYS as u64) as u16)
+    }
+}
+
+impl KeyIndex {
+    pub(crate) fn index(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
+impl Fairness {
+    /// Creates the settings of the group with this name. Without a `source`, all requests have the
+    /// same key. `is_limited` is true if the group or one of its backends has a configured limit.
+    #[must_use]
+    pub fn new(
+        group: &str,
+        source: Option<KeySource>,
+        is_limited: bool,
+        clients: &ClientLimits,
+    ) -> Fairness {
+        Fairness {
+            shown_bytes_max: source.as_ref().map_or(0, shown_bytes_max),
+            source,
+            seed: clients.seed_of(&format!("queue/{group}")),
+            is_limited,
+        }
+    }
+
+    /// Returns whether the group or one of its backends has a configured limit.
+    #[inline]
+    #[must_use]
+    pub fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
+    /// Returns the claim of a request. Without a usable key, its client's address is the key.
+    #[must_use]
+    pub fn claim_of_request(&self, request: &impl RequestView, priority: Priority) -> Claim {
+        let by_address = self.claim_of_client(request.client(), priority);
+        let source = match &self.source {
+            None | Some(KeySource::ClientAddress) => return by_address,
+            Some(source) => source,
+        };
+        let mut room = KeyRoom::default();
+        let Extracted::Key(key) = source.extract(request, SHARD_KEY_BYTES_MAX, &mut room) else {
+            return by_address;
+        };
+        Claim {
+            // Another seed, so that a key of four bytes cannot pose as an address.
+            hash: hash_key(!self.seed, key),
+            name: self.name_of(key),
+            ..by_address
+        }
+    }
+
+    /// Returns the claim of a client that has no key but its address.
+    #[must_use]
+    pub fn claim_of_client(&self, client: Option<IpAddr>, priority: Priority) -> Claim {
+        let Some(client) = client.filter(|_| self.source.is_some()) else {
+            return Claim::anonymous(priority);
+        };
+        Claim {
+            priority,
+            hash: hash_of_client(self.seed, client),
+            client: Some(client.to_canonical()),
+            name: KeyName::Address,
+        }
+    }
+
+    fn name_of(&self, key: &[u8]) -> KeyName {
+        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b" +,-./:=@_".contains(byte);
+        if key.len() > self.shown_bytes_max || !key.iter().all(is_plain) {
+            return KeyName::Fingerprint;
+        }
+        let mut padded = [0; SHOWN_BYTES_MAX];
+        padded[..key.len()].copy_from_slice(key);
+        KeyName::Text(padded)
+    }
+}
+
+/// Returns the maximum length of the keys from `source` that are shown as they are.
+fn shown_bytes_max(source: &KeySource) -> usize {
+    match source {
+        KeySource::ClientCertificate(_) | KeySource::Host | KeySource::Method => SHOWN_BYTES_MAX,
+        KeySource::Path | KeySource::PathSegment(_) => SHOWN_VALUE_BYTES_MAX,
+        KeySource::GrpcMetadata(_) | KeySource::Header(_) | KeySource::Query(_)
+            if !source.may_be_secret() =>
+        {
+            SHOWN_VALUE_BYTES_MAX
+        }
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::shard::key::Plain;
+
+    fn fairness(source: Option<KeySource>) -> Fairness {
+        Fairness::new("app", source, true, &ClientLimits::new(7))
+    }
+
+    fn shown(parameter: &str, value: &str) -> String {
+        let target = format!("/?{parameter}={value}");
+        let request = Plain {
+            host: b"",
+            path: target.as_bytes(),
+        };
+        let fairness = fairness(Some(KeySource::Query(parameter.into())));
+        let claim = fairness.claim_of_request(&request, Priority::Normal);
+        claim.shown_key().expect("a key")
+    }
+
+    #[test]
+    fn secrets_and_hostile_bytes_are_shown_as_fingerprints() {
+        assert_eq!(shown("tenant", "acme"), "acme");
+        for (parameter, value) in [
+            ("API_Key", "acme"),
+            ("tenant", "c2VjcmV0c2VjcmV0c2VjcmV0"),
+            ("tenant", "%1b[2J"),
+            ("tenant", "%3Cb%3E"),
+            ("tenant", "%ff%00"),
+        ] {
+            let shown = shown(parameter, value);
+            assert!(shown.starts_with('#') && shown.len() == 9, "{shown}");
+        }
+        assert_ne!(shown("token", "a"), shown("token", "b"));
+    }
+
+    #[test]
+    fn an_ipv6_network_is_one_client() {
+        let by_address = fairness(Some(KeySource::ClientAddress));
+        let [first, second, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"]
+            .map(|address| by_address.claim_of_client(address.parse().ok(), Priority::Normal));
+        assert_eq!(first.hash, second.hash);
+        assert_ne!(first.hash, other.hash);
+        assert_eq!(first.shown_key().as_deref(), Some("2001:db8::/64"));
+    }
+}

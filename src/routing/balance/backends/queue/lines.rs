@@ -1,0 +1,459 @@
+//! The state of a queue, which decides whose turn it is. It has no locks and reads no clock;
+//! [`wait_queue`](super::wait_queue) shares it between workers.
+//!
+//! **There are several lines**, so that a request never waits behind others for capacity that only
+//! it could use. The requests to each subset of a group have a line of their own, and so do those
+//! that need a new connection: retries and relayed connections. For backends with HTTP/2 the
+//! requests of each worker have their own line, too, because only that worker can open streams on
+//! its connections.
+//!
+//! **One call is made for each free place**, to the next ticket of all lines. More calls would race
+//! for the place, and the worker that has freed it would win whatever the order says. A line whose
+//! call finds no capacity is *blocked* until the next release, and the place goes to another line.
+//!
+//! **No place is lost.** A request that ends releases several kinds of [`FreedCapacity`], which
+//! usually make one place together. Whenever there may be more places than were counted, further
+//! tickets are called one at a time, until all lines are blocked.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use weir_base::id::{GroupSlot, WorkerId};
+use weir_config::{Priority, QueueOrder};
+
+use super::claim::{Claim, KEYS, KeyIndex};
+use super::fair_order::{FairOrder, Longest, Rank, Turn};
+use super::losses::{GivingUp, Losses};
+
+const PRIORITIES: usize = Priority::ALL.len();
+/// Number of places that a priority gets for each place of the lower ones.
+const PLACES_BEFORE_LOWER: u32 = 9;
+
+/// Identifies a line of a queue: its group or subset, whether its requests need a new connection,
+/// and for backends with HTTP/2 the worker of its requests.
+pub type LineId = (GroupSlot, bool, Option<WorkerId>);
+
+/// Something that waiting requests may need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FreedCapacity {
+    /// Room for a request at a backend.
+    Request,
+    /// An idle connection to a backend, a stream, or room for a connection.
+    Connection,
+    /// Room for a request within the limit of the group.
+    GroupRequest,
+    /// Room for a connection within the limit of the group.
+    GroupConnection,
+}
+
+/// The state of a queue that has not been empty for half a second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Congestion {
+    pub lasted: Duration,
+    /// True if the newest requests of the longest key go first.
+    pub is_newest_first: bool,
+    /// The claim of a request of the key with the most waiting requests.
+    pub longest: Claim,
+    /// The number of waiting requests with that key.
+    pub waiting: u32,
+    /// The number of requests in flight with that key.
+    pub in_flight: u32,
+}
+
+/// The number of requests in flight for each key; called tickets count as well. The counters are
+/// allocated at their first use, and a clone has the same ones.
+#[derive(Clone, Default)]
+pub(crate) struct KeyLoads(Arc<OnceLock<Box<[AtomicU32; KEYS]>>>);
+
+/// A ticket, as the lines know it. `H` is the means to call its holder.
+#[derive(Clone)]
+pub(crate) struct QueueEntry<H> {
+    pub(crate) line: LineId,
+    pub(crate) number: u64,
+    pub(crate) claim: Claim,
+    pub(crate) holder: H,
+}
+
+pub(crate) struct Lines<H> {
+    lines: BTreeMap<LineId, Line<H>>,
+    loads: KeyLoads,
+    /// The tickets that were called, with the turn that their key had.
+    called: BTreeMap<u64, Turn>,
+    called_by_priority: [u32; PRIORITIES],
+    /// Released units that no ticket has used yet, for each kind of [`FreedCapacity`].
+    free: [u32; 4],
+    /// True if there may be more places than `free` shows.
+    may_have_more: bool,
+    /// Counts releases of capacity.
+    releases: u64,
+    /// Counts the turns that were given out.
+    steps: u64,
+    /// For each priority, the places that it got while a lower one waited, and has not made up for.
+    lead: [u32; PRIORITIES],
+    losses: Losses,
+    giving_up: GivingUp,
+}
+
+/// Tickets that wait for the same capacity.
+struct Line<H> {
+    /// The tickets that were not called, by priority.
+    waiting: [FairOrder<QueueEntry<H>>; PRIORITIES],
+    called: u32,
+    state: LineState,
+    order: QueueOrder,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LineState {
+    /// The free capacity is unknown, so every ticket is called at once.
+    Open,
+    /// Tickets are called for the places that are free.
+    Ready,
+    /// The call of the ticket with this number has found no capacity, and none was released since.
+    Blocked { by: u64 },
+}
+
+impl KeyLoads {
+    pub(crate) fn up(&self, key: KeyIndex) {
+        self.counter(key).fetch_add(1, SeqCst);
+    }
+
+    pub(crate) fn down(&self, key: KeyIndex) {
+        self.counter(key).fetch_sub(1, SeqCst);
+    }
+
+    fn get(&self, key: KeyIndex) -> u32 {
+        self.counter(key).load(SeqCst)
+    }
+
+    fn counter(&self, key: KeyIndex) -> &AtomicU32 {
+        let counters = self
+            .0
+            .get_or_init(|| Box::new([const { AtomicU32::new(0) }; KEYS]));
+        &counters[key.index()]
+    }
+}
+
+impl<H> Lines<H> {
+    pub(crate) fn new(loads: KeyLoads) -> Lines<H> {
+        Lines {
+            lines: BTreeMap::new(),
+            loads,
+            called: BTreeMap::new(),
+            called_by_priority: [0; PRIORITIES],
+            free: [0; 4],
+            may_have_more: false,
+            releases: 0,
+            steps: 0,
+            lead: [0; PRIORITIES],
+            losses: Losses::default(),
+            giving_up: GivingUp::Nobody,
+        }
+    }
+
+    pub(crate) fn contains(&self, line: LineId) -> bool {
+        self.lines.contains_key(&line)
+    }
+
+    pub(crate) fn releases(&self) -> u64 {
+        self.releases
+    }
+
+    /// Counts a request that wants a ticket.
+    pub(crate) fn count_arrival(&mut self, claim: &Claim, now_micros: u64) {
+        if self.lines.is_empty() {
+            self.losses = Losses::new(now_micros);
+        }
+        self.losses.count_arrival(claim.key(), now_micros);
+        self.update_order(now_micros);
+    }
+
+    /// Counts a request whose client has left, or for which there is no room.
+    pub(crate) fn count_loss(&mut self, claim: &Claim, now_micros: u64) {
+        self.losses.count_loss(claim.key(), now_micros);
+        self.update_order(now_micros);
+    }
+
+    /// Returns the ticket whose place in a full queue goes to `newcomer`: the oldest of the longest
+    /// key in the lowest priority. Returns `None` if that would not be fairer than to refuse the
+    /// newcomer, whose client has not waited yet.
+    pub(crate) fn displaced_by(
+        &self,
+        newcomer: &Claim,
+        order: QueueOrder,
+    ) -> Option<&QueueEntry<H>> {
+        let own_priority = newcomer.priority() as usize;
+        let longest = (own_priority..PRIORITIES)
+            .rev()
+            .find_map(|priority| self.longest(priority))?;
+        let gives_way = longest.oldest.claim.priority() != newcomer.priority()
+            || self.is_newest_first(order, longest.oldest.claim.key())
+            || longest.length > self.length_of(newcomer.key(), own_priority) + 1;
+        gives_way.then_some(longest.oldest)
+    }
+
+    /// Adds a ticket. Its line uses `order` from now on.
+    pub(crate) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
+        self.steps += 1;
+        let turn = if self.is_newest_key_first(order) {
+            Turn::Newest(Reverse(self.steps))
+        } else {
+            Turn::Since {
+                step: self.steps,
+                was_served: false,
+            }
+        };
+        let key = entry.claim.key();
+        let in_flight = self.loads.get(key);
+        let line = self.lines.entry(entry.line).or_insert_with(|| {
+            // Releases are not counted for a line that does not exist.
+            self.may_have_more = true;
+            Line {
+                waiting: Default::default(),
+                called: 0,
+                state: LineState::Open,
+                order,
+            }
+        });
+        line.order = order;
+        let waiting = &mut line.waiting[entry.claim.priority() as usize];
+        waiting.push(key, Rank { in_flight, turn }, entry.number, entry);
+    }
+
+    /// Returns the next ticket to call, if there may be a place for it.
+    pub(crate) fn next_call(&mut self) -> Option<QueueEntry<H>> {
+        let counted = self.free.into_iter().max().unwrap_or(0);
+        let has_place = self.called.len() < counted.max(self.may_have_more.into()) as usize;
+        let mut next = None;
+        for priority in 0..PRIORITIES {
+            let Some(line) = self.next_line(priority, has_place) else {
+                continue;
+            };
+            next = Some((priority, line));
+            if !self.yields_to_lower(priority) {
+                break;
+            }
+        }
+        let (priority, id) = next?;
+        let line = self.lines.get(&id)?;
+        let is_newest_first = self.is_newest_first(line.order, line.waiting[priority].next_key()?);
+        let line = self.lines.get_mut(&id)?;
+        self.steps += 1;
+        let (number, entry, turn) = line.waiting[priority].pop(is_newest_first, self.steps)?;
+        line.called += 1;
+        self.called.insert(number, turn);
+        self.called_by_priority[priority] += 1;
+        // Otherwise one key would get all places that become free together.
+        self.loads.up(entry.claim.key());
+        self.rank_again(entry.claim.key());
+        Some(entry)
+    }
+
+    /// Puts a ticket back after a call that has found no capacity. `releases` is the number of
+    /// releases before that call.
+    pub(crate) fn put_back(&mut self, entry: QueueEntry<H>, releases: u64) {
+        let Some(turn) = self.end_call(&entry) else {
+            return;
+        };
+        let key = entry.claim.key();
+        let in_flight = self.loads.get(key);
+        if let Some(line) = self.lines.get_mut(&entry.line) {
+            if releases == self.releases {
+                line.state = LineState::Blocked { by: entry.number };
+            }
+            let waiting = &mut line.waiting[entry.claim.priority() as usize];
+            waiting.put_back(key, Rank { in_flight, turn }, entry.number, entry);
+        }
+        self.forget_useless_capacity();
+    }
+
+    /// Records that a ticket has got a place. It must be removed next.
+    pub(crate) fn count_served(&mut self, claim: &Claim, now_micros: u64) {
+        // Units of different kinds may have belonged to different places.
+        self.may_have_more |= self.free.iter().filter(|units| **units > 0).count() > 1;
+        self.free = self.free.map(|units| units.saturating_sub(1));
+
+        let priority = claim.priority() as usize;
+        for lead in &mut self.lead[..priority] {
+            *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
+        }
+        let is_lower_waiting = (priority + 1..PRIORITIES)
+            .any(|lower| self.called_by_priority[lower] > 0 || self.longest(lower).is_some());
+        // The cap matters if the lower priority waits in a line that cannot use these places.
+        let lead = (self.lead[priority] + 1).min(2 * PLACES_BEFORE_LOWER);
+        self.lead[priority] = if is_lower_waiting { lead } else { 0 };
+        self.update_order(now_micros);
+    }
+
+    /// Passes on the call of a ticket that leaves without having looked for capacity, or that has
+    /// blocked its line. Others may have use for a place that it could not take: they may ask for
+    /// another server name, or have failed at another backend.
+    pub(crate) fn pass_on_call(&mut self, entry: &QueueEntry<H>) {
+        let blocked = LineState::Blocked { by: entry.number };
+        if let Some(line) = self.lines.get_mut(&entry.line)
+            && (line.state == blocked || self.called.contains_key(&entry.number))
+        {
+            line.unblock();
+            self.may_have_more = true;
+        }
+    }
+
+    /// Removes a ticket. Returns false if it has already been removed.
+    pub(crate) fn remove(&mut self, entry: &QueueEntry<H>) -> bool {
+        let was_present = self.take_out(entry);
+        let line = self.lines.get(&entry.line);
+        if line.is_some_and(|line| line.called == 0 && line.waiting.iter().all(FairOrder::is_empty))
+        {
+            self.lines.remove(&entry.line);
+        }
+        self.forget_useless_capacity();
+        was_present
+    }
+
+    /// Replaces a ticket by the same one with another claim, unless it has been removed.
+    pub(crate) fn replace(&mut self, old: &QueueEntry<H>, new: QueueEntry<H>) {
+        self.pass_on_call(old);
+        if self.take_out(old)
+            && let Some(line) = self.lines.get(&old.line)
+        {
+            self.push(new, line.order);
+        }
+    }
+
+    pub(crate) fn release(&mut self, capacity: FreedCapacity, units: u32) {
+        self.releases += 1;
+        let free = &mut self.free[capacity as usize];
+        *free = free.saturating_add(units);
+        self.lines.values_mut().for_each(Line::unblock);
+    }
+
+    pub(crate) fn open(&mut self) {
+        self.releases += 1;
+        self.may_have_more = true;
+        for line in self.lines.values_mut() {
+            line.state = LineState::Open;
+        }
+    }
+
+    /// Updates the rank of a key whose number of requests in flight has changed.
+    pub(crate) fn rank_again(&mut self, key: KeyIndex) {
+        let in_flight = self.loads.get(key);
+        for waiting in self.lines.values_mut().flat_map(|line| &mut line.waiting) {
+            waiting.set_in_flight(key, in_flight);
+        }
+    }
+
+    pub(crate) fn congestion(&self, now_micros: u64) -> Option<Congestion> {
+        let lasted = self.losses.congested_for(now_micros)?;
+        let longest = (0..PRIORITIES)
+            .filter_map(|priority| self.longest(priority))
+            .max_by_key(|longest| longest.length)?;
+        let claim = longest.oldest.claim;
+        let lengths = (0..PRIORITIES).map(|priority| self.length_of(claim.key(), priority));
+        let mut lines = self.lines.values();
+        Some(Congestion {
+            lasted,
+            is_newest_first: lines.any(|line| self.is_newest_first(line.order, claim.key())),
+            longest: claim,
+            waiting: lengths.sum::<usize>() as u32,
+            in_flight: self.loads.get(claim.key()),
+        })
+    }
+
+    /// Returns the line with the next ticket of a priority, among those that may be called.
+    fn next_line(&self, priority: usize, has_place: bool) -> Option<LineId> {
+        let callable = self.lines.iter().filter(|(_, line)| match line.state {
+            LineState::Open => true,
+            LineState::Ready => has_place,
+            LineState::Blocked { .. } => false,
+        });
+        callable
+            .filter_map(|(id, line)| Some((line.waiting[priority].next_rank()?, *id)))
+            .min()
+            .map(|(_, id)| id)
+    }
+
+    fn update_order(&mut self, now_micros: u64) {
+        self.giving_up = self.losses.giving_up(now_micros);
+    }
+
+    /// Returns whether the newest request of a key goes before its others.
+    fn is_newest_first(&self, order: QueueOrder, key: KeyIndex) -> bool {
+        self.is_newest_key_first(order)
+            || order == QueueOrder::Auto && self.giving_up == GivingUp::Key(key)
+    }
+
+    fn is_newest_key_first(&self, order: QueueOrder) -> bool {
+        match order {
+            QueueOrder::Auto => self.giving_up == GivingUp::Many,
+            QueueOrder::Oldest => false,
+            QueueOrder::Newest => true,
+        }
+    }
+
+    /// Returns whether the next place is due to a lower priority, if all calls find capacity.
+    fn yields_to_lower(&self, priority: usize) -> bool {
+        let lower: u32 = self.called_by_priority[priority + 1..].iter().sum();
+        self.lead[priority] + self.called_by_priority[priority] >= PLACES_BEFORE_LOWER * (lower + 1)
+    }
+
+    fn longest(&self, priority: usize) -> Option<Longest<'_, QueueEntry<H>>> {
+        let lines = self.lines.values();
+        lines
+            .filter_map(|line| line.waiting[priority].longest())
+            .max_by_key(|longest| (longest.length, Reverse(longest.number)))
+    }
+
+    fn length_of(&self, key: KeyIndex, priority: usize) -> usize {
+        let lines = self.lines.values();
+        lines
+            .map(|line| line.waiting[priority].length_of(key))
+            .sum()
+    }
+
+    /// Takes a ticket out of its line, whether it waits or was called.
+    fn take_out(&mut self, entry: &QueueEntry<H>) -> bool {
+        self.end_call(entry).is_some()
+            || self.lines.get_mut(&entry.line).is_some_and(|line| {
+                let waiting = &mut line.waiting[entry.claim.priority() as usize];
+                waiting.remove(entry.claim.key(), entry.number).is_some()
+            })
+    }
+
+    /// Ends the call of a ticket, if it was called, and returns the turn that its key had.
+    fn end_call(&mut self, entry: &QueueEntry<H>) -> Option<Turn> {
+        let turn = self.called.remove(&entry.number)?;
+        self.lines.get_mut(&entry.line)?.called -= 1;
+        self.called_by_priority[entry.claim.priority() as usize] -= 1;
+        self.loads.down(entry.claim.key());
+        self.rank_again(entry.claim.key());
+        Some(turn)
+    }
+
+    fn forget_useless_capacity(&mut self) {
+        let mut lines = self.lines.values();
+        if lines.all(Line::is_blocked) {
+            self.free = [0; 4];
+            self.may_have_more = false;
+        }
+        if self.lines.is_empty() {
+            self.lead = [0; PRIORITIES];
+        }
+    }
+}
+
+impl<H> Line<H> {
+    fn is_blocked(&self) -> bool {
+        matches!(self.state, LineState::Blocked { .. })
+    }
+
+    fn unblock(&mut self) {
+        if self.is_blocked() {
+            self.state = LineState::Ready;
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! The queue of a group: requests and connections that wait for capacity, on all workers of a node.
+//!
+//! Each waiting request or connection holds a [`Ticket`] in one of the [`lines`](super::lines) of
+//! the queue. When capacity is released, a ticket is *called*: its worker is woken and looks for a
+//! backend again. New requests do not overtake, because they queue up as long as there is a ticket
+//! in their line. While the queue is empty, a request takes no lock.
+//!
+//! A free place goes to the highest priority that waits, except that every tenth goes to a lower
+//! one. Within a priority it goes to the key with the fewest requests in flight (`fair_order.rs`),
+//! and there to the oldest request, or to the newest while clients give up (`losses.rs`).
+//!
+//! Releases are not counted while nothing waits. So the first ticket of a line is called at once,
+//! because there may be free capacity, and so are the next ones until a call finds none.
+
+use std::collections::VecDeque;
+use std::fmt::{Debug, Formatter};
+use std::sync::PoisonError;
+use std::sync::atomic::AtomicU64;
+use std::task::Waker;
+
+use weir_base::id::ListenerSlot;
+use weir_base::slab::Key;
+use weir_config::{Priority, QueueOrder};
+
+use super::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
+use super::sync::atomic::{AtomicU32, fence};
+use super::sync::{Arc, Mutex, MutexGuard};
+use crate::backends::limit::LimitReached;
+use crate::backends::queue::claim::{Claim, KeyIndex};
+use crate::backends::queue::lines::{Congestion, FreedCapacity, LineId};
+use crate::backends::queue::lines::{KeyLoads, Lines, QueueEntry};
+
+/// The number of the next ticket. All queues share it, because a call can arrive after its waiter
+/// has moved to another queue, and must not be taken for one from there.
+static NEXT_TICKET: AtomicU64 = AtomicU64::new(1);
+
+/// The queue of one group; outlives every table. A clone is the same queue.
+#[derive(Clone, Default)]
+pub struct WaitQueue(Arc<Queue>);
+
+struct Queue {
+    /// The number of tickets; changed only while `lines` is locked.
+    tickets: AtomicU32,
+    lines: Mutex<Lines<TicketHolder>>,
+    loads: KeyLoads,
+    /// The requests that were refused for lack of capacity, by priority.
+    refused: [AtomicU64; Priority::ALL.len()],
+}
+
+/// A request for a ticket.
+#[derive(Clone, Copy, Debug)]
+pub struct TicketRequest {
+    pub line: LineId,
+    pub waiter: Waiter,
+    pub claim: Claim,
+    /// The order of its line.
+    pub order: QueueOrder,
+    /// The time, on a clock that all workers share.
+    pub now_micros: u64,
+}
+
+/// The owner of a ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiter {
+    /// The request or the relayed connection of this client.
+    Client(Key),
+    /// The clients of this listener that one worker has accepted.
+    Listener(ListenerSlot),
+}
+
+/// A waiter, and where it is called.
+#[derive(Clone)]
+struct TicketHolder {
+    waiter: Waiter,
+    calls: Calls,
+}
+
+/// A notice to the holder of a ticket that there may be capacity for it now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Call {
+    pub waiter: Waiter,
+    /// The number of the ticket.
+    pub ticket: u64,
+    /// True if instead the ticket has lost its place in a full queue, and its holder must give up.
+    pub is_displaced: bool,
+    /// The number of releases before the call.
+    releases: u64,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        let loads = KeyLoads::default();
+        Queue {
+            tickets: AtomicU32::new(0),
+            lines: Mutex::new(Lines::new(loads.clone())),
+            loads,
+            refused: Default::default(),
+        }
+    }
+}
+
+impl WaitQueue {
+    /// Returns the number of tickets.
+    #[inline]
+    #[must_use]
+    pub fn len(&self) -> u32 {
+        self.0.tickets.load(Acquire)
+    }
+
+    /// Returns whether there is no ticket.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns whether new requests must wait, because others wait in this line.
+    #[cold]
+    #[must_use]
+    pub fn has_line(&self, line: LineId) -> bool {
+        self.lock().contains(line)
+    }
+
+    /// Adds a ticket. If there are `max` in the queue, it may displace another one.
+    ///
+    /// # Errors
+    /// If the queue is full, and no ticket has to give way.
+    pub fn enter(
+        &self,
+        request: TicketRequest,
+        calls: &Calls,
+        max: u32,
+    ) -> Result<Ticket, LimitReached> {
+        let mut lines = self.lock();
+        lines.count_arrival(&request.claim, request.now_micros);
+        let displaced = if self.len() >= max {
+            let displaced = lines.displaced_by(&request.claim, request.order).cloned();
+            let lost = displaced
+                .as_ref()
+                .map_or(request.claim, |entry| entry.claim);
+            lines.count_loss(&lost, request.now_micros);
+            Some(displaced.ok_or(LimitReached)?)
+        } else {
+            self.0.tickets.fetch_add(1, SeqCst);
+            None
+        };
+        // Together with the fence in `release`, this ensures that the worker that releases capacity
+        // sees this ticket, or the holder of the ticket sees the capacity.
+        fence(SeqCst);
+        let entry = QueueEntry {
+            line: request.line,
+            number: NEXT_TICKET.fetch_add(1, Relaxed),
+            claim: request.claim,
+            holder: TicketHolder {
+                waiter: request.waiter,
+                calls: calls.clone(),
+            },
+        };
+        lines.push(entry.clone(), request.order);
+        if let Some(displaced) = displaced {
+            lines.remove(&displaced);
+            displaced.holder.calls.push(Call {
+                is_displaced: true,
+                ..call_for(&displaced, &lines)
+            });
+        }
+        make_calls(&mut lines);
+        Ok(Ticket {
+            queue: self.clone(),
+            entry,
+            served_micros: None,
+        })
+    }
+
+    /// Offers a unit of capacity that has become free.
+    #[inline]
+    pub fn release(&self, capacity: FreedCapacity) {
+        self.release_many(capacity, 1);
+    }
+
+    /// Offers several units of capacity.
+    #[inline]
+    pub fn release_many(&self, capacity: FreedCapacity, units: u32) {
+        fence(SeqCst);
+        if !self.is_empty() {
+            self.change(|lines| lines.release(capacity, units));
+        }
+    }
+
+    /// Offers capacity of unknown size: a backend is new, available again or has a higher limit.
+    pub fn open(&self) {
+        fence(SeqCst);
+        if !self.is_empty() {
+            self.change(Lines::open);
+        }
+    }
+
+    /// Counts a request as in flight for its key, until the result is dropped.
+    #[must_use]
+    pub fn count_in_flight(&self, claim: &Claim) -> InFlightGuard {
+        let key = claim.key();
+        self.0.loads.up(key);
+        self.rank_again(key);
+        InFlightGuard {
+            queue: self.clone(),
+            key,
+        }
+    }
+
+    /// Records that a client has left before its response began, whether its request waited or was
+    /// in flight.
+    pub fn client_left(&self, claim: &Claim, now_micros: u64) {
+        if !self.is_empty() {
+            self.lock().count_loss(claim, now_micros);
+        }
+    }
+
+    /// Counts a request that has found the queue full, was displaced, or has waited too long.
+    pub fn count_refused(&self, priority: Priority) {
+        self.0.refused[priority as usize].fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of refused requests of a priority.
+    #[must_use]
+    pub fn refused(&self, priority: Priority) -> u64 {
+        self.0.refused[priority as usize].load(Relaxed)
+    }
+
+    /// Returns the state of the queue, if it has not been empty for half a second.
+    #[must_use]
+    pub fn congestion(&self, now_micros: u64) -> Option<Congestion> {
+        if self.is_empty() {
+            return None;
+        }
+        self.lock().congestion(now_micros)
+    }
+
+    fn rank_again(&self, key: KeyIndex) {
+        // Either this sees a new ticket of the key, or `enter` sees the new count.
+        if self.0.tickets.load(SeqCst) > 0 {
+            self.lock().rank_again(key);
+        }
+    }
+
+    #[cold]
+    fn change(&self, change: impl FnOnce(&mut Lines<TicketHolder>)) {
+        let mut lines = self.lock();
+        change(&mut lines);
+        make_calls(&mut lines);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Lines<TicketHolder>> {
+        // No code panics while it holds the lock, so poisoning can be ignored.
+        self.0.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Debug for WaitQueue {
+    fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
+        write!(f, "WaitQueue({})", self.len())
+    }
+}
+
+/// Calls all tickets for which there may be a place.
+fn make_calls(lines: &mut Lines<TicketHolder>) {
+    while let Some(entry) = lines.next_call() {
+        entry.holder.calls.push(call_for(&entry, lines));
+    }
+}
+
+fn call_for(entry: &QueueEntry<TicketHolder>, lines: &Lines<TicketHolder>) -> Call {
+    Call {
+        waiter: entry.holder.waiter,
+        ticket: entry.number,
+        is_displaced: false,
+        releases: lines.releases(),
+    }
+}
+
+/// A place in a [`WaitQueue`]; dropping it leaves the queue.
+pub struct Ticket {
+    queue: WaitQueue,
+    entry: QueueEntry<TicketHolder>,
+    served_micros: Option<u64>,
+}
+
+impl Ticket {
+    /// Returns whether `call` is for this ticket.
+    #[must_use]
+    pub fn is_called(&self, call: &Call) -> bool {
+        self.entry.number == call.ticket
+    }
+
+    /// Leaves the queue, because the call found capacity. If the ticket is only dropped, the next
+    /// ticket is called instead.
+    pub fn served(mut self, now_micros: u64) {
+        self.served_micros = Some(now_micros);
+    }
+
+    /// Puts the ticket back in its place, because `call` found no capacity.
+    pub fn wait_again(&self, call: &Call) {
+        let entry = self.entry.clone();
+        self.queue
+            .change(|lines| lines.put_back(entry, call.releases));
+    }
+
+    /// Gives the ticket another key or priority. It keeps its age.
+    pub fn set_claim(&mut self, claim: Claim) {
+        if self.entry.claim != claim {
+            let old = self.entry.clone();
+            self.entry.claim = claim;
+            let new = self.entry.clone();
+            self.queue.change(|lines| lines.replace(&old, new));
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.queue.change(|lines| {
+            match self.served_micros {
+                Some(now_micros) => lines.count_served(&self.entry.claim, now_micros),
+                None => lines.pass_on_call(&self.entry),
+            }
+            // The place of a displaced ticket belongs to another one.
+            if lines.remove(&self.entry) {
+                self.queue.0.tickets.fetch_sub(1, SeqCst);
+            }
+        });
+    }
+}
+
+/// A request that counts as in flight for its key. Drop it before the permits of the request, so
+/// that its place is given out by the new count.
+pub struct InFlightGuard {
+    queue: WaitQueue,
+    key: KeyIndex,
+}
+
+impl Drop for InFlightGuard {
+    fn drop(&mut self) {
+        self.queue.0.loads.down(self.key);
+        self.queue.rank_again(self.key);
+    }
+}
+
+/// The calls for the tickets of one worker. A clone is the same list.
+#[derive(Clone)]
+pub struct Calls(Arc<CallList>);
+
+struct CallList {
+    pending: Mutex<PendingCalls>,
+    waker: Waker,
+}
+
+#[derive(Default)]
+struct PendingCalls {
+    calls: VecDeque<Call>,
+    /// True if the worker must be woken for a call.
+    is_asleep: bool,
+}
+
+impl Calls {
+    /// Creates an empty list; `waker` wakes the worker.
+    #[must_use]
+    pub fn new(waker: Waker) -> Calls {
+        let pending = Mutex::default();
+        Calls(Arc::new(CallList { pending, waker }))
+    }
+
+    /// Returns whether this worker holds tickets, so that calls may arrive.
+    #[inline]
+    #[must_use]
+    pub fn are_expected(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
+    /// Marks the worker as asleep, so that the next call wakes it. Returns false if a call is
+    /// pending.
+    #[inline]
+    #[must_use]
+    pub fn may_sleep(&self) -> bool {
+        !self.are_expected() || self.fall_asleep()
+    }
+
+    /// Removes and returns the first call.
+    #[must_use]
+    pub fn pop(&self) -> Option<Call> {
+        let mut pending = self.lock();
+        pending.is_asleep = false;
+        pending.calls.pop_front()
+    }
+
+    #[cold]
+    fn fall_asleep(&self) -> bool {
+        let mut pending = self.lock();
+        pending.is_asleep = pending.calls.is_empty();
+        pending.is_asleep
+    }
+
+    fn push(&self, call: Call) {
+        let mut pending = self.lock();
+        pending.calls.push_back(call);
+        let is_asleep = std::mem::take(&mut pending.is_asleep);
+        drop(pending);
+        if is_asleep {
+            self.0.waker.wake_by_ref();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, PendingCalls> {
+        self.0
+            .pending
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
